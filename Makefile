@@ -64,7 +64,7 @@ check: install-dev ## the linters and the quickest tests
 test: install-dev ## the linters and all tests that need nothing but .venv
 	@$(MAKE) --no-print-directory -j 2 lint venv-tests
 
-QUICK := $(addprefix tests/,raft store replica disk wire_formats conformance config test_conventions.py)
+QUICK := $(addprefix tests/,raft store replica disk suites/wire_formats suites/conformance config test_conventions.py)
 
 .PHONY: lint quick-tests venv-tests
 quick-tests: install-dev
@@ -113,8 +113,8 @@ soak: install-dev ## new seeds, fuzzing, long runs and the full conformance matr
 
 .PHONY: test-kubernetes
 test-kubernetes: install-dev system-packages tools ## test the chart on a three-node Kubernetes (needs root and micromamba)
-	@tests/deployment/kubernetes.sh install
-	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" tests/deployment/live $(PYTEST_ARGS)
+	@tests/suites/deployment/kubernetes.sh install
+	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" tests/suites/deployment/live $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
 test-ecosystem: install-dev ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
@@ -151,7 +151,7 @@ docs: install-dev ## regenerate the reference pages, the chart's README and sche
 	$(BIN)/python -m kvnode.cli.documentation > docs/reference/cli.md
 	$(BIN)/python -m kvnode.features docs/operations/upgrades.md
 	$(BIN)/python scripts/chart_docs.py
-	$(BIN)/python -m tests.upgrades.interface
+	$(BIN)/python -m tests.suites.upgrades.interface
 	$(BIN)/python scripts/metrics_docs.py
 	$(BIN)/python scripts/log_docs.py > docs/reference/log-events.md
 	$(BIN)/python scripts/python_docs.py

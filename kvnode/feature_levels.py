@@ -18,7 +18,8 @@ To add a feature:
    store with ``Feature.X.level``. Rows normally result from commands, but ``RestorePiece`` carries encoded
    rows, so ``kvnode.backup.archive.load`` must check their level.
 4. To change the effect of an existing entry, check ``read_level(batch.get)`` in its handler.
-5. Run ``make docs`` and ``pytest tests/wire_formats``, which prints the lines to add to its ``formats.txt``.
+5. Run ``make docs`` and ``pytest tests/suites/wire_formats``, which prints the lines to add to its
+   ``formats.txt``.
 
 Nothing else is needed. Until the level is in effect, every node rejects the request with
 ``LevelTooLow``, which names the outdated members.

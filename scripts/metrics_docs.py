@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGE = ROOT / "docs/reference/metrics.md"
-INTERFACE = ROOT / "tests/upgrades/interface/metrics.txt"
+INTERFACE = ROOT / "tests/suites/upgrades/interface/metrics.txt"
 HEADER = """\
 # Metrics
 

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs tests/ecosystem for `make test-ecosystem`. Arguments are passed to pytest.
+# Runs tests/suites/ecosystem for `make test-ecosystem`. Arguments are passed to pytest.
 set -eu
 packages="vault=2.0 nomad=1.11 traefik=3.7 prometheus=2.34 opentofu=1.11"
 prefix=$PWD/.cache/tools/ecosystem
@@ -28,5 +28,5 @@ $isolate ip link set lo up ||
 # The tests run as an ordinary user, because a Nomad client that runs as root changes the host's cgroups.
 KVNODE_TEST_ECOSYSTEM=$prefix/bin exec $isolate sh -c '
     ip link set lo up &&
-    unshare --map-user=1000 --map-group=1000 .venv/bin/pytest -v -m "" -o testpaths=tests/ecosystem "$@"
+    unshare --map-user=1000 --map-group=1000 .venv/bin/pytest -v -m "" -o testpaths=tests/suites/ecosystem "$@"
     exit' sh "$@"

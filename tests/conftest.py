@@ -22,10 +22,10 @@ from tests.support.seeds import BASE_SEED
 
 # A failed assertion in these helpers then shows its values.
 pytest.register_assert_rewrite(
-    "tests.chaos.guarantees",
+    "tests.suites.chaos.guarantees",
     "tests.support.processes",
-    "tests.conformance.wire",
-    "tests.consul_clients.programs",
+    "tests.suites.conformance.wire",
+    "tests.suites.consul_clients.programs",
 )
 
 # Always cache bytecode. Without it, collection takes three times as long, and each process that a test

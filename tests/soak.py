@@ -13,7 +13,7 @@ import sys
 import time
 from itertools import cycle
 
-from tests.simulation import soak as simulator
+from tests.suites.simulation import soak as simulator
 
 PYTEST = [
     sys.executable,

@@ -70,7 +70,7 @@ def test_simulator_traces_are_identical(compiled: Path) -> None:
     """Every message, write and response of a simulated cluster contributes to its trace hash."""
 
     def traces(first: Path) -> list[str]:
-        result = run(first, "-m", "tests.simulation.run", "--seed", "1", "--count", "4")
+        result = run(first, "-m", "tests.suites.simulation.run", "--seed", "1", "--count", "4")
         return re.findall(r"seed \d+ held: .*trace_hash='\w+'", result)
 
     expected = traces(ROOT)
@@ -95,6 +95,8 @@ def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path
 
 def test_chaos_tests_pass_on_compiled_nodes(compiled: Path, tmp_path: Path) -> None:
     names = ("kill", "srv", "locks_and_watchers", "nemesis")
-    run_tests(compiled, tmp_path, "not soak", *(f"tests/chaos/test_{name}.py" for name in names))
+    run_tests(
+        compiled, tmp_path, "not soak", *(f"tests/suites/chaos/test_{name}.py" for name in names)
+    )
     logs = "".join(log.read_text() for log in tmp_path.glob("*/*/log"))
     assert set(re.findall(r'"compiled": ?(\w+)', logs)) == {"true"}

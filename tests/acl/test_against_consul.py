@@ -8,8 +8,8 @@ import re
 
 import pytest
 
-from tests.conformance.conftest import consul
 from tests.http.conftest import start
+from tests.suites.conformance.conftest import consul
 
 __all__ = ["consul", "start"]
 pytestmark = pytest.mark.integration

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.conformance.conftest import consul
-from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
+from tests.suites.conformance.conftest import consul
+from tests.suites.conformance.wire import Wire, WireResponse
 
 __all__ = ["consul", "start"]
 pytestmark = pytest.mark.integration

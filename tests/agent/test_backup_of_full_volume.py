@@ -17,7 +17,7 @@ import pytest
 
 from tests.agent.small_volumes import fill, free_bytes, relieve, text_of, volume
 from tests.backup.archive.archives import archive, key, state
-from tests.chaos.guarantees import digests_equal
+from tests.suites.chaos.guarantees import digests_equal
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
 
 pytestmark = pytest.mark.integration

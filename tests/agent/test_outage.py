@@ -14,7 +14,7 @@ from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.operations import Request
 from kvnode.http.routes.health import HealthRoutes
 from kvnode.kubernetes import ApiServer
-from tests.deployment import api_server
+from tests.suites.deployment import api_server
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -14,8 +14,8 @@ import pytest
 
 from kvnode.agent.startup import startup_probe
 from kvnode.agent.startup.startup_probe import StartupProbeServer
-from tests.chaos.machines import lacks_strace, tool
-from tests.deployment.api_server import certificates
+from tests.suites.chaos.machines import lacks_strace, tool
+from tests.suites.deployment.api_server import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import Node
 from tests.support.waiting import HANG_S, block_until

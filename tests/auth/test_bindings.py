@@ -13,7 +13,7 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT
 from tests.acl.logins import CONFIG, KEY, login, signed
-from tests.conformance.conftest import consul
+from tests.suites.conformance.conftest import consul
 
 __all__ = ["consul"]
 

@@ -16,12 +16,12 @@ from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
-from tests.conformance.conftest import consul, consul_settings
-from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Start, start
+from tests.suites.conformance.conftest import consul, consul_settings
+from tests.suites.conformance.wire import Wire, WireResponse
+from tests.suites.upgrades import released
 from tests.support.processes import Cluster, running_cluster
 from tests.support.replicas import ObservedReplica
-from tests.upgrades import released
 
 __all__ = ["consul", "consul_settings", "start"]
 

@@ -1,4 +1,4 @@
-"""The image's health check. ``tests/deployment/test_containers.py`` runs it in a container."""
+"""The image's health check. ``tests/suites/deployment/test_containers.py`` runs it in a container."""
 
 from __future__ import annotations
 

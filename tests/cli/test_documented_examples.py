@@ -18,9 +18,9 @@ from tests.support.waiting import HANG_S
 ROOT = Path(__file__).parents[2]
 
 NOT_RUN: Final = {
-    "helm ": "needs Kubernetes; tests/deployment",
-    "kubectl ": "needs Kubernetes; tests/deployment",
-    "--cacert ca.crt": "needs Kubernetes; tests/deployment",
+    "helm ": "needs Kubernetes; tests/suites/deployment",
+    "kubectl ": "needs Kubernetes; tests/suites/deployment",
+    "--cacert ca.crt": "needs Kubernetes; tests/suites/deployment",
     "s3://": "needs a cloud; tests/cli/test_object_store.py",
     "kvnode acl ": "needs ACLs; tests/cli/commands/test_acl.py",
     "kvnode login ": "needs ACLs; tests/cli/commands/test_login.py",
@@ -36,7 +36,7 @@ NOT_RUN: Final = {
     "-N ": "never exits; tests/http",
     "--watch": "never exits; tests/cli/children/test_user_command.py",
     "kvnode sync app/": "never exits; tests/cli/children/test_user_command.py",
-    "/upgrade/finalize": "needs a cluster of two versions; tests/upgrades",
+    "/upgrade/finalize": "needs a cluster of two versions; tests/suites/upgrades",
     "check-session": "needs a key, a lock and their indexes; tests/client/test_holding.py",
 }
 """Substrings that exclude a command, with the reasons. A newline is appended before matching."""

@@ -1,6 +1,6 @@
 """The DNS server: sockets, recursors, ACLs and limits.
 
-``tests/conformance/test_dns_against_consul.py`` compares the content of responses with Consul's.
+``tests/suites/conformance/test_dns_against_consul.py`` compares the content of responses with Consul's.
 """
 
 from __future__ import annotations

@@ -16,8 +16,8 @@ import pytest
 from kvnode.feature_levels import LEVEL
 from kvnode.http.router import Route
 from tests.acl.conftest import MANAGEMENT
-from tests.conformance.wire import Wire, WireResponse
 from tests.http.conftest import Node, Start
+from tests.suites.conformance.wire import Wire, WireResponse
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -22,7 +22,6 @@ import pytest
 
 from kvnode.http.errors import INTERNAL
 from kvnode.limits import MIB
-from tests.conformance.wire import WireResponse
 from tests.http.conftest import Start
 from tests.http.generated_bodies import (
     DOCUMENT,
@@ -32,6 +31,7 @@ from tests.http.generated_bodies import (
     places,
     replaced,
 )
+from tests.suites.conformance.wire import WireResponse
 
 CALLS_MAX = 1_000_000
 """Python and C function calls for one request, including applying its log entry."""

@@ -1,4 +1,4 @@
-"""The messages of sd_notify(3). ``tests/deployment/test_systemd.py`` runs the unit under systemd."""
+"""The messages of sd_notify(3). ``tests/suites/deployment/test_systemd.py`` runs the unit under systemd."""
 
 from __future__ import annotations
 

@@ -35,7 +35,7 @@ from kvnode.raft.types import (
 )
 from kvnode.wire_limits import APPEND_ENTRIES_MAX
 from tests.raft.cluster import Disk, Node, member
-from tests.simulation.checkers import Invariants, Violation
+from tests.suites.simulation.checkers import Invariants, Violation
 from tests.support.clock import derive
 
 _WEIGHTS = {

@@ -51,7 +51,9 @@ class Node:
     wrapper: list[str] = field(default_factory=list)
     """Command prefix before the interpreter, such as nsenter or strace."""
     module: tuple[str, ...] = ("kvnode",)
-    """The module to run, and its arguments. ``tests.chaos.planted_bugs`` is an alternative to ``kvnode``."""
+    """The module to run, and its arguments. ``tests.suites.chaos.planted_bugs`` is an alternative to
+    ``kvnode``.
+    """
     process: subprocess.Popen[bytes] | Launched | None = None
     scheme: str = "http"
     machine_pid: int | None = None

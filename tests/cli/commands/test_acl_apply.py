@@ -17,7 +17,7 @@ from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
 from tests.cli.conftest import Node
-from tests.deployment.charts import HERE, render, the
+from tests.suites.deployment.charts import HERE, render, the
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow

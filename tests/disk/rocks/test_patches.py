@@ -25,7 +25,7 @@ from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, Sessio
 from kvnode.store.store import Store
 from tests.store.applying import apply, rows
 from tests.store.memory import MemoryEngine
-from tests.upgrades import released
+from tests.suites.upgrades import released
 
 pytestmark = pytest.mark.slow
 

@@ -19,9 +19,9 @@ from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.conformance.wire import read_wire_response
 from tests.http import conftest
 from tests.http.conftest import Start
+from tests.suites.conformance.wire import read_wire_response
 from tests.support.waiting import until
 
 WATCHERS = 200

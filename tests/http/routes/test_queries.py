@@ -1,4 +1,4 @@
-"""Tests of prepared queries. ``tests/conformance`` compares the responses with Consul's."""
+"""Tests of prepared queries. ``tests/suites/conformance`` compares the responses with Consul's."""
 
 from __future__ import annotations
 

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.conformance.wire import WireResponse
 from tests.http.conftest import Node
+from tests.suites.conformance.wire import WireResponse
 
 
 async def create(node: Node, tags: list[str], **template: object) -> WireResponse:

@@ -24,8 +24,8 @@ from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePie
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.catalog import Service
 from tests.backup.archive.archives import ID, archive, key, state
-from tests.conformance.wire import Wire
 from tests.http.conftest import Node, Start
+from tests.suites.conformance.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.conformance.wire import WireResponse, read_wire_response
 from tests.http.conftest import Node
+from tests.suites.conformance.wire import WireResponse, read_wire_response
 
 HOST = b"Host: x\r\n"
 

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from tests.conformance.wire import read_wire_response
 from tests.http.conftest import Start
 from tests.http.server.raw_http import request, until_closed
+from tests.suites.conformance.wire import read_wire_response
 from tests.support.waiting import until
 
 

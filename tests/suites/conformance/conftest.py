@@ -1,0 +1,216 @@
+"""Fixtures that provide the targets of the conformance tests.
+
+Every test runs once per target: an in-process node on virtual time, or a process of a real cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import pytest
+
+from kvnode.http import HttpContext, HttpServer, HttpSettings
+from tests.suites.conformance.wire import Kv, Sessions, Wire
+from tests.suites.consul_clients.programs import find_consul
+from tests.support import processes
+from tests.support.ports import free_ports
+from tests.support.replicas import ObservedReplica
+from tests.support.waiting import HANG_S, until
+
+
+class Target(NamedTuple):
+    """The node that a test sends requests to."""
+
+    host: str
+    port: int
+    replica: ObservedReplica | None
+
+
+TTL_MIN_MS = 500
+"""The ``session_ttl_min`` of every target, low enough that no test waits twenty seconds."""
+NODE_NAME = "kvnode-0"
+"""The node name of the in-process replica, and of the Consul server that it is compared with."""
+IN_PROCESS = ["fast", pytest.param("aiohttp", marks=pytest.mark.integration)]
+"""A leader with each of the HTTP servers. The fast path delegates some requests to aiohttp."""
+FOLLOWER = pytest.param("follower", marks=pytest.mark.slow)
+PROCESSES = [
+    pytest.param(name, marks=[pytest.mark.soak, pytest.mark.real_time])
+    for name in ("leader-process", "follower-process")
+]
+
+
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    """Choose the targets. A test that uses the ``replica`` fixture needs an in-process leader."""
+    if "place" not in metafunc.fixturenames:
+        return
+    if "replica" in metafunc.fixturenames:
+        places = IN_PROCESS
+    elif "virtual_only" in metafunc.fixturenames:
+        places = [*IN_PROCESS, FOLLOWER]
+    else:
+        places = [*IN_PROCESS, FOLLOWER, *PROCESSES]
+    metafunc.parametrize("place", places, indirect=True)
+
+
+@pytest.fixture
+def virtual_only() -> None:
+    """Exclude the targets that are real processes, because the test asserts on durations."""
+
+
+@pytest.fixture(scope="session")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Target]]:
+    """Start three processes that all tests share. Each test uses its own key prefix."""
+    with asyncio.Runner() as runner:
+        flags = [f"--session-ttl-min-s={TTL_MIN_MS / 1000}", *processes.LONG_TIMEOUTS]
+        context = processes.running_cluster(tmp_path_factory.mktemp("conformance"), flags=flags)
+        made = runner.run(context.__aenter__())
+        try:
+            runner.run(made.ready())
+            leader = runner.run(made.leader())
+            follower = next(other for other in made.nodes if other is not leader)
+            yield {
+                "leader-process": Target(leader.host, leader.http_port, None),
+                "follower-process": Target(follower.host, follower.http_port, None),
+            }
+        finally:
+            runner.run(context.__aexit__(None, None, None))
+
+
+@pytest.fixture
+def nodes() -> int:
+    """The size of an in-process leader's cluster. Tests override it with ``parametrize``."""
+    return 1
+
+
+@pytest.fixture
+def place(request: pytest.FixtureRequest) -> Target | str:
+    """Return a running node, or the name of the in-process server to start."""
+    if request.param.endswith("-process"):
+        chosen: Target = request.getfixturevalue("cluster")[request.param]
+        return chosen
+    return str(request.param)
+
+
+@pytest.fixture
+async def node(place: Target | str, nodes: int, virtual_time: None) -> AsyncIterator[Target]:
+    """Return the target node. An in-process one is started for each test."""
+    if isinstance(place, Target):
+        yield place
+        return
+    replica = ObservedReplica(3, leader=1) if place == "follower" else ObservedReplica(nodes)
+    settings = HttpSettings(
+        node_name="kvnode-0", fast_path=place != "aiohttp", session_ttl_min_s=TTL_MIN_MS / 1000
+    )
+    server = HttpServer(HttpContext(replica=replica, settings=settings))
+    await server.start("127.0.0.1", 0)
+    yield Target("127.0.0.1", server.port, replica)
+    await server.close()
+
+
+@pytest.fixture
+async def wire(node: Target) -> AsyncIterator[Wire]:
+    client = Wire(node.host, node.port)
+    yield client
+    await client.close()
+
+
+@pytest.fixture
+def kv(wire: Wire) -> Kv:
+    return Kv(wire)
+
+
+@pytest.fixture
+async def sessions(wire: Wire) -> AsyncIterator[Sessions]:
+    made = Sessions(wire)
+    yield made
+    await made.destroy_all()
+
+
+@pytest.fixture
+def replica(node: Target) -> ObservedReplica:
+    assert node.replica is not None
+    return node.replica
+
+
+# --- a real Consul, and an in-process node to compare it with
+
+
+@pytest.fixture
+def consul_settings() -> dict[str, object]:
+    """Additional settings for the Consul server. Tests override this fixture."""
+    return {}
+
+
+@pytest.fixture
+def consul(tmp_path: Path, consul_settings: dict[str, Any]) -> Iterator[Wire]:
+    """Start a new single-node Consul server, because a reused one would have tombstones.
+
+    It does not use ``-dev``, which would indent all JSON.
+    """
+    binary = find_consul()
+    http, server, serf, dns = free_ports(4)
+    config = {
+        "disable_update_check": True,
+        "node_name": NODE_NAME,
+        "bind_addr": "127.0.0.1",
+        "server": True,
+        "bootstrap": True,
+        "data_dir": str(tmp_path / "data"),
+        "ports": {
+            "http": http,
+            "server": server,
+            "serf_lan": serf,
+            "serf_wan": -1,
+            "dns": dns,
+            "grpc": -1,
+        },
+        "performance": {"raft_multiplier": 1},  # elects a leader five seconds sooner
+        **consul_settings,
+    }
+    file = tmp_path / "config.json"
+    file.write_text(json.dumps(config))
+    with (tmp_path / "log").open("wb") as log:
+        process = subprocess.Popen(
+            [binary, "agent", "-config-file", str(file)], stdout=log, stderr=log
+        )
+    try:
+        wire = Wire("127.0.0.1", http)
+        wire.dns_port = dns
+        token = consul_settings.get("acl", {}).get("tokens", {}).get("master")
+        asyncio.run(until(lambda: _is_ready(wire, token), (tmp_path / "log").read_text))
+        yield wire
+    finally:
+        process.kill()
+        process.wait(HANG_S)
+
+
+async def _is_ready(consul: Wire, token: str | None) -> bool:
+    """Whether Consul has a leader and, with ACLs, has left the legacy mode and created its token."""
+    try:
+        if token:
+            policies = await consul("GET", "/v1/acl/policies", headers={"X-Consul-Token": token})
+            return policies.status == 200
+        is_stored = (await consul("PUT", "/v1/kv/ready", b"1")).status == 200
+        return is_stored and (await consul("DELETE", "/v1/kv/ready")).status == 200
+    except OSError:
+        return False
+    finally:
+        await consul.close()
+
+
+@pytest.fixture
+async def ours(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
+    marker = request.node.get_closest_marker("feature_level")
+    replica = ObservedReplica(level=marker.args[0]) if marker else ObservedReplica()
+    server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(node_name=NODE_NAME)))
+    await server.start("127.0.0.1", 0)
+    wire = Wire("127.0.0.1", server.port)
+    wire.replica = replica
+    yield wire
+    await wire.close()
+    await server.close()

@@ -1,0 +1,242 @@
+"""Start the Kubernetes of ``kubernetes.sh``, and run commands in it as a user would type them."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import re
+import shutil
+import subprocess
+import textwrap
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from kvnode import __version__
+from tests.suites.deployment import containers
+from tests.suites.deployment.charts import ROOT
+from tests.suites.upgrades import released
+from tests.support.waiting import block_until
+
+SCRIPT = ROOT / "tests/suites/deployment/kubernetes.sh"
+STATE = ROOT / ".cache" / "kubernetes" / "state"
+CONTROL = "10.99.0.1"
+"""The address of the control plane's network, where ``Namespace.sh`` runs commands."""
+IMAGE = f"docker.io/library/kvnode:{__version__}"
+SET = "kv-kvnode"
+UPGRADE = "helm upgrade kv helm/kvnode --reset-then-reuse-values --wait"
+PATIENCE_S = 900
+
+_PRELUDE = f"""
+trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+helm() {{
+    case $1 in install | upgrade | test | rollback) set -- "$@" --timeout {PATIENCE_S}s ;; esac
+    command "${{HELM:-helm}}" "$@"
+}}
+await_port() {{ for _ in $(seq 240); do ss -Hltn "sport = $1" | grep -q . && return; sleep .5; done; false; }}
+"""
+
+
+@contextmanager
+def kubernetes(directory: Path, *, compiled: bool) -> Iterator[None]:
+    """Start the cluster with the images loaded. One that is already running is used as it is."""
+    if subprocess.run([SCRIPT, "run", "true"], capture_output=True, check=False).returncode == 0:
+        yield
+        return
+    archive = save_images(directory, compiled=compiled)
+    try:
+        subprocess.run([SCRIPT, "up"], check=True)
+        subprocess.run([SCRIPT, "load", archive], check=True)
+        archive.unlink()
+        yield
+    finally:
+        subprocess.run([SCRIPT, "down"], check=True)
+
+
+def save_images(directory: Path, *, compiled: bool) -> Path:
+    """Build an archive with the current image, one for each release, and the pods' sandbox image."""
+    containers.build_image(compiled=compiled)
+    containers.podman("tag", containers.IMAGE, IMAGE)
+    recipes = {"localhost/pause:1": 'ENTRYPOINT ["sleep", "infinity"]\nCMD []'}
+    for version in released.versions():
+        tree = shutil.copytree(released.tree(version), directory / "context" / version)
+        tag = yaml.safe_load((tree / "helm/kvnode/Chart.yaml").read_text())["appVersion"]
+        # The release's code runs with the current dependencies.
+        recipes[f"docker.io/library/kvnode:{tag}"] = (
+            f"COPY {version}/kvnode /released/kvnode\nENV PYTHONPATH=/released\n"
+            "USER 0\nRUN python3 -m compileall -q /released\nUSER 10001:10001"
+        )
+    for name, recipe in recipes.items():
+        (directory / "context" / "Dockerfile").write_text(f"FROM {IMAGE}\n{recipe}\n")
+        options = ("--isolation=chroot", "--pull=never", "--format=docker", "--tag", name)
+        containers.podman("build", *options, str(directory / "context"), timeout_s=PATIENCE_S)
+    archive = directory / "images.tar"
+    save = ("save", "--multi-image-archive", "--output", str(archive))
+    containers.podman(*save, IMAGE, *recipes, timeout_s=PATIENCE_S)
+    return archive
+
+
+def blocks(text: str) -> list[str]:
+    """Return the indented and the ``sh`` code blocks of Markdown text."""
+    found = re.findall(r"(?m)^```sh\n((?s:.*?))^```|(?<=\n\n)((?:    .*\n)+)", text)
+    return [textwrap.dedent(fenced or indented) for fenced, indented in found]
+
+
+def section(page: str, heading: str) -> str:
+    """Return the text of a page under ``docs`` from a heading to the next one."""
+    parts = re.split(r"(?m)^#+ (.*)$", (ROOT / "docs" / page).read_text())
+    return parts[parts.index(heading) + 1]
+
+
+def guide(heading: str) -> list[str]:
+    """Return the code blocks of a section of the Kubernetes guide."""
+    return blocks(section("operations/kubernetes.md", heading))
+
+
+def example(folder: str) -> str:
+    """Return the commands in the comment of a kustomization under ``k8s``."""
+    text = (ROOT / "k8s" / folder / "kustomization.yaml").read_text()
+    return "".join(re.findall(r"(?m)^#   (.*\n)", text))
+
+
+until = partial(block_until, timeout_s=PATIENCE_S)
+
+
+class Namespace:
+    """One test's namespace. It replaces ``kv`` and ``default`` in the commands."""
+
+    def __init__(self, directory: Path) -> None:
+        self.name = f"test-{uuid.uuid4().hex[:6]}"
+        self.directory = directory
+        for name in ("helm", "k8s", "scripts"):
+            (directory / name).symlink_to(ROOT / name)
+        config = yaml.safe_load((STATE / "admin.conf").read_text())
+        config["contexts"][0]["context"]["namespace"] = self.name
+        (directory / "kubeconfig").write_text(yaml.safe_dump(config))
+
+    def sh(self, commands: str, *, check: bool = True, text: str = "") -> str:
+        """Run shell commands until one fails, and return their output and any error message."""
+        commands = re.sub(r"(-n|--namespace|grow-volumes.sh) kv\b", rf"\1 {self.name}", commands)
+        commands = commands.replace("namespaces/default", f"namespaces/{self.name}")
+        # A user waits for these background commands to listen. The lock keeps parallel tests off the port.
+        for command, port in (("port-forward", 8500), ("proxy", 8001)):
+            waiting = rf"exec 9>/run/{port}.lock; flock 9\n\g<0>\nawait_port {port}"
+            commands = re.sub(rf"(?m)^kubectl .*{command}.* &$", waiting, commands)
+        done = subprocess.run(
+            [SCRIPT, "run", "env", f"KUBECONFIG={self.directory}/kubeconfig",
+             "bash", "-eo", "pipefail", "-c", _PRELUDE + commands],
+            cwd=self.directory, input=text, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+        assert done.returncode == 0 or not check, f"{commands}\n{done.stdout}{done.stderr}"
+        return done.stdout + (done.stderr if done.returncode else "")
+
+    def get(self, what: str) -> Any:
+        return json.loads(self.sh(f"kubectl get {what} -o json"))
+
+    def apply(self, *objects: dict[str, Any]) -> None:
+        self.sh("kubectl apply -f -", text=yaml.safe_dump_all(objects))
+
+    def kvnode(self, command: str, pod: str = f"{SET}-0", *, check: bool = True) -> str:
+        """Run a ``kvnode`` command in a pod."""
+        return self.sh(f"kubectl exec {pod} -- kvnode {command}", check=check).strip()
+
+    def secret(self, name: str, key: str) -> str:
+        return self.sh(f"kubectl get secret {name} -o jsonpath={{.data.{key}}} | base64 -d")
+
+    @contextmanager
+    def cordoned(self, host: str) -> Iterator[None]:
+        """Keep new pods off a host. Tests take turns, so that none ends another's cordon."""
+        with (STATE / "cordon.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            self.sh(f"kubectl cordon {host}")
+            try:
+                yield
+            finally:
+                self.sh(f"kubectl uncordon {host}")
+
+    def await_members(self, voters: int, readers: int = 0) -> None:
+        """Wait until all pods are current and ready, and the Raft configuration has exactly these."""
+        expected = {f"{SET}-{n}": True for n in range(voters)}
+        expected |= {f"{SET}-read-{n}": False for n in range(readers)}
+
+        def matches() -> bool:
+            output = self.kvnode("operator raft list-peers --output json", check=False)
+            return output[:1] == "[" and expected == {
+                peer["name"]: peer["voter"] for peer in json.loads(output)
+            }
+
+        self.await_ready(SET)
+        until(matches, f"{voters} voters and {readers} read replicas")
+
+    def await_ready(self, name: str) -> None:
+        """Wait until a StatefulSet has exactly its pods, and all are current and ready."""
+
+        def is_ready() -> bool:
+            found = self.get(f"statefulset {name}")
+            counts = {found["status"].get(f"{kind}Replicas") for kind in ("ready", "updated")}
+            return bool(
+                found["status"].get("observedGeneration") == found["metadata"]["generation"]
+                and counts == {found["status"]["replicas"]} == {found["spec"]["replicas"]}
+            )
+
+        until(is_ready, f"the pods of {name}")
+
+    def job_log(self, job: str) -> str:
+        """Wait for a Job to succeed, and return its log."""
+
+        def outcome() -> set[str]:
+            conditions = self.get(job)["status"].get("conditions", [])
+            return {condition["type"] for condition in conditions} & {"Complete", "Failed"}
+
+        result = until(outcome, job)
+        log = self.sh(f"kubectl logs {job} --all-containers")
+        assert result == {"Complete"}, log
+        return log
+
+    def run_cron_job(self, name: str) -> str:
+        create = f"kubectl create job --from=cronjob/{name} run-{uuid.uuid4().hex[:6]} -o name"
+        return self.job_log(self.sh(create).strip())
+
+    def start_pod(self, name: str, command: list[str], container: Any = None, **spec: Any) -> None:
+        """Start a pod of the current image that meets the "restricted" standard."""
+        security = {
+            "runAsNonRoot": True, "allowPrivilegeEscalation": False,
+            "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+        }  # fmt: skip
+        own = {"name": name, "image": IMAGE, "command": command, "securityContext": security}
+        spec |= {"containers": [own | (container or {})], "restartPolicy": "Never"}
+        spec |= {"terminationGracePeriodSeconds": 1}
+        self.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
+        self.sh(f"kubectl wait --for=condition=Ready pod/{name} --timeout={PATIENCE_S}s")
+
+
+class Writer:
+    """A process that writes numbered keys through the client Service until it is stopped."""
+
+    def __init__(self, namespace: Namespace, token: str = "", ca_file: str = "") -> None:
+        self.namespace = namespace
+        address = namespace.get(f"service {SET}")["spec"]["clusterIP"]
+        program = Path(__file__).with_name("writer.py")
+        self.process = subprocess.Popen(
+            [SCRIPT, "run", "python3", program, address, token, ca_file],
+            cwd=namespace.directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+        )  # fmt: skip
+        self.acknowledged = self.failed = 0
+
+    def stop(self, pod: str = f"{SET}-0", options: str = "") -> None:
+        """Stop writing, and assert that no acknowledged write is lost."""
+        output, _ = self.process.communicate()
+        self.acknowledged, self.failed = map(int, output.split())
+        print(f"{self.acknowledged} writes acknowledged, {self.failed} attempts failed")
+        assert self.acknowledged > 0
+        self.assert_present(pod, options)
+
+    def assert_present(self, pod: str, options: str = "") -> None:
+        exported = self.namespace.kvnode(f"kv export {options} w/", pod)
+        stored = {pair["key"] for pair in json.loads(exported)}
+        assert {f"w/{number}" for number in range(self.acknowledged)} <= stored

@@ -1,0 +1,227 @@
+"""Tests of the state that the chart reads from an existing release, using a fake API server."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator, Sequence
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any, ClassVar
+
+import pytest
+
+from tests.suites.deployment.charts import HELMS, Object, helm, parsed, render, the
+
+pytestmark = pytest.mark.integration
+
+VALUES: dict[str, Any] = {
+    "global": {"storageClass": "fast"},
+    "readReplicas": {"enabled": True, "autoscaling": {"enabled": True}},
+    "backup": {"enabled": True},
+}
+STATEFULSETS = "/apis/apps/v1/namespaces/default/statefulsets"
+CLAIMS = "/api/v1/namespaces/default/persistentvolumeclaims"
+CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
+ACL: dict[str, Any] = {"acl": {"enabled": True}}
+
+
+def owned(name: str) -> dict[str, Any]:
+    """Return Helm's ownership metadata for an object whose name starts with its release name."""
+    return {
+        "name": name,
+        "labels": {"app.kubernetes.io/managed-by": "Helm"},
+        "annotations": {
+            "meta.helm.sh/release-name": name.partition("-")[0],
+            "meta.helm.sh/release-namespace": "default",
+        },
+    }
+
+
+def stateful(name: str, replicas: int, **container: Any) -> dict[str, Any]:
+    claims = [
+        {"metadata": {"name": "data"}, "spec": {}},
+        {"metadata": {"name": "more"}, "spec": {"storageClassName": "slow"}},
+    ]
+    return {
+        "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": owned(name),
+        "spec": {
+            "replicas": replicas, "volumeClaimTemplates": claims,
+            "template": {"spec": {"containers": [container]}},
+        },
+    }  # fmt: skip
+
+
+def claim(name: str, storage_class: str) -> dict[str, Any]:
+    return {
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": owned(name),
+        "spec": {"storageClassName": storage_class},
+    }  # fmt: skip
+
+
+def config_map(name: str, annotations: dict[str, str]) -> dict[str, Any]:
+    metadata = owned(name)
+    metadata["annotations"] |= annotations
+    return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}
+
+
+def discovery(objects: Sequence[Object]) -> dict[str, Any]:
+    """Return the discovery responses of an API server that supports the kinds of ``objects``."""
+    kinds = sorted({(o["apiVersion"], o["kind"]) for o in objects})
+    versions = {
+        version: {"groupVersion": version, "version": version.rpartition("/")[2]}
+        for version, _ in kinds
+    }
+    groups = [
+        {"name": name.partition("/")[0], "versions": [version], "preferredVersion": version}
+        for name, version in versions.items()
+        if "/" in name
+    ]
+    responses: dict[str, Any] = {
+        "/version": {"major": "1", "minor": "36", "gitVersion": "v1.36.2"},
+        "/api": {"kind": "APIVersions", "versions": ["v1"]},
+        "/apis": {"kind": "APIGroupList", "groups": groups},
+    }
+    for version in versions:
+        resources = [
+            {"name": f"{kind.lower()}s", "namespaced": True, "kind": kind, "verbs": ["get"]}
+            for of, kind in kinds
+            if of == version
+        ]
+        path = f"/apis/{version}" if "/" in version else f"/api/{version}"
+        responses[path] = {
+            "kind": "APIResourceList", "groupVersion": version, "resources": resources,
+        }  # fmt: skip
+    return responses
+
+
+class Handler(BaseHTTPRequestHandler):
+    responses: ClassVar[dict[str, Any]] = {}
+
+    def do_GET(self) -> None:
+        response = self.responses.get(self.path.partition("?")[0])
+        body = json.dumps(
+            response or {"kind": "Status", "code": 404, "reason": "NotFound"}
+        ).encode()
+        self.send_response(200 if response else 404)
+        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_: Any) -> None:
+        pass
+
+
+@pytest.fixture(scope="module")
+def api() -> Iterator[str]:
+    Handler.responses = discovery(render("helm-4", VALUES, release="kv")) | {
+        f"{STATEFULSETS}/kv-kvnode": stateful("kv-kvnode", 5),
+        f"{STATEFULSETS}/kv-kvnode-read": stateful("kv-kvnode-read", 3),
+        f"{STATEFULSETS}/2kv-kvnode": stateful("2kv-kvnode", 3),
+        f"{STATEFULSETS}/dns-kvnode": stateful("dns-kvnode", 3, args=["--dns-port=8600"]),
+        f"{STATEFULSETS}/used-kvnode": stateful(
+            "used-kvnode",
+            3,
+            args=["--dns-port=8600"],
+            env=[{"valueFrom": {"secretKeyRef": {"name": "used-kvnode-acl", "key": "dns"}}}],
+        ),
+        f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
+        f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
+            "acl-kvnode-bootstrap",
+            the(render("helm-4", ACL, release="acl"), "ConfigMap", "acl-kvnode-bootstrap")[
+                "metadata"
+            ]["annotations"],
+        ),
+        f"{CLAIMS}/kv-kvnode-backup": claim("kv-kvnode-backup", "fast"),
+        f"{CLAIMS}/kv-kvnode-data": claim("kv-kvnode-data", "standard"),
+    }
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def upgraded(
+    name: str, api: str, release: str, values: dict[str, Any], *flags: str
+) -> list[Object]:
+    command = ["template", release, "--namespace=default", "--dry-run=server", *flags]
+    done = helm(name, [*command, "--disable-openapi-validation", "--kube-apiserver", api], values)
+    assert done.returncode == 0, done.stderr
+    return parsed(done.stdout)
+
+
+@pytest.mark.parametrize("name", HELMS)
+def test_upgrade_keeps_the_replica_count_and_storage_class(name: str, api: str) -> None:
+    """``kubectl scale`` and the autoscaler change the count, and the class is immutable."""
+    objects = upgraded(name, api, "kv", VALUES)
+    voters = the(objects, "StatefulSet", "kv-kvnode")["spec"]
+    assert voters["replicas"] == 5
+    assert "storageClassName" not in voters["volumeClaimTemplates"][0]["spec"]
+    assert the(objects, "StatefulSet", "kv-kvnode-read")["spec"]["replicas"] == 3
+    # Unlike the voters' claims, this one was created with the current global class.
+    backup = the(objects, "PersistentVolumeClaim", "kv-kvnode-backup")
+    assert backup["spec"]["storageClassName"] == "fast"
+
+
+@pytest.mark.parametrize(
+    ("release", "values", "flags", "has_secret"),
+    [
+        ("new", ACL, (), True),
+        ("new", ACL | {"peerSecret": {"withAcl": False}}, (), False),
+        ("new", ACL | {"extraEnv": [{"name": "KVNODE_PEER_SECRET", "value": "x" * 16}]}, (), False),
+        ("old", ACL, ("--is-upgrade",), False),
+        ("old", ACL, (), False),  # helm diff renders an upgrade as an install
+        ("acl", ACL, ("--is-upgrade",), True),
+        ("acl", {}, ("--is-upgrade",), True),
+    ],
+)
+def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
+    api: str, release: str, values: dict[str, Any], flags: tuple[str, ...], has_secret: bool
+) -> None:
+    objects = upgraded("helm-4", api, release, values, *flags)
+    pod = the(objects, "StatefulSet", f"{release}-kvnode")["spec"]["template"]["spec"]
+    assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is has_secret
+    recorded = the(objects, "ConfigMap", f"{release}-kvnode-bootstrap")["metadata"]
+    assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
+
+
+@pytest.mark.parametrize(
+    ("release", "chosen", "has_token"),
+    [("new", None, True), ("new", False, False), ("dns", None, False), ("dns", True, True)],
+)
+def test_dns_gets_a_token_unless_it_already_runs_without_one(
+    api: str, release: str, chosen: bool | None, has_token: bool
+) -> None:
+    values = {"acl": {"enabled": True, "dnsToken": chosen}, "dnsService": {"enabled": True}}
+    pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
+    assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
+
+
+@pytest.mark.parametrize(
+    ("release", "given", "has_token"),
+    [
+        ("new", {"extraEnvFrom": [{"secretRef": {"name": "own"}}]}, False),
+        ("new", {"extraArgs": ['--hcl=acl { tokens { dns = "own" } }']}, False),
+        ("new", {"settings": {"log_level": "info"}, "extraVolumes": [{"name": "settings"}]}, False),
+        ("used", {"extraEnvFrom": [{"secretRef": {"name": "own"}}]}, True),
+        ("used", {"extraEnv": [{"name": "KVNODE_ACL_DEFAULT_TOKEN", "value": "own"}]}, False),
+    ],
+)
+def test_charts_dns_token_does_not_override_the_users(
+    api: str, release: str, given: dict[str, Any], has_token: bool
+) -> None:
+    values = ACL | {"dnsService": {"enabled": True}} | given
+    pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
+    assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
+
+
+def test_existing_claim_does_not_adopt_the_global_storage_class(api: str) -> None:
+    values = {"persistence": {"mode": "shared"}, "global": {"storageClass": "fast"}}
+    made = the(upgraded("helm-4", api, "kv", values), "PersistentVolumeClaim", "kv-kvnode-data")
+    assert "storageClassName" not in made["spec"]
+
+
+def test_a_release_whose_name_begins_with_a_digit_keeps_its_pods(api: str) -> None:
+    """Chart 0.1.0 kept the leading digit, and Kubernetes 1.36 accepts such Service names."""
+    assert the(upgraded("helm-4", api, "2kv", {}), "StatefulSet", "2kv-kvnode")
+    assert the(upgraded("helm-4", api, "4096", {}), "StatefulSet", "kvnode-4096")

@@ -1,0 +1,440 @@
+"""Run the built image with the chart's user, mounts, arguments and DNS settings."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.suites.chaos.machines import tool
+from tests.suites.deployment.api_server import ApiServer
+from tests.suites.deployment.charts import ROOT, Object, expanded, parsed, render, the
+from tests.suites.deployment.containers import (
+    IMAGE,
+    Network,
+    Pod,
+    World,
+    build_image,
+    flags_of,
+    lacks_containers,
+    network,
+    podman,
+    run_job,
+)
+from tests.support.waiting import block_until
+
+pytestmark = [
+    pytest.mark.integration,
+    pytest.mark.timeout(1200),
+    pytest.mark.skipif(bool(lacks_containers()), reason=lacks_containers() or "containers"),
+]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def image() -> None:
+    build_image()
+
+
+class Cluster:
+    """The pods of a StatefulSet, started and stopped as its controller would."""
+
+    def __init__(self, world: World, net: Network, name: str) -> None:
+        self.world, self.net, self.name = world, net, name
+        self.pods: dict[int, Pod] = {}
+
+    def start(self, *ordinals: int) -> None:
+        for ordinal in ordinals:
+            pod = f"{self.name}-{ordinal}"
+            flags, words = flags_of(self.world, pod)
+            self.pods[ordinal] = Pod(pod, self.net, flags, words)
+            self.pods[ordinal].start()
+        self.publish()
+
+    def publish(self) -> None:
+        """Publish all pods in DNS, including unready ones."""
+        self.net.publish({pod.name: pod.address for pod in self.pods.values()})
+
+    def stop(self, ordinal: int) -> int:
+        pod = self.pods.pop(ordinal)
+        code = pod.stop()
+        self.publish()
+        return code
+
+    def ready(self, *ordinals: int) -> None:
+        """Wait until these pods are ready. On timeout, report the readiness response and the log."""
+        for ordinal in ordinals or tuple(self.pods):
+            pod = self.pods[ordinal]
+            try:
+                block_until(pod.is_ready, f"{pod.name} to be ready")
+            except AssertionError as error:
+                output = pod.http("/health/ready")[1]
+                raise AssertionError(f"{error}\n{output}\n{pod.logs()[-6000:]}") from error
+
+    def members(self, ordinal: int = 0) -> dict[str, bool]:
+        """Name of each member and whether it votes."""
+        text = self.pods[ordinal].execute(
+            "kvnode", "operator", "raft", "list-peers", "--output", "json"
+        )
+        return {peer["name"]: peer["voter"] for peer in yaml.safe_load(text)}
+
+
+@contextmanager
+def cluster(world: World, service: str, name: str) -> Iterator[Cluster]:
+    with network(service) as net:
+        cluster = Cluster(world, net, name)
+        try:
+            yield cluster
+        finally:
+            for pod in cluster.pods.values():
+                pod.remove()
+
+
+@pytest.fixture
+def chart(tmp_path: Path) -> Iterator[Cluster]:
+    """Provide the chart's default cluster with no pods started."""
+    with cluster(World(render("helm-4"), tmp_path), "kvnode-headless", "kvnode") as deployment:
+        yield deployment
+
+
+def test_image_is_small_and_does_not_run_as_root() -> None:
+    sizes = [
+        int(podman("image", "inspect", "--format", "{{.Size}}", name).stdout)
+        for name in (IMAGE, "docker.io/library/python:3.13-slim")
+    ]
+    assert sizes[0] - sizes[1] < 120 << 20
+    done = podman("run", "--rm", "--network", "none", "--entrypoint", "id", IMAGE, "-u")
+    assert done.stdout.strip() == "10001"
+    for word in ("pip", "gcc"):
+        found = podman(
+            "run", "--rm", "--network", "none", "--entrypoint", "sh", IMAGE, "-c",
+            f"ls /opt/kvnode/bin/{word}", check=False,
+        )  # fmt: skip
+        assert found.returncode != 0, f"{word} is in the image"
+
+
+def test_image_runs_a_development_node_without_arguments() -> None:
+    """``docker run IMAGE`` behaves like Consul's image."""
+    with network() as net:
+        pod = Pod("try", net, [], [])
+        try:
+            pod.start()
+            block_until(pod.is_ready, "the node")
+            assert pod.http("/kv/a", "--data-binary", "b")[0] == 200
+            assert pod.execute("consul", "kv", "get", "a").strip() == "b"
+            assert pod.execute("python3", "-m", "kvnode.cli.container_probe") == ""
+            assert pod.stop() == 0
+        finally:
+            pod.remove()
+
+
+@pytest.mark.parametrize("replicas", [1, 5])
+@pytest.mark.soak
+def test_clusters_of_one_and_five_bootstrap(replicas: int, tmp_path: Path) -> None:
+    """There is no init Job, and the pods start before DNS lists any of them."""
+    objects = render("helm-4", {"replicas": replicas})
+    with cluster(World(objects, tmp_path), "kvnode-headless", "kvnode") as deployment:
+        deployment.start(*range(replicas))
+        deployment.ready()
+        assert deployment.members() == {f"kvnode-{n}": True for n in range(replicas)}
+        found = [pod.http("/v1/agent/self")[0] for pod in deployment.pods.values()]
+        assert found == [200] * replicas
+
+
+@pytest.mark.soak
+def test_cluster_survives_restarts_new_addresses_and_a_lost_volume(
+    chart: Cluster, tmp_path: Path
+) -> None:
+    """Also covers the first boot and ``helm test``."""
+    chart.start(0, 1, 2)
+    chart.ready()
+    assert chart.members() == {f"kvnode-{n}": True for n in range(3)}
+    run_helm_test(chart)
+
+    with Writer(chart) as writer:
+        for ordinal in (2, 1, 0):  # like the controller
+            goal = writer.acknowledged + 4
+            block_until(lambda goal=goal: writer.acknowledged >= goal, "more writes")
+            assert chart.stop(ordinal) == 0, "graceful shutdown timed out or failed"
+            chart.start(ordinal)
+            chart.ready(ordinal)
+    assert writer.lost(chart) == []
+
+    for ordinal in (0, 1, 2):
+        chart.pods.pop(ordinal).kill()
+    chart.publish()
+    chart.start(0, 1, 2)
+    chart.ready()
+    assert writer.lost(chart) == []
+
+    # After losing its volume, the pod replaces its old member and receives the data.
+    chart.stop(1)
+    for found in (tmp_path / "kvnode-1").glob("*-data"):
+        found.rename(found.with_name("lost"))
+    chart.start(1)
+    chart.ready(1)
+    block_until(
+        lambda: chart.members() == {f"kvnode-{n}": True for n in range(3)}, "the replacement"
+    )
+    assert chart.pods[1].http("/kv/w-0?stale")[0] == 200
+
+
+def run_helm_test(chart: Cluster) -> None:
+    """Run the pod of ``helm test`` with its own command, environment and user."""
+    done = run_job(chart.world, chart.net, "kvnode-test", the(chart.world.objects, "Pod")["spec"])
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "transferred leadership to" in done.stdout
+    assert done.stdout.endswith("kvnode works\n")
+
+
+class Writer:
+    """Write keys in sequence to any available pod, like a client of the Service."""
+
+    def __init__(self, chart: Cluster) -> None:
+        self._chart = chart
+        self._over = threading.Event()
+        self._thread = threading.Thread(target=self._write)
+        self.acknowledged = 0
+        self.refused = 0
+
+    def __enter__(self) -> Writer:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._over.set()
+        self._thread.join(60)
+
+    def _write(self) -> None:
+        while not self._over.is_set():
+            for pod in list(self._chart.pods.values()):
+                body = str(self.acknowledged)
+                status, _ = pod.http(f"/kv/w-{self.acknowledged}", "--data-binary", body)
+                if status == 200:
+                    self.acknowledged += 1
+                    break
+                self.refused += 1
+            time.sleep(0.2)
+
+    def lost(self, chart: Cluster) -> list[int]:
+        """Return the numbers of the acknowledged writes that are missing."""
+        pod = next(iter(chart.pods.values()))
+        found = set(yaml.safe_load(pod.http("/kv/w-?keys")[1]))
+        return [n for n in range(self.acknowledged) if f"w-{n}" not in found]
+
+
+@pytest.mark.soak
+def test_scaling_up_down_and_up_again(chart: Cluster) -> None:
+    """Scale to 5, remove members manually to reach 3, then return to 5 with the old volumes."""
+    chart.start(0, 1, 2)
+    chart.ready()
+    assert chart.pods[0].http("/kv/a", "--data-binary", "b")[0] == 200
+    five = {f"kvnode-{n}": True for n in range(5)}
+
+    chart.start(3, 4)
+    chart.ready()
+    block_until(lambda: chart.members() == five, "five voters")
+
+    for ordinal in (4, 3):
+        assert chart.stop(ordinal) == 0
+        chart.pods[0].execute(
+            "kvnode", "operator", "raft", "remove-peer", "--name", f"kvnode-{ordinal}"
+        )
+    assert chart.members() == {f"kvnode-{n}": True for n in range(3)}
+    assert chart.pods[0].http("/kv/a", "--data-binary", "c")[0] == 200
+
+    chart.start(3, 4)
+    chart.ready()
+    block_until(lambda: chart.members() == five, "five voters again")
+    assert chart.pods[4].http("/kv/a")[1] == "c"
+
+
+@pytest.mark.soak
+def test_scaling_to_one_and_back(chart: Cluster) -> None:
+    """The second member must be removed while it runs, because one of two is not a quorum."""
+    chart.start(0, 1, 2)
+    chart.ready()
+    assert chart.pods[0].http("/kv/a", "--data-binary", "b")[0] == 200
+
+    chart.stop(2)
+    chart.pods[0].execute("kvnode", "operator", "raft", "remove-peer", "--name", "kvnode-2")
+    chart.pods[0].execute("kvnode", "operator", "raft", "remove-peer", "--name", "kvnode-1")
+    chart.pods.pop(1).kill()
+    chart.publish()
+    assert chart.members() == {"kvnode-0": True}
+    assert chart.pods[0].http("/kv/a", "--data-binary", "c")[0] == 200
+
+    chart.start(1, 2)
+    chart.ready()
+    block_until(lambda: chart.members() == {f"kvnode-{n}": True for n in range(3)}, "three voters")
+    assert chart.pods[2].http("/kv/a")[1] == "c"
+
+
+def test_consul_manifest_works_with_only_the_image_changed(
+    tmp_path: Path,
+) -> None:
+    """The pods start one after another, as with OrderedReady."""
+    objects = parsed((ROOT / "k8s/examples/consul/consul.yaml").read_text())
+    with cluster(World(objects, tmp_path), "consul", "consul") as deployment:
+        for ordinal in range(3):
+            deployment.start(ordinal)
+        deployment.ready()
+        assert deployment.members() == {f"consul-{n}": True for n in range(3)}
+        status, body = deployment.pods[1].http("/")
+        assert (status, body.strip()) == (301, '<a href="/ui/">Moved Permanently</a>.')
+        assert deployment.pods[2].http("/v1/kv/a", "--request", "PUT", "--data-binary", "b") == (
+            200,
+            "true",
+        )
+        assert deployment.pods[0].execute("consul", "kv", "get", "a").strip() == "b"
+        # The pods advertise new addresses after this.
+        for ordinal in range(3):
+            assert deployment.pods.pop(ordinal).stop() == 0
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        assert deployment.pods[1].http("/kv/a") == (200, "b")
+
+
+def test_unwritable_volume_is_reported(chart: Cluster, tmp_path: Path) -> None:
+    """On a volume that only root can write, the node logs the cause and exits with 1."""
+    flags, words = flags_of(chart.world, "kvnode-0")
+    (volume,) = (tmp_path / "kvnode-0").glob("*-data")
+    os.chown(volume, 0, 0)
+    volume.chmod(0o755)
+    pod = Pod("kvnode-0", chart.net, flags, words)
+    try:
+        pod.start()
+        assert pod.wait() == 1
+        output = pod.logs()
+        assert "/data belongs to user 0 and group 0 with mode 0755" in output
+        assert "this process (user 10001" in output
+    finally:
+        pod.remove()
+
+
+# -- TLS, peer secret, backup and restore -----------------------------------------------------------
+
+SECURE = {
+    "tls": {"enabled": True},
+    "peerSecret": {"generate": True},
+    "backup": {"enabled": True, "existingClaim": "backups", "keep": 2},
+}
+
+
+def make_secrets(objects: list[Object], folder: Path) -> dict[str, dict[str, bytes]]:
+    """Run the chart's secrets Job with its arguments and Role against a fake API server."""
+    job = the(objects, "Job", "kvnode-secrets")["spec"]["template"]["spec"]
+    role = the(objects, "Role", "kvnode-secrets")
+    rights = {
+        (verb, resource, name)
+        for rule in role["rules"]
+        for verb in rule["verbs"]
+        for resource in rule["resources"]
+        for name in rule.get("resourceNames", [""])
+    }
+
+    arguments = expanded(job["containers"][0], POD_NAMESPACE="default")
+
+    async def make() -> dict[str, dict[str, bytes]]:
+        async with ApiServer(folder) as api:
+            account = api.account("job", *rights)
+            process = await asyncio.create_subprocess_exec(
+                sys.executable, "-m", "kvnode", *arguments,
+                "--kubernetes-api", api.url, "--kubernetes-credentials", str(account),
+            )  # fmt: skip
+            assert await process.wait() == 0
+            names = [name for kind, name in api.objects if kind == "secrets"]
+            return {name: api.secret(name) for name in names}
+
+    return asyncio.run(make())
+
+
+def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
+    """Covers boot, ``helm test``, ``kubectl exec``, backups, new addresses and a restore."""
+    objects = render("helm-4", SECURE)
+    backups = tmp_path / "backups"
+    world = World(objects, tmp_path, make_secrets(objects, tmp_path / "api"), {"backups": backups})
+    assert world.secrets.keys() == {"kvnode-tls", "kvnode-tls-ca", "kvnode-peer-secret"}
+    ca = tmp_path / "ca.crt"
+    ca.write_bytes(world.secrets["kvnode-tls"]["ca.crt"])
+
+    def request(pod: Pod, path: str, *words: str) -> tuple[int, str]:
+        done = pod.network.inside(
+            str(tool("curl")), "--silent", "--max-time", "20", "--write-out", "\n%{http_code}", *words,
+            "--cacert", str(ca), "--resolve", f"kvnode:8500:{pod.address}", f"https://kvnode:8500{path}",
+            check=False,
+        )  # fmt: skip
+        body, _, status = done.stdout.rpartition("\n")
+        return int(status or 0), body
+
+    with cluster(world, "kvnode-headless", "kvnode") as deployment:
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        assert deployment.members() == {f"kvnode-{n}": True for n in range(3)}
+        assert request(deployment.pods[0], "/kv/a", "--data-binary", "b")[0] == 200
+        assert request(deployment.pods[2], "/kv/a") == (200, "b")
+        assert deployment.pods[1].http("/kv/a")[0] in (0, 400), "plain HTTP on the TLS port"
+        run_helm_test(deployment)
+
+        job = the(objects, "CronJob", "kvnode-backup")["spec"]["jobTemplate"]["spec"]
+        for _ in range(3):
+            done = run_job(world, deployment.net, "backup", job["template"]["spec"])
+            assert done.returncode == 0, done.stdout + done.stderr
+            second = int(time.time())  # snapshot names have a resolution of one second
+            block_until(lambda second=second: time.time() >= second + 1, "another second")
+        kept = sorted(backups.glob("*.snap"))
+        assert len(kept) == 2
+        assert not list(backups.glob("*.part"))
+
+        for ordinal in (0, 1, 2):
+            deployment.pods.pop(ordinal).kill()
+        deployment.publish()
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        assert request(deployment.pods[1], "/kv/a") == (200, "b")
+
+    # A new, empty release restores the newest snapshot, and does so only once.
+    objects = render("helm-4", SECURE | {"restore": {"enabled": True, "existingClaim": "backups"}})
+    other = World(objects, tmp_path / "other", world.secrets, {"backups": backups})
+    restore = the(objects, "Job", "kvnode-restore")["spec"]["template"]["spec"]
+    with cluster(other, "kvnode-headless", "kvnode") as deployment:
+        deployment.start(0, 1, 2)
+        deployment.ready()
+        done = run_job(other, deployment.net, "restore", restore)
+        assert done.returncode == 0, done.stdout + done.stderr
+        for (
+            pod
+        ) in deployment.pods.values():  # each rejects clients until it has applied the restore
+            block_until(lambda pod=pod: request(pod, "/kv/a") == (200, "b"), "the restored key")
+        done = run_job(other, deployment.net, "restore", restore)
+        assert (done.returncode, "already restored" in done.stdout) == (0, True), done.stderr
+        assert request(deployment.pods[2], "/kv/kvnode/restored", "-X", "DELETE")[0] == 200
+        done = run_job(other, deployment.net, "restore", restore)
+        assert done.returncode == 1
+        assert "already has keys" in done.stderr
+
+
+@pytest.mark.soak
+def test_load_test_job_reports_its_results(chart: Cluster) -> None:
+    """Run a shortened k8s/load-test against the chart's cluster."""
+    job = the(parsed((ROOT / "k8s/load-test/job.yaml").read_text()), "Job")
+    spec = job["spec"]["template"]["spec"]
+    container = spec["containers"][0]
+    container["args"] = [
+        "--duration=3" if word.startswith("--duration") else word for word in container["args"]
+    ]
+    chart.start(0, 1, 2)
+    chart.ready()
+    done = run_job(chart.world, chart.net, "load", spec)
+    assert done.returncode == 0, done.stderr
+    result = json.loads(done.stdout)
+    assert result["verified"]["lost"] == []
+    assert result["operations"]["put"]["answered"]

@@ -1,0 +1,252 @@
+"""The plain manifests match the chart, and the agent accepts their arguments."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kvnode import __version__
+from kvnode.config.loading import LoadedConfig, load
+from tests.suites.deployment.charts import (
+    COMPONENT,
+    KUBECTLS,
+    KUBERNETES,
+    LOADER,
+    ROOT,
+    Object,
+    expanded,
+    kustomized,
+    labels_of,
+    parsed,
+    pod_specs,
+    render,
+    run,
+    schema_errors,
+    the,
+    tool,
+)
+
+pytestmark = pytest.mark.integration
+
+FOLDERS = sorted(
+    str(path.parent.relative_to(ROOT / "k8s"))
+    for path in (ROOT / "k8s").rglob("kustomization.yaml")
+    if "components" not in path.parts
+)
+PLAIN = sorted(
+    str(path.relative_to(ROOT / "k8s"))
+    for path in (ROOT / "k8s" / "examples").rglob("*.yaml")
+    if not (path.parent / "kustomization.yaml").exists() or path.name == "volumes-by-hand.yaml"
+)
+HELM_LABELS = {"helm.sh/chart", "app.kubernetes.io/managed-by", "app.kubernetes.io/version"}
+
+
+def objects_in(place: str, kubectl: str = "kubectl-1.37") -> list[Object]:
+    if place.endswith(".yaml"):
+        return parsed((ROOT / "k8s" / place).read_text())
+    return parsed(kustomized(kubectl, place))
+
+
+def test_manifests_are_found() -> None:
+    assert len(FOLDERS) >= 8
+    assert len(PLAIN) >= 3
+
+
+# -- the same cluster -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("kubectl", KUBECTLS)
+def test_base_matches_the_chart_defaults(kubectl: str) -> None:
+    """Keep the two in sync. They may differ only in Helm's labels and the objects of ``helm test``."""
+    chart = [o for o in render("helm-4", crds=()) if labels_of(o)[COMPONENT] != "test"]
+    base = objects_in("base", kubectl)
+    assert [normal(o) for o in base] == [normal(o) for o in chart]
+
+
+def normal(o: Object) -> Object:
+    """Strip Helm's labels and the namespace, which ``kubectl apply`` sets."""
+    metadata = {key: value for key, value in o["metadata"].items() if key != "namespace"}
+    metadata["labels"] = {k: v for k, v in metadata["labels"].items() if k not in HELM_LABELS}
+    return o | {"metadata": metadata}
+
+
+@pytest.mark.parametrize("kubectl", KUBECTLS)
+@pytest.mark.parametrize("folder", FOLDERS)
+def test_kustomize_versions_produce_the_same_objects(folder: str, kubectl: str) -> None:
+    assert objects_in(folder, kubectl) == objects_in(folder)
+
+
+@pytest.mark.parametrize("version", KUBERNETES)
+@pytest.mark.parametrize("place", FOLDERS + PLAIN)
+def test_objects_match_the_kubernetes_schemas(place: str, version: str) -> None:
+    assert schema_errors(objects_in(place), version) == []
+
+
+# -- agent arguments --------------------------------------------------------------------------------
+
+
+def agents() -> list[Any]:
+    """Return the files with a container that runs ``kvnode agent``, without running any tool."""
+    return [
+        pytest.param(path, id=str(path.relative_to(ROOT / "k8s")))
+        for path in sorted((ROOT / "k8s").rglob("*.yaml"))
+        if any("args" in container for container in containers(path))
+    ]
+
+
+def containers(path: Path) -> list[Object]:
+    return [
+        container
+        for document in yaml.load_all(path.read_text(), LOADER)
+        if document and document["kind"] == "StatefulSet"
+        for container in document["spec"]["template"]["spec"].get("containers", [])
+    ]
+
+
+def load_args(file: Path, pod: str, folder: Path) -> LoadedConfig:
+    (container,) = containers(file)
+    words = expanded(
+        container, POD_NAME=pod, PODNAME=pod, POD_NAMESPACE="default", NAMESPACE="default",
+        PODIP="10.0.0.7", LOG_FORMAT="json",
+    )  # fmt: skip
+    assert words[0] == "agent"
+    return load([word.replace("/etc/kvnode", str(folder)) for word in words[1:]], {})
+
+
+def test_agent_manifests_are_found() -> None:
+    assert len(agents()) >= 5
+
+
+@pytest.mark.parametrize("file", agents())
+def test_agent_accepts_the_arguments(file: Path, tmp_path: Path) -> None:
+    loaded = load_args(file, "kvnode-0", tmp_path)
+    assert loaded.config.client == "0.0.0.0"
+    assert loaded.config.data_dir.startswith("/")
+
+
+def test_a_hand_written_consul_manifest_comes_up_as_three_servers(tmp_path: Path) -> None:
+    """Only the image is changed, so the agent must accept every Consul flag."""
+    loaded = load_args(ROOT / "k8s/examples/consul/consul.yaml", "consul-1", tmp_path)
+    config = loaded.config
+    assert config.bootstrap_expect == 3
+    assert config.advertise == "10.0.0.7"
+    assert config.retry_join == tuple(
+        f"consul-{n}.consul.default.svc.cluster.local" for n in range(3)
+    )
+    assert (config.data_dir, config.log_file) == ("/consul/data", "/consul/log")
+    assert config.http_port == 8500
+    assert config.peer_port == 8300
+
+
+@pytest.mark.parametrize("kubectl", KUBECTLS)
+def test_the_files_of_the_configmap_example_are_settings(kubectl: str, tmp_path: Path) -> None:
+    objects = objects_in("examples/configmap", kubectl)
+    settings = next(
+        o for o in objects if o["kind"] == "ConfigMap" and "node-settings" in o["metadata"]["name"]
+    )
+    for name, text in settings["data"].items():
+        (tmp_path / name).write_text(text)
+    config = load_args(ROOT / "k8s/examples/configmap/node.yaml", "config-0", tmp_path).config
+    assert config.log_level == "debug"
+    assert config.value_bytes_max == 1 << 20
+    assert config.log_format == "json"
+
+
+# -- the overlays -----------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("place", FOLDERS + PLAIN)
+def test_every_image_has_a_tag(place: str) -> None:
+    """An untagged image means "latest", which changes and is pulled on every start."""
+    for owner, spec in pod_specs(objects_in(place)):
+        for container in [*spec.get("initContainers", []), *spec["containers"]]:
+            assert container["image"].endswith(f"kvnode:{__version__}"), owner
+
+
+@pytest.mark.parametrize("place", [p for p in FOLDERS if p != "overlays/minikube"])
+def test_pods_are_restricted(place: str) -> None:
+    """The minikube overlay is exempt because it needs root, and so is the Consul manifest."""
+    for owner, spec in pod_specs(objects_in(place)):
+        assert spec["securityContext"]["runAsNonRoot"] is True, owner
+        for container in spec["containers"]:
+            assert container["securityContext"] == {
+                "allowPrivilegeEscalation": False,
+                "readOnlyRootFilesystem": True,
+                "capabilities": {"drop": ["ALL"]},
+            }, owner
+
+
+def test_the_minikube_overlay_has_a_volume_for_each_claim() -> None:
+    objects = objects_in("overlays/minikube")
+    spec = the(objects, "StatefulSet")["spec"]
+    template = spec["volumeClaimTemplates"][0]
+    claims = {f"{template['metadata']['name']}-kvnode-{n}" for n in range(spec["replicas"])}
+    volumes = [o["spec"] for o in objects if o["kind"] == "PersistentVolume"]
+    assert {volume["claimRef"]["name"] for volume in volumes} == claims
+    assert {volume["storageClassName"] for volume in volumes} == {
+        template["spec"]["storageClassName"]
+    }
+
+
+def test_the_shared_claim_has_a_folder_for_each_pod() -> None:
+    objects = objects_in("overlays/nfs-shared")
+    spec = the(objects, "StatefulSet")["spec"]
+    assert "volumeClaimTemplates" not in spec
+    mounts = {m["name"]: m for m in spec["template"]["spec"]["containers"][0]["volumeMounts"]}
+    assert mounts["data"]["subPathExpr"] == "$(POD_NAME)"
+    volumes = {v["name"]: v for v in spec["template"]["spec"]["volumes"]}
+    claim = the(objects, "PersistentVolumeClaim")
+    assert volumes["data"]["persistentVolumeClaim"]["claimName"] == claim["metadata"]["name"]
+    assert claim["spec"]["accessModes"] == ["ReadWriteMany"]
+
+
+def test_production_spreads_pods_and_restricts_ingress() -> None:
+    objects = objects_in("overlays/production")
+    pod = the(objects, "StatefulSet")["spec"]["template"]["spec"]
+    apart = pod["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert [term["topologyKey"] for term in apart] == ["kubernetes.io/hostname"]
+    zones = [c for c in pod["topologySpreadConstraints"] if c["topologyKey"].endswith("/zone")]
+    assert [c["whenUnsatisfiable"] for c in zones] == ["DoNotSchedule"]
+    assert all(rule["from"] for rule in the(objects, "NetworkPolicy")["spec"]["ingress"])
+    assert {o["metadata"].get("namespace", "kvnode") for o in objects} == {"kvnode"}
+
+
+def test_production_uses_tls_everywhere() -> None:
+    """A probe or scrape over plain HTTP would report the node as down."""
+    objects = objects_in("overlays/production")
+    container = the(objects, "StatefulSet")["spec"]["template"]["spec"]["containers"][0]
+    words = expanded(container, POD_NAME="kvnode-0", POD_NAMESPACE="kvnode")
+    config = load(words[1:], {}).config
+    folder = {m["name"]: m["mountPath"] for m in container["volumeMounts"]}["tls"]
+    assert config.tls_http
+    for path in (config.tls_cert_file, config.tls_key_file, config.tls_ca_file):
+        assert str(Path(path).parent) == folder
+    for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
+        assert container[probe]["httpGet"]["scheme"] == "HTTPS"
+    assert the(objects, "ServiceMonitor")["spec"]["endpoints"][0]["scheme"] == "https"
+    names = the(objects, "Certificate")["spec"]["dnsNames"]
+    assert "*." + config.advertise.partition(".")[2].partition(":")[0] in names
+
+
+def test_kubectl_parses_the_plain_examples() -> None:
+    """This is the closest offline equivalent of ``kubectl apply -f``."""
+    tool("kubectl-1.37")
+    for place in PLAIN:
+        done = run(
+            "kubectl-1.37", "label", "--local", "-f", str(ROOT / "k8s" / place), "a=b", "-o", "name"
+        )
+        assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    "file", ["post-and-get/kubia.yaml", "web-storage/web.yaml", "configmap/node.yaml"]
+)
+def test_example_requests_cpu_and_tolerates_a_slow_start(file: str) -> None:
+    objects = parsed((ROOT / "k8s/examples" / file).read_text())
+    (pods,) = (each for each in objects if each["kind"] == "StatefulSet")
+    node = pods["spec"]["template"]["spec"]["containers"][0]
+    assert node["resources"]["requests"]["cpu"]
+    assert "startupProbe" in node or "livenessProbe" not in node

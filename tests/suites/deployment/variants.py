@@ -1,0 +1,53 @@
+"""The chart rendered with each file in ``values/``, and the settings that its nodes get."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from kvnode.config.loading import load
+from tests.suites.deployment.charts import (
+    CRDS,
+    HERE,
+    Object,
+    expanded,
+    render,
+    the,
+)
+
+SETS = sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
+WITHOUT_APIS = {"no-apis"}
+
+
+def values_of(name: str) -> str:
+    return (HERE / "values" / f"{name}.yaml").read_text()
+
+
+def rendered(helm_name: str, name: str) -> list[Object]:
+    return render(helm_name, values_of(name), crds=() if name in WITHOUT_APIS else CRDS)
+
+
+def agent_config(objects: list[Object], stateful: Object, pod: str, folder: Path) -> Any:
+    """Load a pod's configuration, with its ConfigMaps written out as files."""
+    container = stateful["spec"]["template"]["spec"]["containers"][0]
+    volumes = {v["name"]: v for v in stateful["spec"]["template"]["spec"]["volumes"]}
+    words = expanded(container, POD_NAME=pod, POD_NAMESPACE="default")
+    for mount in container["volumeMounts"]:
+        config_map = volumes.get(mount["name"], {}).get("configMap")
+        if config_map is None:
+            continue
+        place = folder / mount["name"]
+        place.mkdir(exist_ok=True)
+        for key, text in the(objects, "ConfigMap", config_map["name"])["data"].items():
+            (place / key).write_text(text)
+        words = [word.replace(mount["mountPath"], str(place)) for word in words]
+    assert words[0] == "agent"
+    environ = {v["name"]: v["value"] for v in container["env"] if "value" in v}
+    loaded = load(words[1:], environ)
+    ignored = [
+        n
+        for n in loaded.notices
+        if n.event in {"flag_ignored", "member_ignored", "variable_ignored"}
+    ]
+    assert ignored == []
+    return loaded.config

@@ -1,0 +1,43 @@
+"""OpenTofu with its state and lock in kvnode."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.suites.ecosystem.testbed import Testbed
+
+pytestmark = pytest.mark.integration
+
+# terraform_data is built in, so no provider is downloaded.
+CONFIGURATION = """
+resource "terraform_data" "large" {
+  input = file("payload")
+  provisioner "local-exec" {
+    command = "touch started; until [ -e proceed ]; do sleep 0.1; done"
+  }
+}
+output "length" { value = length(terraform_data.large.output) }
+"""
+PAYLOAD_BYTES = 400_000
+"""The state holds the payload twice, so it exceeds the value limit."""
+
+
+def test_opentofu_keeps_its_lock_and_state_through_a_failover(testbed: Testbed) -> None:
+    testbed.use_load_balancer()
+    testbed.authorize("tofu")
+    testbed.write("backend.tf", testbed.recipe("backend.tf"))
+    testbed.write("main.tf", CONFIGURATION)
+    testbed.write("payload", "x" * PAYLOAD_BYTES)
+    testbed.run("tofu", "init")
+    apply = testbed.start("tofu", "apply", "-auto-approve")
+    testbed.until((testbed.directory / "started").exists)
+
+    testbed.kill_leader()
+    assert "Error acquiring the state lock" in testbed.run("tofu", "plan", code=1)
+    testbed.write("proceed", "")
+    assert apply.wait(90) == 0, (testbed.directory / "tofu.log").read_text()[-3000:]
+    assert len(testbed.api("GET", "/v1/kv/tofu/network/?keys")) > 1, "the state must be split"
+    assert testbed.run("tofu", "output", "-raw", "length") == str(PAYLOAD_BYTES)
+    testbed.run("tofu", "plan", "-detailed-exitcode")
+    assert "tofu/network/.lock" not in testbed.api("GET", "/v1/kv/tofu/?keys")
+    assert testbed.denied() == set()

@@ -1,0 +1,40 @@
+"""Planted bugs in the size limits of peer messages."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+from unittest import mock
+
+from kvnode.raft import replication
+from kvnode.raft.core import Core
+from kvnode.raft.progress import Progress
+from kvnode.transport import framing
+from tests.suites.simulation.mutant import plant
+from tests.suites.simulation.swarm import ABSENCE
+
+
+@contextmanager
+def _by_bytes_only() -> Iterator[None]:
+    """Reproduce a 0.1.0 bug: the leader limits batches by bytes, but followers reject them by count."""
+    real = replication._send_append
+
+    def send_append(core: Core, node: Any, progress: Progress) -> bool:
+        object.__setattr__(core.config, "append_entries_max", 1 << 30)
+        return real(core, node, progress)
+
+    def refuse(_body: Any) -> Any:
+        raise ValueError("too many elements")
+
+    with (
+        mock.patch.object(replication, "_send_append", send_append),
+        mock.patch.object(Progress, "lost"),
+        mock.patch.object(framing, "_unpack_long", refuse),
+    ):
+        yield
+
+
+plant(
+    "limit messages by bytes only", "RC-68", _by_bytes_only, faults=(ABSENCE,), workloads=("keys",)
+)

@@ -1,0 +1,82 @@
+"""Planted bugs in kvnode's extensions: key TTLs, idempotent writes and prefix moves."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+from kvnode.replica.clocks.key_timers import KeyTimers
+from kvnode.scheduling.steps import Steps
+from kvnode.store.batch import Batch
+from kvnode.store.commands import kv_copy, kv_expiry
+from kvnode.store.commands.idempotency import Idempotent
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_expiry import KvExpire
+from kvnode.store.commands.table import HANDLERS
+from kvnode.store.encoding.records import KV, Cause
+from kvnode.store.results import Result
+from tests.suites.simulation.mutant import plant, replaces
+
+
+def _goes_on(self: KeyTimers) -> None:
+    """Let a new leader keep the deadlines from its previous term."""
+    self._walked = b""
+
+
+@replaces(
+    KeyTimers,
+    "changed",
+    "a key's TTL starts at the last tick",
+    "RC-61",
+    workloads=("beyond consul",),
+)
+def _begins_at_the_last_tick(
+    real: Any, self: KeyTimers, key: bytes, since: int, ttl_ns: int
+) -> None:
+    if since and self._clock.term is not None:
+        self._set(key, since, ttl_ns)
+    else:
+        real(self, key, since, ttl_ns)
+
+
+@replaces(KeyTimers, "_set", "a renewed key still expires", "RC-61", workloads=("beyond consul",))
+def _forgets_the_renewal(real: Any, self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
+    """Keep a key's first deadline even after the key is renewed."""
+    self._since[key] = since
+    if key not in self._deadlines or self._deadlines.is_taken(key):
+        real(self, key, since, ttl_ns)
+
+
+@replaces(
+    HANDLERS, KvExpire, "a key expires despite a later write", "RC-61", workloads=("beyond consul",)
+)
+def _deletes_whatever(batch: Batch, index: int, command: KvExpire) -> Result:
+    """Expire a key even if it has been rewritten since."""
+    gone = 0
+    for key, _ in command.keys:
+        old = batch.get(KV + key)
+        if old is not None:
+            kv_expiry.drop_key(batch, index, key, old, Cause.EXPIRE)
+            gone += 1
+    return Result(gone, index)
+
+
+@replaces(
+    HANDLERS, Idempotent, "a retried write is applied twice", "RC-58", workloads=("beyond consul",)
+)
+def _does_it_again(batch: Batch, index: int, command: Idempotent) -> Result | Steps[Result]:
+    return HANDLERS[type(command.command)](batch, index, command.command)
+
+
+@replaces(HANDLERS, KvCopy, "a move that leaves its source", "RC-66", workloads=("beyond consul",))
+def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Result]:
+    return kv_copy.copy_keys(batch, index, command._replace(move=False))
+
+
+plant(
+    "a new leader keeps old key timers",
+    "RC-61",
+    lambda: mock.patch.multiple(KeyTimers, begin=_goes_on, stop=lambda _self: None),
+    faults=("transfer", "cut_isolate"),
+    workloads=("beyond consul",),
+)

@@ -1,0 +1,39 @@
+"""Planted bugs in leaving, scrubbing, the wall clock and the compaction after a purge."""
+
+from __future__ import annotations
+
+from kvnode.disk.log_format import verify_frames
+from kvnode.replica.clocks.wall_clock import WallClock
+from kvnode.replica.membership.leaving.leave_request import LeaveRequest
+from kvnode.replica.state.purges import PurgeCleaner
+from tests.suites.simulation.mutant import plant
+from tests.support.planted import rewriting
+
+plant(
+    "a voter stops although its leave was rejected",
+    "RC-80",
+    rewriting(LeaveRequest._give_up, "MembershipRefused(text)", "None"),
+    faults=("operator", "cut_isolate"),
+    workloads=("keys",),
+)
+plant(
+    "the scrubber skips the checksums of entries",
+    "RC-82",
+    rewriting(verify_frames, "crc32(data[body:stop]) != checksum", "False"),
+    faults=("latent_corruption",),
+    workloads=("keys",),
+)
+plant(
+    "the fastest clock decides an expiry",
+    "RC-83",
+    rewriting(WallClock.has_passed, "(len(times) - 1) // 2", "-1"),
+    faults=("wrong_time",),
+    workloads=("keys",),
+)
+plant(
+    "a purge stays in the log",
+    "RC-84",
+    rewriting(PurgeCleaner.advance, "return self._boundary.last", "return None"),
+    faults=("crash",),
+    workloads=("change feed",),
+)

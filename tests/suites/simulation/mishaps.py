@@ -1,0 +1,91 @@
+"""Faults that carry their own checks: ill-timed operator commands, latent corruption and a wrong clock."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from kvnode.errors import KvnodeError
+from tests.suites.simulation.checkers import Violation
+from tests.suites.simulation.node import SimNode
+from tests.support.machine import EPOCH
+
+if TYPE_CHECKING:
+    from tests.suites.simulation.cluster import Simulation
+
+
+def _members(sim: Simulation) -> list[SimNode]:
+    return [n for n in sim.up() if n.build.is_current and n.replica.state == "running"]
+
+
+def run_operator_command(sim: Simulation) -> None:
+    """Run a command on any node, without regard to nodes that are down, partitioned or behind (RC-80)."""
+    nemesis, rng, membership = sim.nemesis, sim.nemesis.rng, sim.invariants.membership
+    # No check can save a cluster that shrinks to a node whose loss of data is still undetected.
+    if not _members(sim) or not membership or any(n.decayed or n.outdated for n in sim.machines):
+        return
+    node, target = rng.choice(_members(sim)), rng.choice(membership.members)
+    replica, life = node.replica, node.life
+    command = rng.choice(("leave", "leave", "remove-peer", "force-leave", "transfer-leader"))
+    label = f"{command} on {node.name} at {sim.world.now}"
+    sim.trace(f"{label}, for {target.name}")
+    nemesis.removing.add(label)
+    for machine in sim.machines:  # as in the agent, a node with quarantined data never bootstraps
+        machine.settings = replace(machine.settings, bootstrap_expect=0)
+
+    def done(_value: Any, error: KvnodeError | None) -> None:
+        sim.note(f"{command} {'failed' if error else 'succeeded'}")
+        if getattr(error, "took_effect", "no") == "no":
+            nemesis.removing.discard(label)
+        if command == "leave" and error is None:
+            sim.world.after(0.0, left)
+
+    def left() -> None:
+        voters = sim.invariants.membership.voters
+        if replica.raft.id in voters and len(voters) > 1:
+            raise Violation(f"{node.name} stops after a leave, but is still a voter")
+        if node.life == life:
+            nemesis.terminate(node)
+
+    call = {
+        "leave": lambda: replica.leave(done),
+        "remove-peer": lambda: replica.remove_member(target.node_id, done),
+        "force-leave": lambda: replica.force_leave(target.name, done),
+        "transfer-leader": lambda: replica.transfer_leadership(target.node_id, done),
+    }
+    sim.bench.in_process(node, 0.0, call[command])
+
+
+def corrupt_running_node(sim: Simulation, node: SimNode) -> None:
+    """Flip a bit in the log of a running node. No complete pass of the scrubber may miss it (RC-82)."""
+    rng, replica = sim.nemesis.rng, node.replica
+    path, end = rng.choice(sorted(node.journal.extents().items()))
+    node.disk.flip_in_place(path, rng.randrange(8 * end))
+    node.decayed, passes = True, replica.storage.scrubber.passes
+    sim.trace(f"a bit of {path} flips while {node.name} runs")
+
+    def check() -> None:
+        if node.replica is not replica or replica.node.corruption:
+            return
+        if replica.storage.scrubber.passes < passes + 2:
+            sim.world.after(0.2, check)
+        elif path in node.journal.extents():
+            raise Violation(f"the scrubber of {node.name} missed the corruption of {path}")
+        else:
+            node.decayed = False
+
+    check()
+
+
+def set_wrong_time(sim: Simulation) -> None:
+    """Set one machine's wall clock, the same for the whole seed. No deadline may pass early (RC-83)."""
+    wrong = sim.machines[sim.seed % sim.swarm.size]
+    wrong.clock_error_s = sim.nemesis.rng.choice((-7200.0, 0.0, 7200.0, 1e9))
+
+    def check() -> None:
+        for node in _members(sim):
+            if node.replica.wall_clock.has_passed(EPOCH + sim.world.now + 1, 86_400):
+                raise Violation(f"{node.name} would delete data that has not expired")
+
+    for delay_s in (0.0, 3.0, 12.0):
+        sim.world.after(delay_s, check)

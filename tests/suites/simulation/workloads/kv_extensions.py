@@ -1,0 +1,246 @@
+"""Workload for kvnode's extensions: key TTLs, idempotent counter increments and prefix moves.
+
+An independent model checks these invariants against the log order and true time:
+
+- A key expires only after its full TTL has passed on the proposing leader's clock, counted from
+  the commit or from that leader's election. A rewritten key does not expire at its old deadline.
+  After faults stop, every key with a TTL eventually expires.
+- A retried write with an idempotency key is applied once. Each counter value is returned for one
+  idempotency key only, and the counter equals the number of those keys.
+- Five keys move between two prefixes, and every read on any node sees all five under one prefix.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kvnode.errors import KvnodeError
+from kvnode.raft.types import NodeId
+from kvnode.replica.clocks.key_timers import Timed
+from kvnode.replica.clocks.leader_clock import STEP_MAX_S
+from kvnode.replica.facade import Consistency
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
+from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
+from kvnode.store.commands.kv_expiry import KvExpire
+from kvnode.store.commands.sessions import KvPut
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.results import Result, Value
+from kvnode.store.store import Store
+from tests.store.reads import list_keys
+from tests.suites.simulation.bench import Bench, Client
+from tests.suites.simulation.checkers import Violation
+from tests.suites.simulation.node import SimNode
+from tests.suites.simulation.workloads.base import Workload
+
+COUNTER = b"n/counter"
+TIMED_KEYS = 5
+SIDES = (b"m/a/", b"m/b/")
+NAMES = tuple(b"%d" % number for number in range(5))
+OPEN_MAX = 12
+"""Limit on writes with an unknown outcome that are being retried."""
+
+
+@dataclass
+class _Time:
+    """The TTL state of one key."""
+
+    index: int
+    """Index of the entry that started the TTL."""
+    began: float
+    """True time of that commit."""
+    ttl_s: float
+
+
+class KvExtensions(Workload):
+    """Checks key expiry, idempotent writes and the atomicity of moves."""
+
+    name = "beyond consul"
+    commands = (KvPut, KvAdd, KvCopy, KvExpire, Idempotent, ReapIdempotencyKeys)
+
+    def __init__(self, bench: Bench) -> None:
+        super().__init__(bench)
+        self._numbers = 0
+        self._times: dict[bytes, _Time] = {}
+        self._leader_since: dict[tuple[NodeId, int], float] = {}
+        self._open: dict[bytes, Idempotent] = {}
+        """Increments that the client is still retrying, whether or not they were applied."""
+        self._done: dict[bytes, int] = {}
+        """Maps each idempotency key to the counter value that its write returned."""
+        self._forgotten = 0
+        """Number of idempotency keys that the leader has expired."""
+        self._moving = False
+        """Whether the keys to be moved have been created."""
+
+    # -- operations ---------------------------------------------------------------------------
+
+    def turn(self, client: Client) -> None:
+        node = client.rng.choice(self.bench.up())
+        kind = client.rng.choices(("count", "time", "move", "look"), (5, 4, 3, 3))[0]
+        if kind == "count":
+            self._count(client, node)
+        elif kind == "time":
+            self._write_timed(client, node)
+        elif kind == "look" and self._moving:
+            self._look(client, node)
+        else:
+            self._move(client, node)
+
+    def _count(self, client: Client, node: SimNode) -> None:
+        """Increment the counter, or retry an unacknowledged increment on any node."""
+        if self._open and (len(self._open) >= OPEN_MAX or client.rng.random() < 0.6):
+            once = client.rng.choice(list(self._open.values()))
+            self.bench.note("write sent again")
+        else:
+            self._numbers += 1
+            key = b"%d" % self._numbers
+            once = Idempotent(key, key.zfill(16), 10**6, 1024, KvAdd(COUNTER, 1))
+            self._open[key] = once
+
+        def on_result(result: Result | None, _error: KvnodeError | None) -> None:
+            if result is None:
+                return
+            self._open.pop(once.key, None)
+            if result.value != self._done.get(once.key) and not self._forgotten:
+                known = self._done.get(once.key)
+                raise Violation(f"write {once.key!r} returned {result.value}, expected {known}")
+
+        self.bench.write(client, node, once, on_result, f"count as {once.key!r}")
+
+    def _write_timed(self, client: Client, node: SimNode) -> None:
+        rng = client.rng
+        key = b"x/%d" % rng.randrange(TIMED_KEYS)
+        ttl_ns = int(rng.choice((0.3, 1.0, 2.0, 4.0)) * 1e9)
+        value = rng.choice((b"same", b"other"))
+        commands: tuple[Command, ...] = (
+            KvPut(key, value, ttl_ns=ttl_ns),
+            KvSet(key, value),
+            KvDelete(key),
+        )
+        command = rng.choices(commands, (8, 1, 1))[0]
+        self.bench.write(client, node, command)
+
+    def _move(self, client: Client, node: SimNode) -> None:
+        if not self._moving:
+            ops = [TxnOp(Verb.CHECK_NOT_EXISTS, side + NAMES[0]) for side in SIDES]
+            ops += [TxnOp(Verb.SET, SIDES[0] + name, name) for name in NAMES]
+            self.bench.write(client, node, Txn(tuple(ops), 0), text="put what moves")
+            return
+        source, target = client.rng.sample(SIDES, 2)
+        command = KvCopy(source, target, True, True, False, None, 100, 10_000, 100)
+        self.bench.write(client, node, command, text=f"move {source!r} to {target!r}")
+
+    def _look(self, client: Client, node: SimNode) -> None:
+        def look(store: Store) -> list[bytes]:
+            return list(list_keys(store, b"m/"))
+
+        def seen(keys: list[bytes] | None, _error: KvnodeError | None) -> None:
+            if keys:
+                self._check_side(keys, f"a look at {node.name}")
+
+        consistency = client.rng.choice((Consistency.DEFAULT, Consistency.STALE))
+        self.bench.read(client, node, f"look {consistency.value}", look, seen, consistency)
+
+    # -- time ---------------------------------------------------------------------------------
+
+    def started(self, node: SimNode) -> None:
+        """Intercept the node's key expiry proposals."""
+        assert node.replica is not None
+        timers = node.replica.timers.key_timers
+        propose = timers._expire
+
+        def watched(keys: tuple[Timed, ...]) -> None:
+            for key, since in keys:
+                self._check_time(node, key, since)
+            propose(keys)
+
+        timers._expire = watched
+
+    def event(self, node: SimNode, what: str, fields: dict[str, object]) -> None:
+        if what == "became_leader":
+            assert node.replica is not None
+            leader = (node.replica.raft.id, node.replica.raft.term)
+            self._leader_since.setdefault(leader, self.bench.now)
+
+    def _check_time(self, node: SimNode, key: bytes, since: int) -> None:
+        """Check that the TTL can have elapsed on some clock when a leader proposes an expiry."""
+        time = self._times.get(key)
+        assert node.replica is not None
+        if time is None or time.index != since:
+            return  # The key was rewritten, so the entry will not delete it.
+        raft, bench = node.replica.raft, self.bench
+        elected = self._leader_since.get((raft.id, raft.term), 0.0)
+        began = max(time.began, elected)
+        most = (bench.now - began) * bench.clock_rate_max
+        most += bench.steps_since(began) * STEP_MAX_S
+        bench.note("key expired")
+        if most < time.ttl_s - 1e-6:
+            raise Violation(
+                f"{node.name}, leader since {elected}, deletes {key!r} of {time} at {bench.now}"
+            )
+
+    # -- the log ------------------------------------------------------------------------------
+
+    def committed(self, index: int, command: Command, value: Value) -> None:
+        match command:
+            case Idempotent(key=key):
+                self._counted(index, key, value)
+            case ReapIdempotencyKeys():
+                assert isinstance(value, int)
+                self._forgotten += value
+            case KvPut(key=key, ttl_ns=ttl_ns):
+                self._times[key] = _Time(index, self.bench.now, ttl_ns / 1e9)
+            case KvSet(key=key) | KvDelete(key=key):
+                self._times.pop(key, None)
+            case KvExpire(keys):
+                self._expired(index, keys, value)
+            case KvCopy(source=source) if source.startswith(b"m/"):
+                self.bench.note("prefix moved" if value == len(NAMES) else "move refused")
+                if value is True or (isinstance(value, int) and value != len(NAMES)):
+                    raise Violation(f"{index}: {command} moved {value}")
+                self._check_side(list(list_keys(self.bench.oracle, b"m/")), f"entry {index}")
+            case Txn():
+                self._moving = self._moving or bool(list_keys(self.bench.oracle, b"m/"))
+            case _:
+                pass
+
+    def _counted(self, index: int, key: bytes, value: Value) -> None:
+        if self._forgotten:
+            return  # After a clock jump expired the idempotency key, a retry is a new write.
+        expected = self._done.setdefault(key, len(self._done) + 1)
+        if value != expected:
+            raise Violation(f"{index}: write {key!r} returned {value}, expected {expected}")
+
+    def _expired(self, index: int, keys: tuple[Timed, ...], value: Value) -> None:
+        gone = 0
+        for key, since in keys:
+            time = self._times.get(key)
+            if time is not None and time.index == since:
+                del self._times[key]
+                gone += 1
+            elif key in self._times and self.bench.oracle.get(key) is None:
+                raise Violation(f"{index}: {key!r} was deleted, though written after {since}")
+        if value != gone:
+            raise Violation(f"{index}: {value} keys expired, expected {gone}")
+
+    def _check_side(self, keys: list[bytes], where: str) -> None:
+        if not any(keys == [side + name for name in NAMES] for side in SIDES):
+            raise Violation(f"{where} saw a partial move: {keys}")
+
+    # -- the end ------------------------------------------------------------------------------
+
+    def missing(self) -> str | None:
+        return f"the expiry of {next(iter(self._times))!r}" if self._times else None
+
+    def finish(self, store: Store) -> None:
+        pair = store.get(COUNTER)
+        if self._forgotten:
+            self.bench.note("writes forgotten")
+        elif (0 if pair is None else int(pair.value)) != len(self._done):
+            raise Violation(f"{pair} after {len(self._done)} writes")
+        elif store.idempotency_key_count() != len(self._done):
+            raise Violation(f"{store.idempotency_key_count()} keys of {len(self._done)} writes")
+        if store.ttls():
+            raise Violation(f"{store.ttls()} should be gone")

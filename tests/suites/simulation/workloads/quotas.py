@@ -1,0 +1,75 @@
+"""Quota workload: limits change while clients write, copy and delete keys under nested prefixes.
+
+- The stored usage equals a count of the keys after every entry.
+- No write increases a usage beyond its limit, and a rejected one changes nothing.
+- A plain write is rejected only if it does not fit, and a delete never is.
+"""
+
+from __future__ import annotations
+
+from kvnode.features import Feature
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.quota import SetQuota
+from kvnode.store.encoding.records import KV, decode_key, key_range
+from kvnode.store.quotas import read_quotas
+from kvnode.store.results import RefusalReason, Refused, Value
+from tests.suites.simulation.bench import Bench, Client
+from tests.suites.simulation.checkers import Violation
+from tests.suites.simulation.workloads.base import Workload
+
+_ROOT = b"quota/"
+_FOLDERS = (_ROOT + b"a/", _ROOT + b"b/")
+_REASONS = (RefusalReason.KEYS_QUOTA, RefusalReason.BYTES_QUOTA)
+
+
+class Quotas(Workload):
+    """Checks the accounting and the enforcement of quotas."""
+
+    name = "quotas"
+    commands = (SetQuota,)
+    weights = (0.0, 0.0, 0.0, 3.0)
+
+    def __init__(self, bench: Bench) -> None:
+        super().__init__(bench)
+        self._values: dict[bytes, bytes] = {}
+
+    def turn(self, client: Client) -> None:
+        rng = client.rng
+        node = rng.choice(self.bench.up())
+        folder, other = rng.sample(_FOLDERS, 2)
+        key = folder + b"%d" % rng.randrange(5)
+        choices: list[Command] = [KvSet(key, bytes(rng.randrange(30)))] * 8
+        choices += [KvDelete(key), KvDeleteTree(folder)]
+        choices.append(KvCopy(folder, other, True, rng.random() < 0.5, True, None, 99, 9999, 99))
+        if node.level >= Feature.QUOTAS.level:
+            limits = rng.choice((None, 2, 5)), rng.choice((None, 60, 150))
+            choices.append(SetQuota(rng.choice((_ROOT, folder)), *limits))
+        self.bench.write(client, node, rng.choice(choices))
+
+    def committed(self, index: int, command: Command, value: Value) -> None:
+        engine, before = self.bench.oracle.engine, self._values
+        after = self._values = dict(
+            decode_key(*row)[:2] for row in engine.scan(*key_range(KV, _ROOT))
+        )
+        for quota in read_quotas(engine):
+            old, new = _usage(before, quota.prefix), _usage(after, quota.prefix)
+            if new != (quota.keys, quota.size):
+                raise Violation(f"{quota} at {index}, but the usage is {new}")
+            for was, now, limit in zip(old, new, (quota.keys_max, quota.bytes_max), strict=True):
+                if limit is not None and now > max(was, limit):
+                    raise Violation(f"{command} at {index} exceeded {quota}")
+        if isinstance(value, Refused) and value.reason in _REASONS:
+            self.bench.note("quota exceeded")
+            if after != before or not isinstance(command, KvSet | KvCopy):
+                raise Violation(f"{command} at {index} returned {value}")
+            if isinstance(command, KvSet):
+                needed = _usage(before | {command.key: command.value}, value.key)
+                if needed[_REASONS.index(value.reason)] <= value.number:
+                    raise Violation(f"{command} at {index} fits, but returned {value}")
+
+
+def _usage(values: dict[bytes, bytes], prefix: bytes) -> tuple[int, int]:
+    sizes = [len(key) + len(value) for key, value in values.items() if key.startswith(prefix)]
+    return len(sizes), sum(sizes)

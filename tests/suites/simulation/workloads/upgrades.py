@@ -1,0 +1,105 @@
+"""Upgrade workload: the feature level follows the oldest member (``kvnode.feature_levels``).
+
+It runs only in mixed-version seeds, where nodes are upgraded and downgraded at any time. Clients
+request a higher level at random nodes. The level may rise only if no member has recently run a
+build below it, and it must reach the highest level that all members support.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from kvnode.errors import KvnodeError, LevelTooLow
+from kvnode.feature_levels import LEVEL
+from kvnode.ports import Done
+from kvnode.raft.types import Entry, NodeId
+from kvnode.replica.codec import encode
+from kvnode.replica.replica import Replica
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.store import Store
+from tests.suites.simulation.bench import Bench, Client
+from tests.suites.simulation.checkers import Violation
+from tests.suites.simulation.workloads.base import Workload
+
+DELAYED_S = 8.0
+"""The longest that a pause, a clogged connection and a slow disk together can delay a decision."""
+_LEVELS = {encode(RaiseLevel(level)): level for level in range(1, LEVEL + 1)}
+
+
+class Upgrades(Workload):
+    """Checks when the feature level is raised."""
+
+    name = "upgrades"
+    commands = (RaiseLevel,)
+    weights = (0.0,)
+
+    def __init__(self, bench: Bench) -> None:
+        super().__init__(bench)
+        swarm = bench.swarm
+        election_s = 2 * swarm.election_ticks * swarm.tick_s / (1 - swarm.clock_spread)
+        is_calm = set(swarm.faults) <= {"version"}
+        self._unnoticed_s = 1.0 + election_s + (0.0 if is_calm else DELAYED_S)
+        """How long a leader's knowledge of a node's version may be stale."""
+        self._inner = bench.invariants.disk_writing
+        bench.invariants.disk_writing = self._writing  # type: ignore[method-assign]
+
+    def _writing(self, node_id: NodeId, entries: Iterable[Entry]) -> None:
+        entries = tuple(entries)
+        for entry in entries:
+            if (level := _LEVELS.get(entry.data)) and level > self.bench.oracle.level():
+                self._check_versions(level, self._removed_before(entry))
+        self._inner(node_id, entries)
+
+    def finish(self, store: Store) -> None:
+        if self.bench.oracle.level() == LEVEL and all(n.build.is_current for n in self.bench.up()):
+            self.bench.note(f"completed the upgrade from {self.bench.swarm.release}")
+
+    def _removed_before(self, entry: Entry) -> set[NodeId]:
+        """Return the members whose removal precedes ``entry``, and so commits whenever it does."""
+        logs = (node.replica.raft.log for node in self.bench.nodes if node.replica is not None)
+        return {
+            removed
+            for log in logs
+            if log.matches(entry.id)
+            for removed in log.membership_at(entry.index).removed
+        }
+
+    def _check_versions(self, level: int, removed: set[NodeId]) -> None:
+        membership = self.bench.invariants.membership
+        members = membership.members if membership is not None else ()
+        names = {member.name for member in members if member.node_id not in removed}
+        for node in self.bench.nodes:
+            since = self.bench.now - node.version_since
+            if node.name in names and node.level < level and since > self._unnoticed_s:
+                raise Violation(
+                    f"level {level} was set while {node.name} runs {node.build.version}"
+                )
+
+    def turn(self, client: Client) -> None:
+        """Request the new feature level, or propose its entry directly."""
+        node = client.rng.choice(self.bench.up())
+        if node.level < LEVEL:
+            self.bench.read(client, node, "level of a released version", _nothing)
+        elif client.rng.random() < 0.5:
+            self.bench.write(client, node, RaiseLevel(LEVEL), self._on_response)
+        else:
+
+            def send(replica: Replica, done: Done[int]) -> None:
+                replica.finalize_upgrade(done)
+
+            self.bench.request(client, node, "finalize", send, self._on_response)
+
+    def _on_response(self, _value: object, error: KvnodeError | None) -> None:
+        self.bench.note("level refused" if isinstance(error, LevelTooLow) else "level asked")
+
+    def missing(self) -> str | None:
+        """Require the level of the oldest member. A dead member may still hold the level back."""
+        started = [node for node in self.bench.nodes if node.life]
+        if not all(node.is_up for node in started):
+            return None
+        level = min(node.level for node in started)
+        return None if self.bench.oracle.level() >= level else f"level {level}"
+
+
+def _nothing(_store: Store) -> None:
+    """Read nothing."""

@@ -1,0 +1,205 @@
+"""Creates the test volumes of a released version: ``python -m tests.suites.upgrades.make_volumes [VERSION]``.
+
+The script writes data to real nodes of that version, stops them, and archives their data directories
+together with their responses. It never changes an existing volume.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import signal
+import subprocess
+import sys
+import tarfile
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from tests.suites.upgrades import released
+from tests.suites.upgrades.compare import differences
+from tests.suites.upgrades.level_one import LevelOneAuthor
+from tests.suites.upgrades.level_three import LevelThreeAuthor
+from tests.suites.upgrades.level_two import LevelTwoAuthor
+from tests.suites.upgrades.volumes import (
+    FOLDER,
+    Author,
+    Record,
+    names,
+    nodes_on,
+    send_request,
+    unpack,
+)
+from tests.support.processes import Cluster, Node, running
+
+COMPACT = "--log-entries-max=20"
+AUTHORS = {
+    "0.1.0": Author,
+    "0.2.0": LevelOneAuthor,
+    "0.3.0": LevelTwoAuthor,
+    "0.4.0": LevelThreeAuthor,
+}
+_INTERRUPTED_RECOVERY = """
+import os, sys
+from kvnode.agent.failure import disaster_recovery
+from kvnode.cli.main import main
+disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
+main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])
+"""
+
+
+async def make(
+    version: str, kind: str, count: int = 1, flags: Sequence[str] = (), *, end: int = signal.SIGKILL
+) -> None:
+    """Create the volume of one node, or those of a cluster in which one node installed a snapshot."""
+    name = f"{version}-{kind}"
+    if name in names():
+        print(f"{name} already exists")
+        return
+    record = Record(
+        version,
+        [*AUTHORS[version].flags, *flags],
+        [f"kvnode-{number}" for number in range(count)],
+        [],
+    )
+    environment = released.environment(version)
+    with tempfile.TemporaryDirectory() as folder:
+        async with running(nodes_on(Path(folder), record, environment)) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            absent = [node for node in cluster.nodes if node is not leader][:1]
+            for node in absent:
+                node.kill()
+            author = AUTHORS[version](cluster, leader)
+            await author.write()
+            if COMPACT in flags:
+                await cluster.until(
+                    lambda: _logged(leader, "log_compacted"), "the log is compacted"
+                )
+            for node in absent:
+                node.start()
+                await cluster.until(
+                    lambda node=node: _logged(node, "snapshot_loaded"), "it has a snapshot"
+                )
+            await cluster.ready()
+            record.exchanges = author.exchanges
+            for node in cluster.nodes:
+                node.signal(end)
+            for node in cluster.nodes:
+                assert node.process is not None
+                node.process.wait(60)
+        if kind == "power-cut":
+            discard_unsynced_data(cluster.nodes[0])
+        archive(cluster.nodes, name)
+    await drop_unstable_headers(name, record)
+    record.save(name)
+    print(f"{name}: {(FOLDER / f'{name}.tar.xz').stat().st_size} bytes")
+
+
+async def drop_unstable_headers(name: str, record: Record) -> None:
+    """Drop recorded headers that change even when the same version restarts at another address."""
+    with tempfile.TemporaryDirectory() as folder:
+        unpack(name, Path(folder))
+        nodes = nodes_on(Path(folder), record, released.environment(record.version))
+        async with running(nodes) as cluster:
+            await cluster.leader()
+            await cluster.ready()
+            if len(nodes) > 1:
+                await cluster.until(
+                    lambda: _has_new_ports(cluster), "the catalog has the new ports"
+                )
+            for exchange in record.exchanges:
+                again = await send_request(cluster, exchange)
+                for header in list(exchange.headers):
+                    if exchange.headers[header] != again.headers.get(header):
+                        print(f"{name}: {exchange.target}: {header} is not stable")
+                        del exchange.headers[header]
+                assert not differences(exchange, again), differences(exchange, again)
+
+
+async def make_snapshot(version: str) -> None:
+    """Save an archive from ``GET /v1/snapshot`` and the responses expected after a restore."""
+    name = f"{version}-snapshot"
+    if name in names():
+        return
+    record = Record(version, list(AUTHORS[version].flags), ["kvnode-0"], [])
+    environment = released.environment(version)
+    with tempfile.TemporaryDirectory() as folder:
+        async with running(nodes_on(Path(folder), record, environment)) as cluster:
+            leader = await cluster.leader()
+            await cluster.ready()
+            author = AUTHORS[version](cluster, leader)
+            await author.write()
+            async with cluster.session.get(f"{leader.url}/v1/snapshot") as response:
+                assert response.status == 200
+                (FOLDER / f"{name}.snap").write_bytes(await response.read())
+            record.exchanges = [
+                exchange for exchange in author.exchanges if exchange.target in author.archived
+            ]
+            for exchange in record.exchanges:  # a restore changes the indexes
+                for header in [name for name in exchange.headers if name.endswith("Index")]:
+                    del exchange.headers[header]
+            record.save(name)
+
+
+def make_recovering(version: str) -> None:
+    """Create a directory of format 3 by interrupting ``operator recover`` on one of three nodes."""
+    name = f"{version}-recovering"
+    if name in names():
+        return
+    record = Record.load(f"{version}-three")
+    (keys,) = (each for each in record.exchanges if each.target == "/v1/kv/?recurse")
+    record.nodes, record.exchanges = [keys.node], [keys]
+    with tempfile.TemporaryDirectory() as folder:
+        unpack(f"{version}-three", Path(folder))
+        (node,) = nodes_on(Path(folder), record, {})
+        command = [sys.executable, "-c", _INTERRUPTED_RECOVERY, node.data]
+        assert subprocess.call(command, env=released.ambient(version)) == 9
+        archive([node], name)
+    record.save(name)
+
+
+async def _has_new_ports(cluster: Cluster) -> bool:
+    servers = json.loads(await cluster.read(cluster.nodes[0], "/v1/catalog/service/consul") or "[]")
+    return {each["ServicePort"] for each in servers} == {node.peer_port for node in cluster.nodes}
+
+
+async def _logged(node: Node, event: str) -> bool:
+    return bool(node.events(event))
+
+
+def discard_unsynced_data(node: Node) -> None:
+    """Empty the storage engine's unsynced write-ahead log, so that the Raft log is replayed."""
+    for journal in node.data.glob("state/*/*.log"):
+        journal.write_bytes(b"")
+
+
+def archive(nodes: Sequence[Node], name: str) -> None:
+    """Archive the data directories without file owners and RocksDB's host-specific info logs."""
+
+    def plain(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        if Path(member.name).name.startswith("LOG"):
+            return None
+        member.uid = member.gid = 0
+        member.uname = member.gname = ""
+        return member
+
+    with tarfile.open(FOLDER / f"{name}.tar.xz", "w:xz", preset=9) as packed:
+        for node in nodes:
+            packed.add(node.data, f"{node.name}/data", filter=plain)
+
+
+async def main(version: str) -> None:
+    FOLDER.mkdir(exist_ok=True)
+    await make(version, "stopped", end=signal.SIGTERM)
+    await make(version, "killed")
+    await make(version, "power-cut")
+    await make(version, "compacted", flags=(COMPACT,))
+    await make(version, "three", 3, (COMPACT,))
+    await make_snapshot(version)
+    if issubclass(AUTHORS[version], LevelTwoAuthor):
+        make_recovering(version)
+
+
+if __name__ == "__main__":
+    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else released.FIRST))

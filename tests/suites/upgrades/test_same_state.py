@@ -1,0 +1,217 @@
+"""Different versions reach the same state when they apply the same log."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+from functools import cache
+from pathlib import Path
+
+import msgpack
+import pytest
+
+from kvnode.replica.codec import encode, stamp_prefix
+from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.kv_counter import KvAdd
+from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.commands.quota import SetQuota
+from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
+from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.records import RELEASE
+from tests.store.random_entries import entries
+from tests.suites.upgrades import released
+
+pytestmark = pytest.mark.integration
+
+APPLIED = Path(__file__).with_name("applied.py")
+SEEDS = 20
+ENTRIES = 400
+
+Log = list[tuple[int, "Command | None"]]
+
+
+def random_log(seed: int) -> Log:
+    """Return random entries, including some kinds that ``tests/store/random_entries.py`` omits.
+
+    That module generates only commands of the first release, because newer ones need a higher feature
+    level.
+    """
+    rng = random.Random(seed)
+    found: Log = []
+    for index, other in entries(seed, ENTRIES):
+        command = other
+        kind = rng.random() if index > 3 else 1.0
+        if kind < 0.05:
+            command = KvAdd(b"a/%d" % rng.randrange(12), rng.randrange(-9, 9), None, 0)
+        elif kind < 0.08:
+            command = EventFire(f"{index:036}", "deploy", b"payload")
+        elif kind < 0.1:
+            command = AutopilotSet(True, index, 250, 0, 10**9, "", False, "", None)
+        found.append((index, command))
+    return found
+
+
+def large_log(keys: int, history_bytes: int) -> Log:
+    """Return a log that copies, moves and deletes large trees, and releases many locks at once."""
+    session = f"{1:036}"
+    first: list[Command] = [
+        TrimHistory(0, True, history_bytes),
+        SessionCreate(session, "", "n1", 10**9, 1, "", 0, (), ()),
+        *(
+            KvSet(b"a/%05d" % number, b"%d" % number * 9)
+            for number in range(0, 60_000, 60_000 // keys)
+        ),
+        *(KvLock(b"held/%05d" % number, b"", session) for number in range(keys // 10)),
+        KvCopy(b"a/0", b"b/0", True, False, False, None, keys, 1 << 30, 99),
+        KvCopy(b"a/1", b"c/1", True, True, False, None, keys, 1 << 30, 99),
+        KvDeleteTree(b"a/"),
+        SessionDestroy(session),
+        KvDeleteTree(b""),
+        KvSet(b"after", b"all"),
+    ]
+    return list(enumerate(first, 1))
+
+
+def level_one() -> Log:
+    """Return commands that 0.2.0 added, and records that it accepted but that exceed current limits."""
+    tags = tuple(f"tag-{number}" for number in range(5000))
+    service = Service("n1", "web", "w" * 5000, tags, meta=(("k", "v" * 70_000),))
+    checks = tuple(
+        Check(
+            "n1",
+            f"check-{number}",
+            "c",
+            service_id="web",
+            definition=CheckDefinition(tcp_use_tls=True),
+        )
+        for number in range(100)
+    )
+    reserved = Check("n1", "_node_maintenance", "c", service_id="web")
+    commands: list[Command] = [
+        RaiseLevel(1),
+        AclWrite(0, (AclPut("policy", "p", b"{}"),)),
+        Permitted(2, KvSet(b"a", b"permitted")),
+        AclWrite(2, (AclPut("query", "q", b"{}"),)),
+        Permitted(2, KvSet(b"a", b"checked before the query was written")),
+        AclWrite(2, (), (("policy", "p"),)),
+        AclWrite(4, (), (("policy", "p"),)),
+        Register("n1", Node("", "n1", "192.0.2.1"), service, checks),
+        Register("n1", None, service._replace(tags=tags * 2), (reserved,)),
+        Txn((TxnOp(Verb.SET, b"", record=AnyRecord(service=service)), TxnOp(Verb.GET_TREE, b"")), 1 << 20),
+        Txn((TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b"")), 1),
+        SessionCreate(f"{1:036}", "s" * 66_000, "n1", 10**9, 1, "", 0, (), ()),
+    ]  # fmt: skip
+    return list(enumerate(commands, 1))
+
+
+def level_two(seed: int) -> Log:
+    """Return a random log at feature level 2, in which some entries are commands that 0.3.0 added."""
+    rng = random.Random(seed)
+    check = Check("n1", "c", "c", definition=CheckDefinition(grpc="a:1", grpc_use_tls=True))
+    operations = (TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b""))
+    log: Log = [(1, RaiseLevel(2))]
+    for index, command in random_log(seed)[1:]:
+        key = b"a/%d" % rng.randrange(12)
+        added = (
+            PurgeHistory(key),
+            PurgeHistory(key[:3], True),
+            RecordBackup(index),
+            Permitted(index - 1, KvSet(key, b"signed"), b"a" * 16),
+            Txn(operations, 200, hidden=((b"a/", b"a0"),)),
+            Register("n1", Node("", "n1", "192.0.2.1"), None, (check,)),
+        )
+        log.append((index, rng.choice(added) if rng.random() < 0.15 else command))
+    return log
+
+
+def level_three(seed: int) -> Log:
+    """Return a random log at feature level 3, in which quotas count keys and reject some writes."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(3))]
+    for index, command in level_two(seed)[1:]:
+        prefix = rng.choice((b"", b"a/", b"a/1", b"b"))
+        quota = SetQuota(prefix, rng.choice((None, 3, 99)), rng.choice((None, 200, 1 << 20)))
+        log.append((index, quota if rng.random() < 0.05 else command))
+    return log
+
+
+def large_release(keys: int, history_bytes: int) -> Log:
+    """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
+    session = f"{1:036}"
+    commands: list[Command] = [
+        RaiseLevel(3),
+        TrimHistory(0, True, history_bytes),
+        SetQuota(b"held/", keys, 1 << 30),
+        SessionCreate(session, "", "n1", 10**9, RELEASE, "", 0, (), ()),
+        *(
+            KvLock(b"held/%05d" % number, b"%05d" % number * 2000, session)
+            for number in range(keys)
+        ),
+        SessionDestroy(session),
+        KvSet(b"held/00000", b"after"),
+    ]
+    return list(enumerate(commands, 1))
+
+
+def encoded(log: Log, level: int) -> list[bytes | None]:
+    """Encode the entries of a log. From level 2 on, each starts with the leader's time."""
+    return [
+        None
+        if command is None
+        else (stamp_prefix(index // 3) if level >= 2 else b"") + encode(command)
+        for index, command in log
+    ]
+
+
+@pytest.fixture(scope="module", params=[6_000, pytest.param(60_000, marks=pytest.mark.soak)])
+def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
+    """Store the logs of each feature level in a file. The parameter is the size of the large tree."""
+    rng = random.Random(0)
+    sizes = [rng.randint(1, 40) for _ in range(ENTRIES)]
+    keys = request.param
+    first = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
+    first += [(f"long {size}", [999] * keys, large_log(keys, size)) for size in (200_000, 1 << 30)]
+    third = [(f"level 2, seed {seed}", sizes, level_two(seed)) for seed in range(SEEDS // 2)]
+    fourth = [(f"level 3, seed {seed}", sizes, level_three(seed)) for seed in range(SEEDS // 2)]
+    fourth += [
+        (f"release {size}", [999] * keys, large_release(keys // 10, size))
+        for size in (200_000, 1 << 30)
+    ]
+    files = []
+    for level, chosen in enumerate((first, [("level 1", sizes, level_one())], third, fourth)):
+        packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
+        files.append(tmp_path_factory.mktemp("logs") / "logs")
+        files[level].write_bytes(msgpack.packb(packed))
+    return files
+
+
+@cache
+def outcomes(tree: Path, logs: Path) -> list[str]:
+    environment = released.ambient() | {"PYTHONPATH": str(tree)}
+    done = subprocess.run(
+        [sys.executable, APPLIED, logs],
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr
+    return done.stdout.splitlines()
+
+
+@pytest.mark.parametrize("version", released.versions())
+def test_a_log_gives_the_same_results_records_and_digests(version: str, logs: list[Path]) -> None:
+    """Otherwise a member would be considered corrupt during an upgrade, and would stop."""
+    files = logs[: released.level_of(version) + 1]
+    before = [line for file in files for line in outcomes(released.tree(version), file)]
+    now = [line for file in files for line in outcomes(released.ROOT, file)]
+    assert len(now) > 20
+    assert now == before
