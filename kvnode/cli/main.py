@@ -53,7 +53,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
         with signals.held():
             from kvnode.cli.commands import agent
 
-            sys.exit(agent.run(words[1:]))
+            sys.exit(agent.run(words[1:], as_consul=program == "consul"))
     if words[:1] in (["version"], ["--version"], ["-version"], ["-v"]):
         sys.stdout.write(version_text(program, words[1:]))
         sys.exit(0)

@@ -13,6 +13,7 @@ from kvnode.config.definitions import Definition, take_definitions
 from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
 from kvnode.config.files import find_files, parse_document, read_document
 from kvnode.config.flags import read_flags
+from kvnode.config.invocation import AS_KVNODE, Invocation
 from kvnode.config.misspellings import intended_setting, widens_access
 from kvnode.config.notices import Findings, Notice, UnknownName
 from kvnode.config.protections import FileValue, check_protections, has_peer_tls
@@ -55,12 +56,15 @@ _SERVICE_LINK_VALUE = re.compile(r"(tcp|udp|sctp)://")
 _SERVICE_LINK_NAME = re.compile(r"KVNODE_(.*_)?(SERVICE_(HOST|PORT.*)|PORT(_\d+_.*)?)")
 
 
-def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
+def load(
+    argv: Sequence[str], environ: Mapping[str, str], invocation: Invocation = AS_KVNODE
+) -> LoadedConfig:
     """Load all settings. The order of precedence is flags, environment variables, files, defaults.
 
     Args:
         argv: The arguments after ``kvnode agent``, as ``--flag value`` or Consul's ``-flag=value``.
         environ: The environment.
+        invocation: How the process was invoked.
 
     Returns:
         A validated ``Config``, with notices about ignored options.
@@ -68,7 +72,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
     Raises:
         SettingError: The settings are invalid. Each line of the message names a value and its source.
     """
-    loaded, errors = load_with_errors(argv, environ)
+    loaded, errors = load_with_errors(argv, environ, invocation)
     if not errors and not loaded.config.data_dir and not loaded.config.dev:
         errors = ["--data-dir: required (or use --dev for a temporary node)"]
     if errors:
@@ -77,7 +81,7 @@ def load(argv: Sequence[str], environ: Mapping[str, str]) -> LoadedConfig:
 
 
 def load_with_errors(
-    argv: Sequence[str], environ: Mapping[str, str]
+    argv: Sequence[str], environ: Mapping[str, str], invocation: Invocation = AS_KVNODE
 ) -> tuple[LoadedConfig, list[str]]:
     """Return the valid part of the settings with all errors. Unlike ``load``, require no data directory.
 
@@ -95,7 +99,7 @@ def load_with_errors(
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _apply_domain(given)
-    config = _with_implied_defaults(given)
+    config = _with_implied_defaults(given | {"stands_in_for_consul": invocation.as_consul})
     if "tls_verify_clients" not in {*variables, *flags, *keys}:
         config = _exempt_plain_http(config, notices)
     findings.errors += _conflicts(config, given)

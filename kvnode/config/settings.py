@@ -866,12 +866,19 @@ class Config:
         bounds=(0, 64 * _GIB),
     )
 
+    # The remaining fields are derived by ``load``, and cannot be set.
+    stands_in_for_consul: bool = False
+    """Whether the node was started in place of a Consul agent, and therefore follows Consul's defaults:
+    under the name ``consul``, or by the image's entry point with Consul's flags or files.
+    """
+
     @classmethod
     def of(cls, config: Config, **own: Any) -> Self:
         """Copy all settings from ``config`` into a subclass, whose additional fields are given in
         ``own``.
         """
-        return cls(**({name: getattr(config, name) for name in SETTINGS} | own))
+        values = {field.name: getattr(config, field.name) for field in dataclasses.fields(Config)}
+        return cls(**(values | own))
 
 
 def _declared() -> Mapping[str, Setting]:
@@ -885,6 +892,7 @@ def _declared() -> Mapping[str, Setting]:
                 **field.metadata,
             )
             for field in dataclasses.fields(Config)
+            if field.metadata
         }
     )
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from kvnode.config import LoadedConfig, SettingError, load
 from kvnode.config.documentation import flags_help
+from kvnode.config.invocation import Invocation
 
 _HELP = """\
 Usage: kvnode agent [FLAGS]
@@ -26,7 +27,7 @@ Examples:
 """
 
 
-def run(argv: Sequence[str]) -> int:
+def run(argv: Sequence[str], *, as_consul: bool = False) -> int:
     """Run a node with the settings from ``argv``, the environment and files. Return the exit code."""
     if any(word in ("-h", "--help", "-help") for word in argv):
         sys.stdout.write(_HELP + flags_help())
@@ -37,7 +38,7 @@ def run(argv: Sequence[str]) -> int:
         return 2
 
     def read() -> LoadedConfig:
-        return load(argv, os.environ)
+        return load(argv, os.environ, Invocation(as_consul))
 
     try:
         loaded = read()
