@@ -190,8 +190,8 @@ def _quorum_problems(total: int, voters: list[Pod], leader: str) -> Iterator[Pro
     if not total:
         summary = "This node does not belong to a cluster yet."
         action = (
-            "Start all --bootstrap-expect nodes. Check --retry-join, the peer port, and that they share "
-            "the CA and the peer secret."
+            "Start all --bootstrap-expect nodes. If they run, the log event cluster_awaited says why. "
+            "Check --retry-join, the peer port, and that they share the CA and the peer secret."
         )
     elif up >= quorum:
         summary = "There is no leader, although a majority of the voters is reachable."

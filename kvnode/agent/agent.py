@@ -31,7 +31,7 @@ from kvnode.agent.settings import (
     resolver,
     volume_bytes,
 )
-from kvnode.agent.startup.bootstrap import decide_bootstrap
+from kvnode.agent.startup.bootstrap import BootstrapDecision, decide_bootstrap
 from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.startup.heal_corruption import heal
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
@@ -170,11 +170,11 @@ class Agent:
                 if self._process.stop.is_set():
                     return 0
                 disk = await self._open_disk(progress)
-                expect, ruled_out = self._decide_bootstrap(disk.data_dir)
+                bootstrap = self._decide_bootstrap(disk.data_dir)
                 files = file_bounds(raise_file_limit())
-                transport = self._build_transport(disk, security, files, expect)
+                transport = self._build_transport(disk, security, files, bootstrap.expect)
                 api = self._build_kubernetes_client()
-                replica = self._build_replica(disk, transport, api, expect, ruled_out)
+                replica = self._build_replica(disk, transport, api, bootstrap)
                 self._access = AccessControl.if_enabled(replica, self._config)
                 monitors = self._build_monitors(replica, security, files)
                 http = self._build_http(disk, replica, transport, security, files, monitors)
@@ -282,8 +282,7 @@ class Agent:
         disk: _Disk,
         transport: TcpTransport,
         api: ApiServer | None,
-        expect: int,
-        ruled_out: str,
+        bootstrap: BootstrapDecision,
     ) -> Replica:
         config, loop, stack = self._config, self._loop, self._stack
         data_dir, worker, journal, recovered, snapshots = disk
@@ -292,7 +291,10 @@ class Agent:
         stack.callback(sweeper.close)  # idempotent; covers a replica that fails to start
         replica = Replica(
             settings=ReplicaSettings.of(
-                config, bootstrap_expect=expect, no_bootstrap_reason=ruled_out
+                config,
+                bootstrap_expect=bootstrap.expect,
+                no_bootstrap_reason=bootstrap.refusal,
+                pledges_without_expect=bootstrap.pledges_without_expect,
             ),
             identity=data_dir.identity_store(worker),
             recovered=recovered,
@@ -427,18 +429,18 @@ class Agent:
     async def _keep_running(self, work: Coroutine[Any, Any, None], name: str) -> None:
         await self._stack.enter_async_context(background(work, name))
 
-    def _decide_bootstrap(self, data_dir: DataDir) -> tuple[int, str]:
+    def _decide_bootstrap(self, data_dir: DataDir) -> BootstrapDecision:
         """Call ``decide_bootstrap``, and log its decision and the data directory's warnings."""
-        expect, ruled_out = decide_bootstrap(
+        decision = decide_bootstrap(
             self._config, os.environ, socket.gethostname(), set_aside=not data_dir.may_bootstrap
         )
-        if ruled_out:
-            _LOG.warning("founding_ruled_out", reason=ruled_out, path=data_dir.path)
+        if decision.refusal:
+            _LOG.warning("founding_ruled_out", reason=decision.refusal, path=data_dir.path)
         for warning in data_dir.warnings:
             _LOG.warning("directory_noted", detail=warning)
         if data_dir.set_aside:
             _LOG.warning("data_set_aside", path=data_dir.set_aside)
-        return expect, ruled_out
+        return decision
 
     async def heal(self, error: CorruptLog) -> bool:
         """Quarantine corrupt data after ``run`` has failed, if that is safe. A signal cancels the

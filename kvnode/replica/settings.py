@@ -15,6 +15,8 @@ class ReplicaSettings(Config):
 
     no_bootstrap_reason: str = ""
     """Why ``bootstrap_expect`` is 0 although the operator set it. Otherwise empty."""
+    pledges_without_expect: bool = False
+    """Whether this server, which has no ``bootstrap_expect``, counts towards that of another one."""
     read_index_timeout_s: float = 2.0
     """How long a follower waits for a read index from the leader before it retries."""
     waiting_requests_max: int = 20_000

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from kvnode.agent.startup.bootstrap import decide_bootstrap
@@ -12,7 +14,7 @@ POD = {"KUBERNETES_SERVICE_HOST": "10.0.0.1"}
 
 def expect(name: str, *, pod: bool = True, aside: bool = False, **settings: object) -> int:
     config = Config(node_name=name, **{"bootstrap_expect": 3, **settings})  # type: ignore[arg-type]
-    found, why = decide_bootstrap(config, POD if pod else {}, name, set_aside=aside)
+    found, why, _ = decide_bootstrap(config, POD if pod else {}, name, set_aside=aside)
     assert bool(why) == (found == 0 < config.bootstrap_expect)
     return found
 
@@ -52,3 +54,21 @@ def test_read_replica_and_node_with_quarantined_data_never_bootstrap() -> None:
 
 def test_node_without_bootstrap_expect_logs_no_reason() -> None:
     assert decide_bootstrap(Config(read_replica=True), POD, "kv-9", set_aside=True).refusal == ""
+
+
+def test_server_without_bootstrap_expect_pledges_only_in_place_of_consul() -> None:
+    def pledges(
+        host: str = "b", *, pod: bool = False, aside: bool = False, **settings: Any
+    ) -> bool:
+        config = Config(node_name="b", **{"stands_in_for_consul": True, **settings})
+        decision = decide_bootstrap(config, POD if pod else {}, host, set_aside=aside)
+        return decision.pledges_without_expect
+
+    assert pledges()
+    assert pledges("server-2")
+    assert pledges("consul-7d4b9c6f5-x7k2p", pod=True)
+    assert not pledges(stands_in_for_consul=False)
+    assert not pledges(read_replica=True)
+    assert not pledges(aside=True)
+    assert not pledges("consul-2", pod=True)
+    assert not pledges(kubernetes_statefulset="kv")

@@ -25,6 +25,8 @@ class BootstrapDecision(NamedTuple):
     """The number of nodes that bootstrap the cluster, including this one. 0 means that it only joins."""
     refusal: str
     """The reason for overruling ``--bootstrap-expect``, for the log. Empty if it was not overruled."""
+    pledges_without_expect: bool = False
+    """Whether a server without ``--bootstrap-expect`` counts towards that of another one, as in Consul."""
 
 
 def decide_bootstrap(
@@ -40,7 +42,11 @@ def decide_bootstrap(
     """
     expect = config.bootstrap_expect
     if not expect:
-        return BootstrapDecision(0, "")
+        is_in_statefulset = config.kubernetes_statefulset or (
+            "KUBERNETES_SERVICE_HOST" in environ and _POD.fullmatch(host_name)
+        )
+        is_excluded = config.read_replica or set_aside or is_in_statefulset
+        return BootstrapDecision(0, "", config.stands_in_for_consul and not is_excluded)
     if config.read_replica:
         return BootstrapDecision(0, "a read replica does not bootstrap a cluster")
     if set_aside:

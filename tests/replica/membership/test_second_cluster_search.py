@@ -204,7 +204,7 @@ def test_wrong_address_on_one_side_is_only_reported() -> None:
     assert "other0" in cluster.machines[0].replica.status().reason
 
 
-@fails_with(SecondClusterSearch._on_pod, " and not _is_misdirected(address, hello.address)", "")
+@fails_with(SecondClusterSearch._is_listed, " and not _is_misdirected(address, hello.address)", "")
 def test_outdated_dns_record_stops_no_node() -> None:
     cluster = Cluster(1).found()
     n0, (other,) = cluster.machines[0], second_cluster(cluster, 1, writes=9)

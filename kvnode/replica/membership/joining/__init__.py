@@ -1,7 +1,8 @@
 """How a node finds its cluster and becomes a member, and what keeps it out of the wrong one.
 
 - ``formation``: an empty node bootstraps a cluster or joins one. ``bootstrap`` decides which node
-  bootstraps, and ``manual_joins`` holds the addresses passed to ``/agent/join``.
+  bootstraps, and ``manual_joins`` holds the addresses passed to ``/agent/join``. ``join_graph`` finds
+  further nodes through the addresses of others.
 - ``admission``: handles join requests. ``peers``: which nodes to stay connected to.
 - ``rollback``: detects and rejects nodes that run on an old copy of their volume.
 - ``second_cluster_search``: searches for another cluster. ``yield_rule`` decides which one keeps serving,

@@ -6,7 +6,7 @@ import hashlib
 import json
 import re
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from kvnode.ports import Hello
@@ -15,6 +15,31 @@ from kvnode.replica.codec import encode
 from kvnode.store.commands.cluster import RaiseLevel
 
 FIRST_TERM: Final = Term(1)
+NEIGHBORS_MAX: Final = 1024
+"""The most callers that a node remembers, and the most nodes that it finds through others."""
+
+
+class Neighbors(NamedTuple):
+    """An empty node's place in the graph of join addresses; see ``join_graph``."""
+
+    is_server: bool
+    may_pledge: bool
+    """Whether the node gives a pledge although it has no ``bootstrap_expect``."""
+    listed: tuple[str, ...]
+    callers: tuple[str, ...]
+    doubt: str
+    """Why the node may be connected to an existing cluster, as a predicate for a message, or empty."""
+
+    @staticmethod
+    def parse(payload: Any) -> Neighbors | None:
+        """Parse the last field of a ``who`` response, or return None if it is malformed."""
+        match payload:
+            case (bool(is_server), bool(may_pledge), [*listed], [*callers], str(doubt), *_):
+                if all(isinstance(address, str) for address in (*listed, *callers)):
+                    return Neighbors(is_server, may_pledge, (*listed,), (*callers,), doubt)
+                return None
+            case _:
+                return None
 
 
 class WhoResponse(NamedTuple):
@@ -25,6 +50,8 @@ class WhoResponse(NamedTuple):
     """Whether the node has neither a log nor a cluster id."""
     pledged_to: str
     """The cluster id in the node's pledge, or empty."""
+    neighbors: Neighbors | None = None
+    """None unless they were requested, and the node is empty and newer than 0.4.0."""
 
     @staticmethod
     def parse(hello: Hello, payload: Any) -> WhoResponse | None:
@@ -32,6 +59,8 @@ class WhoResponse(NamedTuple):
         match payload:
             case (bool(empty), str(pledged_to)):
                 return WhoResponse(hello, empty, pledged_to)
+            case (bool(empty), str(pledged_to), neighbors):
+                return WhoResponse(hello, empty, pledged_to, Neighbors.parse(neighbors))
             case _:
                 return None
 
@@ -102,25 +131,68 @@ def initial_members(
     own: Member, expect: int, responses: Sequence[WhoResponse]
 ) -> tuple[Member, ...] | str:
     """Return the initial members, including ``own``, if ``own`` should bootstrap; else the reason to
-    wait.
+    wait. The responses are from this node's own addresses.
     """
+    servers = _servers(own, expect, responses, lambda response: bool(response.hello.expect))
+    if isinstance(servers, str):
+        return servers
+    if servers[0].node_id != own.node_id:
+        return f"waiting for {servers[0].name} to bootstrap"
+    return tuple(sorted(servers[:expect]))
+
+
+def connected_members(
+    own: Member, expect: int, responses: Sequence[WhoResponse], doubt: str
+) -> tuple[Member, ...] | str:
+    """Like ``initial_members``, for the responses and the doubt that ``JoinGraph.explore`` reports.
+
+    All servers must pledge, even more than ``expect``. Otherwise the rest could bootstrap as well.
+    """
+    responses = [each for each in responses if each.empty]  # the others are a doubt
+    servers = _servers(own, expect, responses, _may_pledge)
+    if isinstance(servers, str):
+        excluded = {
+            each.hello.name
+            for each in responses
+            if each.neighbors is not None and each.neighbors.is_server and not _may_pledge(each)
+        }
+        if not excluded:
+            return servers
+        return f"{servers}; not counted without --bootstrap-expect: {', '.join(sorted(excluded))}"
+    candidates = {own.node_id, *(each.hello.node_id for each in responses if each.hello.expect)}
+    first = next(server for server in servers if server.node_id in candidates)
+    if first.node_id != own.node_id:
+        return f"waiting for {first.name} to bootstrap"
+    if doubt:
+        return f"found {len(servers)} servers, but a cluster may already exist: {doubt}"
+    return tuple(sorted(servers))
+
+
+def _may_pledge(response: WhoResponse) -> bool:
+    neighbors = response.neighbors
+    return bool(response.hello.expect) or (neighbors is not None and neighbors.may_pledge)
+
+
+def _servers(
+    own: Member,
+    expect: int,
+    responses: Sequence[WhoResponse],
+    counts: Callable[[WhoResponse], bool],
+) -> list[Member] | str:
+    """Return at least ``expect`` servers in the order of their names, or the reason to wait."""
     found = {own.name: own}
-    for hello, empty, _ in responses:
-        if hello.node_id == own.node_id:
+    for response in responses:
+        hello = response.hello
+        if hello.node_id == own.node_id or (response.empty and not counts(response)):
             continue
-        if empty and not hello.expect:
-            continue  # this node only joins an existing cluster and cannot pledge
-        if not empty or hello.expect != expect:
+        if not response.empty or hello.expect not in (0, expect):
             return f"{hello.name} holds data or expects {hello.expect} nodes, not {expect}"
         member = Member(hello.node_id, hello.name, hello.address)
         if found.setdefault(hello.name, member).node_id != hello.node_id:
             return f"two nodes are named {hello.name}"
-    chosen = sorted(found.values(), key=lambda member: by_ordinal(member.name))[:expect]
-    if len(chosen) < expect:
+    if len(found) < expect:
         return f"found {len(found)} of {expect} expected nodes"
-    if chosen[0].node_id != own.node_id:
-        return f"waiting for {chosen[0].name} to bootstrap"
-    return tuple(sorted(chosen))
+    return sorted(found.values(), key=lambda member: by_ordinal(member.name))
 
 
 def by_ordinal(name: str) -> list[tuple[int, int, str]]:

@@ -8,6 +8,8 @@ to each:
   sorts first, it bootstraps. Each node first makes a durable *pledge* to join this cluster and no
   other, and the first log entry is written only after all have pledged. Two nodes that discovered
   overlapping sets of peers can therefore never both succeed.
+- Otherwise it looks further, along the join addresses of other nodes (``join_graph``). It joins a cluster
+  that lists it, or bootstraps if the whole graph responds and is empty (RC-85).
 - Otherwise it waits and retries. Discovery only supplies addresses; it decides nothing.
 
 A pledge is released only when the bootstrapper's response shows that the cluster was never created.
@@ -27,9 +29,11 @@ from kvnode.replica.membership.joining.bootstrap import (
     Pledge,
     WhoResponse,
     cluster_id_of,
+    connected_members,
     first_entries,
     initial_members,
 )
+from kvnode.replica.membership.joining.join_graph import JoinGraph
 from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S, ManualJoins
 from kvnode.replica.membership.joining.peers import PeerFinder, join_request, own_pledge
 from kvnode.replica.membership.operation.addresses import AddressBook
@@ -37,7 +41,6 @@ from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX
 
-WHO: Final = PeerMethod("who", Audience.NEWCOMERS)
 PLEDGE: Final = PeerMethod("pledge", Audience.NEWCOMERS, str | None)
 
 
@@ -71,7 +74,7 @@ class Formation:
         self._peers = peers
         self._manual_joins = manual_joins
         self._discover = discover
-        self._tried = tried
+        self._graph = JoinGraph(node, tried)
         self._write_first = write_first
         self._busy = False
         self._adopting = False
@@ -82,9 +85,9 @@ class Formation:
         """Number of identity writes in progress. ``own_pledge`` does not reflect them yet."""
         self._saved = 0
         """Total number of identity writes started."""
+        self._saved_before_round = 0
         self.reason = "looking for peers"
         """The reason that the node is waiting, as a message for operators."""
-        node.serve(WHO, self.serve_who)
         node.serve(PLEDGE, self.serve_pledge)
 
     def may_start_over(self, removed_by: str) -> bool:
@@ -116,6 +119,11 @@ class Formation:
     def _is_finished(self) -> bool:
         return self._adopting or bool(self._node.cluster_id) or self._node.stopped
 
+    @property
+    def _is_outdated(self) -> bool:
+        """Whether the round's responses predate a change of this node's pledge."""
+        return bool(self._saves) or self._saved != self._saved_before_round
+
     def _wait(self, reason: str = "") -> None:
         """Schedule the next round, and update ``reason`` if one is given."""
         self.reason = reason or self.reason
@@ -133,10 +141,8 @@ class Formation:
         self._busy = True
         if self._node.settings.has_discovery:
             self._discover(self._discovered)
-        elif self._manual_joins.addresses:
-            self._discovered([], None)
         else:
-            self._decide([], queried=0)
+            self._discovered([], None)
 
     def _discovered(self, addresses: list[str] | None, error: KvnodeError | None) -> None:
         if error is not None:
@@ -146,33 +152,21 @@ class Formation:
             self._book.learn_seeds(wanted)
         pledge = own_pledge(self._node)
         pledged = [member.address for member in pledge.members] if pledge is not None else []
-        wanted = list(dict.fromkeys((*wanted, *self._manual_joins.addresses, *pledged)))
-        if not wanted:
-            self._wait("" if error is not None else "discovery returned no addresses yet")
-            return
-        responses: list[WhoResponse] = []
-        saved_before = self._saved
-        missing = len(wanted)
+        listed = list(dict.fromkeys((*wanted, *self._manual_joins.addresses)))
+        has_discovery = self._node.settings.has_discovery
+        queried = len({*listed, *pledged})
+        self._saved_before_round = self._saved
 
-        def on_response(
-            address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None
-        ) -> None:
-            nonlocal missing
-            missing -= 1
-            self._tried(address, "" if error is None else str(error))
-            found = WhoResponse.parse(*value) if value is not None else None
-            if found is not None:
-                responses.append(found)
-            if missing == 0 and (self._saves or self._saved != saved_before):
-                # The responses predate a change of this node's pledge, so ask again.
+        def on_responses(responses: list[WhoResponse]) -> None:
+            if has_discovery and not queried:
+                self._wait("" if error is not None else "discovery returned no addresses yet")
+            elif self._is_outdated:
                 self._wait()
-            elif missing == 0:
-                self._decide(responses, queried=len(wanted))
+            else:
+                self._decide(responses, queried)
 
-        for address in wanted:
-            self._node.transport.request_address(
-                address, WHO.name, None, QUERY_TIMEOUT_S, partial(on_response, address)
-            )
+        is_complete = bool(addresses) or not has_discovery
+        self._graph.query_listed(listed, pledged, on_responses, is_complete=is_complete)
 
     def _decide(self, responses: list[WhoResponse], queried: int) -> None:
         """Join, bootstrap or wait, once every address has responded or failed."""
@@ -180,7 +174,7 @@ class Formation:
             return
         own, settings = self._node.own_member(), self._node.settings
         pledge = own_pledge(self._node)
-        for hello, _, _ in responses:
+        for hello, *_ in responses:
             their_cluster, node_id = hello.cluster_id, hello.node_id
             if (
                 their_cluster
@@ -194,15 +188,46 @@ class Formation:
                 self._save("", "", self._wait)
             else:
                 self._wait(f"pledged to a cluster that {pledge.bootstrapper_name} is bootstrapping")
-        elif not settings.bootstrap_expect:
-            reason = settings.no_bootstrap_reason or "not configured to bootstrap one"
-            self._wait(f"no cluster found among {queried} addresses; {reason}")
+            return
+        expect = settings.bootstrap_expect
+        found = initial_members(own, expect, responses) if expect else ""
+        if isinstance(found, str):
+            self._graph.explore(responses, partial(self._decide_by_graph, queried))
         else:
-            found = initial_members(own, settings.bootstrap_expect, responses)
-            if isinstance(found, str):
-                self._wait(found)
+            self._bootstrap(found)
+
+    def _decide_by_graph(self, queried: int, responses: list[WhoResponse], doubt: str) -> None:
+        """Join, bootstrap or wait, after this node's own addresses have led to neither (RC-85)."""
+        if self._is_finished:
+            return
+        graph, settings = self._graph, self._node.settings
+        if self._is_outdated:
+            self._wait()
+            return
+        if (inviter := graph.inviter(responses)) is not None:
+            if graph.has_settled(inviter.cluster_id):
+                self._join(inviter)
             else:
-                self._bootstrap(found)
+                self._wait(
+                    f"about to join the cluster of {inviter.name}, which contacted this node"
+                )
+            return
+        found: tuple[Member, ...] | str
+        if expect := settings.bootstrap_expect:
+            found = connected_members(self._node.own_member(), expect, responses, doubt)
+        else:
+            reason = settings.no_bootstrap_reason or "not configured to bootstrap one"
+            found = f"no cluster found among {queried} addresses; {reason}"
+        if isinstance(found, str):
+            graph.has_settled(None)
+            self._wait(found)
+            return
+        # A restarted server has forgotten its callers, so the wait begins again.
+        boots = {each.hello.node_id: each.hello.boot for each in responses}
+        if graph.has_settled(tuple((member, boots.get(member.node_id)) for member in found)):
+            self._bootstrap(found)
+        else:
+            self._wait(f"found {len(found)} servers; about to bootstrap unless a cluster appears")
 
     # -- bootstrapping ------------------------------------------------------------------------------
 
@@ -251,18 +276,14 @@ class Formation:
             entries = first_entries(pledge.members, level)
             self._write_first(entries, lambda: self._adopt(pledge.cluster_id))
 
-    def serve_who(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
-        """Handle ``who``: report whether this node is empty and which cluster it has pledged to."""
-        pledge = own_pledge(self._node)
-        done([self._node.is_empty, pledge.cluster_id if pledge else ""], None)
-
     def serve_pledge(self, sender: Hello, text: str | None, done: Done[Any]) -> None:
         """Handle a request for this node's pledge. Responds with True only after the pledge is durable."""
         try:
             pledge = Pledge.decode(text) if text else None
         except ValueError:
             pledge = None
-        expect = self._node.settings.bootstrap_expect
+        settings = self._node.settings
+        expect = settings.bootstrap_expect
         current_pledge = own_pledge(self._node)
         if (
             pledge is None
@@ -270,8 +291,8 @@ class Formation:
             or self._joining
             or not self._node.is_empty
             or sender.node_id != pledge.bootstrapper
-            or sender.expect != expect
-            or len(pledge.members) != expect
+            or not (sender.expect == expect or (not expect and settings.pledges_without_expect))
+            or not 0 < sender.expect <= len(pledge.members)
             or self._node.raft.id not in {m.node_id for m in pledge.members}
             # The same bootstrapper may retry, because it has not created the cluster of the old pledge.
             or (current_pledge is not None and current_pledge.bootstrapper != pledge.bootstrapper)

@@ -16,6 +16,7 @@ from kvnode.net.addresses import is_ip
 from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
+from kvnode.replica.membership.joining.join_graph import WHO, WhoRequest
 from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.membership.operation.addresses import AddressBook
@@ -200,8 +201,10 @@ class SecondClusterSearch:
         known = self._rivals.pop(address, None)
         if not are_different(hello.cluster_id, node.cluster_id):
             self._owners[address] = hello.node_id
+            if not hello.cluster_id:
+                self._call_empty_node(address, hello)
             return
-        is_listed = address in self._seeds and not _is_misdirected(address, hello.address)
+        is_listed = self._is_listed(address, hello)
         if not is_listed and not is_related(hello.cluster_id, node.cluster_id):
             return  # a stranger has taken over the address of a member
         self._rivals[address] = _Rival(hello, is_listed)
@@ -210,6 +213,23 @@ class SecondClusterSearch:
             if self._election_from is not None and not node.is_read_replica:
                 self._election_from = node.scheduler.time()  # a partition may just have healed
         self._query(address, STANDING.name, tuple(self._standing(hello)), self._on_standing)
+
+    def _call_empty_node(self, address: str, hello: Hello) -> None:
+        """Let an empty node know this cluster if it is listed, or has a member's name and address (RC-85).
+
+        Pods find each other without this, and their addresses are quickly reused by other clusters.
+        """
+        node = self._node
+        if node.settings.kubernetes_statefulset or node.settings.join_srv:
+            return
+        if self._is_listed(address, hello) or self._is_member(address, hello):
+            request = tuple(WhoRequest(is_caller=True, wants_neighbors=False))
+            node.transport.request_address(
+                address, WHO.name, request, QUERY_TIMEOUT_S, lambda _value, _error: None
+            )
+
+    def _is_listed(self, address: str, hello: Hello) -> bool:
+        return address in self._seeds and not _is_misdirected(address, hello.address)
 
     def _on_standing(self, address: str, peer: Hello, response: object) -> None:
         if isinstance(theirs := STANDING.parse(response), Standing):
