@@ -1,1 +1,1 @@
-../../../helm/kvnode/values-production.yaml
+../../../../helm/kvnode/values-production.yaml
