@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from kvnode.errors import KvnodeError
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.snapshot_sender import SnapshotSender
@@ -39,6 +41,9 @@ class DiskSpace:
         self._lag = lag
         self._wall_clock = wall_clock
         self._has_passed = has_passed
+        self._confirmed: Position | None = None
+        """An entry that the leader has reported as committed before this node caught up."""
+        self._is_querying = False
         volume = node.volume
         self._reclaimer = Reclaimer(
             volume,
@@ -89,16 +94,27 @@ class DiskSpace:
         return Usage(store.applied_index, store.count(), store.engine.size_bytes())
 
     def _committed(self, is_short: bool) -> Position | None:
-        """Return an entry that the cluster has committed, once this node has caught up or cannot."""
+        """Return an entry that the cluster has committed, if this node has caught up or lacks space."""
         node, log = self._node, self._node.raft.log
         if node.raft.leader_id is None:
             return None
         if self._lag.start_index and node.life.has_data:
             return Position(node.cluster_id, log.term_at(log.commit_index) or 0, log.commit_index)
-        offered = self._snapshot_space.offered
-        if is_short and offered is not None:
-            return Position(node.cluster_id, offered.term, offered.index)
-        return None
+        if not is_short or node.is_leader:
+            return None
+        # Neither a snapshot nor the leader's log may fit beside the old copy, so do not wait to catch up.
+        if self._confirmed is None and not self._is_querying:
+            self._is_querying = True
+            timeout_s = node.settings.read_index_timeout_s
+            done = partial(self._on_read_index, node.raft.term)
+            node.transport.request(node.raft.leader_id, "read_index", None, timeout_s, done)
+        return self._confirmed
+
+    def _on_read_index(self, term: int, index: object, _error: KvnodeError | None) -> None:
+        """A leader returns a read index only after it has committed an entry of its own term."""
+        self._is_querying = False
+        if type(index) is int:
+            self._confirmed = Position(self._node.cluster_id, term, index)
 
     def _expired_until(self) -> float:
         """Return the time up to which old copies have expired. The local clock may be ahead (RC-83)."""

@@ -64,8 +64,6 @@ class SnapshotSpace:
         """The snapshot for which the state was discarded. No earlier one is accepted."""
         self.offered_term = 0
         """The term of the latest accepted offer."""
-        self.offered: LogId | None = None
-        """The position of the latest offer that this node needed, whether or not it fit."""
         self._has_run_out = False
         """Whether the last stream did not fit, although its offer did."""
         self._shortage = ("", Index(0))
@@ -100,7 +98,6 @@ class SnapshotSpace:
             done(None, Overloaded("not accepting a snapshot now"))
             return
         node.life.handle(Event.BEGIN_LOAD)
-        self.offered = last
         self._mark_level(OFFER_SNAPSHOT.level)
         self._restorer.discard()
         decide = partial(self._decide, last, size, partial(self._respond, term, done))

@@ -18,7 +18,8 @@ class SmallCluster(Cluster):
     """Three voters that ``n0`` leads, whose state takes the share ``full`` of each volume."""
 
     def __init__(self, full: float, voters: int = 3, **settings: Any) -> None:
-        super().__init__(0, bootstrap_expect=voters, log_bytes_max=CAPACITY // 32, **settings)
+        settings.setdefault("log_bytes_max", CAPACITY // 32)
+        super().__init__(0, bootstrap_expect=voters, **settings)
         self.settings = fit_to_size(self.settings, CAPACITY)
         self.keys = int(full * CAPACITY) // len(VALUE)
         self._writes = count()

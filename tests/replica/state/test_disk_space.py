@@ -12,7 +12,7 @@ from kvnode.errors import CorruptLog, DiskFailed, DiskNearlyFull, Removed
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.space import quarantine_cleanup
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
-from tests.replica.state.small_cluster import VALUE, SmallCluster
+from tests.replica.state.small_cluster import CAPACITY, VALUE, SmallCluster
 from tests.support import mistakes
 from tests.support.cluster import Completion, Machine
 from tests.support.disk import DATA
@@ -116,6 +116,16 @@ def test_removed_node_deletes_its_copy_if_the_snapshot_does_not_fit() -> None:
     cluster, machine, copy = removed(0.55)
     cluster.until(lambda: cluster.has_all_data(machine))
     assert machine.disk.listdir(copy) == []
+
+
+@pytest.mark.parametrize("full", [0.2, 0.24])
+def test_removed_node_deletes_its_copy_if_the_log_does_not_fit(full: float) -> None:
+    """The log and the state take half of each volume, and the leader has no need for a snapshot."""
+    cluster, machine, copy = removed(full, log_bytes_max=CAPACITY)
+    cluster.until(lambda: machine.replica.status().catch_up_index)
+    cluster.submit(machine, KvSet(b"accepted", b"immediately"))
+    assert machine.disk.listdir(copy) == []
+    assert not machine.events("snapshot_receiving")
 
 
 def test_removed_node_keeps_its_copy_until_writes_need_the_space() -> None:
