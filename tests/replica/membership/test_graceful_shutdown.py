@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from kvnode.store.commands.kv import KvSet
 from tests.replica.membership.pods import StatefulSet, start, stop, voters
 from tests.support.cluster import Cluster, Completion
 
@@ -108,9 +109,12 @@ def test_node_serves_requests_while_it_waits_for_its_removal() -> None:
     """The wait can last half a minute, and its clients may not know yet that it is stopping."""
     cluster, _ = scaled(3, 1, 0)
     cluster.machines[1].kill()
-    stop(cluster.machines[2])
+    cluster.run(1.0)
+    drains: list[Callable[[], None]] = []
+    cluster.machines[2].replica.stop(cluster.machines[2].kill, drain=drains.append)
     cluster.run(5.0)
     assert "is waiting to be removed" in cluster.machines[2].replica.status().reason
+    assert not drains
     completions = [cluster.machines[2].write(b"k%d" % number) for number in range(20)]
     cluster.until(lambda: all(response.calls for response in completions))
     assert all(response.error is None for response in completions)
@@ -131,6 +135,27 @@ def test_requests_are_served_until_the_port_is_closed(going: int) -> None:
     cluster.until(lambda: ended, 10.0)
     assert ended == [True]
     assert last[0].calls == 1
+
+
+@pytest.mark.parametrize("leader", [0, 2])
+def test_node_drains_its_clients_before_it_is_removed(leader: int) -> None:
+    cluster, _ = scaled(3, 2, leader)
+    machine = cluster.machines[2]
+    drains: list[Callable[[], None]] = []
+    machine.replica.stop(machine.kill, drain=drains.append)
+    cluster.until(lambda: drains)
+    cluster.run(0.5)
+    cluster.submit(machine, KvSet(b"last", b"served"))
+    drains[0]()
+    cluster.until(lambda: machine.stored_identity.set_aside)
+    assert len(drains) == 1
+
+
+def test_client_that_never_finishes_does_not_prevent_the_removal() -> None:
+    cluster, _ = scaled(3, 2, 0)
+    machine = cluster.machines[2]
+    machine.replica.stop(machine.kill, drain=lambda _then: None)
+    cluster.until(lambda: machine.stored_identity.set_aside, 10.0)
 
 
 def test_node_needed_for_the_quorum_stops_as_a_member_after_the_timeout() -> None:

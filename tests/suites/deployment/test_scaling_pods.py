@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
+import aiohttp
 import pytest
 
 from tests.suites.chaos.sandbox_cluster import SandboxNode
@@ -14,7 +18,8 @@ from tests.suites.deployment.statefulset import (
     lacks_statefulsets,
     statefulset,
 )
-from tests.support.processes import Writers, check_no_write_lost
+from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.integration,
@@ -42,6 +47,31 @@ async def test_scaling_from_five_to_one_in_one_step_and_back(tmp_path: Path) -> 
         assert not set(old[1:]) & {pods[n].node_id for n in range(1, 5)}
         assert list(pods[3].data.parent.rglob("*aside*")), "the old data was deleted"
         check_no_write_lost(writers, await pods.cluster.dump(pods[4], "w/"))
+
+
+async def test_pod_that_is_scaled_away_fails_no_request(tmp_path: Path) -> None:
+    """Each request succeeds, or finds the connection closed and can be sent to another pod."""
+    async with statefulset(tmp_path, 3, replicas=3, flags=LONG_TIMEOUTS) as pods:
+        await pods.become(0, 1, 2)
+        node, responses = pods[2], Counter[tuple[int, str]]()
+
+        async def write() -> None:
+            with suppress(aiohttp.ClientError):
+                async with pods.cluster.session.put(f"{node.url}/v1/kv/a") as response:
+                    responses[response.status, await response.text()] += 1
+
+        async def keep_writing() -> None:
+            async with asyncio.TaskGroup() as writes:
+                while node.is_running:
+                    writes.create_task(write())
+                    await asyncio.sleep(0.01)
+
+        writer = asyncio.create_task(keep_writing())
+        await until(lambda: responses)
+        assert await pods.scale(2) == [0]
+        await writer
+        await pods.become(0, 1)
+        assert set(responses) == {(200, "true")}
 
 
 async def test_scale_down_works_when_the_cluster_ca_lacks_key_usage(tmp_path: Path) -> None:

@@ -7,7 +7,8 @@ requests. It is not ready while it waits for the quorum (``quorum_check``), whic
 
 A restart does not change the membership. But a node whose ordinal was dropped from its StatefulSet will
 not return, and it counts towards every quorum until it is removed. It therefore asks the leader to
-remove it and waits for the commit. If several nodes are scaled away together, the leader removes one at
+remove it and waits for the commit. It drains its clients first, because the leader accepts no requests
+from a removed node. If several nodes are scaled away together, the leader removes one at
 a time and rejects any removal that would break the quorum. A rejected node retries and rereads the
 StatefulSet's size; if it is wanted again, it shuts down normally. After ``removal_timeout_s`` it stops
 as a member, and the leader removes it later (``scaling``).
@@ -81,6 +82,9 @@ class GracefulShutdown:
         self._removal = removal
         self._done: Callable[[], None] | None = None
         self._drain: Drain = drain_nothing
+        self._drain_until: float | None = None
+        """The deadline for pending client requests; None until draining begins."""
+        self._is_drained = False
         self._scale: Scale | None = None
         self._scale_at = 0.0
         self._retry_scale_until = 0.0
@@ -110,7 +114,7 @@ class GracefulShutdown:
         Args:
             done: Called once, after the node has stopped.
             awaits_quorum: Wait until the other voters have a quorum without this node.
-            drain: Called once as the last step, while requests are still being served.
+            drain: Called once before the node is removed or stops, while requests are still being served.
         """
         node = self._node
         assert self._done is None, "shutdown was started twice"
@@ -255,6 +259,11 @@ class GracefulShutdown:
 
     def _request_removal(self) -> None:
         node = self._node
+        # While the leader is bound to reject the removal, the clients are better served by this node.
+        if self._quorum.is_removable:
+            deadline = self._begin_drain()
+            if not self._is_drained and node.scheduler.time() < deadline:
+                return
         self._is_requesting_removal = True
 
         def on_response(_value: Any, error: KvnodeError | None) -> None:
@@ -268,27 +277,33 @@ class GracefulShutdown:
 
     # -- finishing pending requests -----------------------------------------------------------------
 
+    def _begin_drain(self) -> float:
+        """Stop accepting client requests, and return the deadline for the pending ones. Idempotent."""
+
+        def on_drained() -> None:
+            self._is_drained = True
+
+        if self._drain_until is None:
+            self._drain_until = self._node.scheduler.time() + self._node.settings.stop_wait_s
+            self._drain(on_drained)
+        return self._drain_until
+
     def _finish(self) -> None:
         """Finish pending requests for at most ``stop_wait_s``, then stop."""
         node = self._node
         if node.life.is_removed:
             node.life.handle(Event.DRAIN)  # the leader no longer accepts requests from this node
-        drained = False
-
-        def on_drained() -> None:
-            nonlocal drained
-            drained = True
 
         def end_when_done(deadline: float) -> None:
-            if drained:
+            if self._is_drained:
                 node.life.handle(Event.DRAIN)
-            is_open = not drained or node.has_requests()
+            is_open = not self._is_drained or node.has_requests()
             if is_open and not node.stopped and node.scheduler.time() < deadline:
                 node.scheduler.call_later(node.settings.tick_s, end_when_done, deadline)
             else:
                 self._end()
 
-        self._drain(on_drained)
+        self._begin_drain()
         end_when_done(node.scheduler.time() + node.settings.stop_wait_s)
 
     def _end(self) -> None:

@@ -18,7 +18,7 @@ from collections.abc import Callable, Set
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
-from kvnode.raft.quorum import majority
+from kvnode.raft.quorum import has_majority, majority
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import ClusterHealth
 from kvnode.replica.membership.operation.addresses import AddressBook
@@ -59,6 +59,13 @@ class QuorumCheck:
         """Whether waiting can help. It cannot with only one or two voters, or if this node is a learner."""
         raft = self._node.raft
         return is_expendable(raft.id, raft.membership.voters) and not self._node.life.is_suspended
+
+    @property
+    def is_removable(self) -> bool:
+        """Whether the connected voters are a quorum of those that remain if this node is removed."""
+        raft, connected = self._node.raft, self._node.transport.connected()
+        others = raft.membership.voters - {raft.id}
+        return has_majority(others, frozenset(n for n in others if connected.get(n)))
 
     def staying(self) -> frozenset[NodeId]:
         """Return the other voters that are connected and not stopping."""
