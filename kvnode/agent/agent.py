@@ -37,6 +37,7 @@ from kvnode.agent.startup.heal_corruption import heal
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.startup.wait_for_space import wait_for_free_space
 from kvnode.agent.tasks.acl_gaps import AclGaps, acl_mode
+from kvnode.agent.tasks.address_hints import persist_hints
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
 from kvnode.agent.tasks.catalog_entry import CatalogEntry
@@ -179,6 +180,8 @@ class Agent:
                 monitors = self._build_monitors(replica, security, files)
                 http = self._build_http(disk, replica, transport, security, files, monitors)
             await self._keep_running(security.watch(), "certificates")
+            hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
+            await self._keep_running(hints, "address hints")
             await self._start(replica, transport, http)
             await self._start_dns(replica, self._stack)
             await self._start_monitors(monitors)

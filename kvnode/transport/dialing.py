@@ -1,7 +1,7 @@
 """Connects to a node by trying all its candidate addresses in parallel.
 
 Addresses move between nodes, so names are resolved on every attempt and the node that responds must be
-the expected one (RC-53).
+the expected one (RC-53). While a name does not resolve, the address at which it last worked is tried.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from kvnode.ports import Done, Hello
 from kvnode.transport.connection import ConnectionOwner, PeerConnection
 from kvnode.transport.handshake import Lane
 from kvnode.transport.peer_tls import PeerTls, describe_dial_error
-from kvnode.transport.resolve import Resolve, Source
+from kvnode.transport.resolve import AddressHints, Resolve, Source
 
 IPS_MAX = 4
 """Maximum number of IP addresses tried per name, one after another."""
@@ -35,6 +35,7 @@ class Dialer:
         self._owner = owner
         self._resolve = resolve
         self._tls = tls
+        self.hints = AddressHints()
 
     async def dial(
         self, candidates: list[Address], lane: Lane, expected: str, source: Source | None = None
@@ -134,23 +135,36 @@ class Dialer:
     async def _try_address(
         self, address: Address, name: str, lane: Lane, expected: str
     ) -> PeerConnection | PeerUnreachable:
-        """Try the IP addresses of one ``host:port`` in order. If TLS is optional, fall back to
-        plaintext. ``name`` is the host that the certificate must cover.
-        """
+        """Resolve an address and connect to it. ``name`` is the host that the certificate must cover."""
         try:
             async with asyncio.timeout(self._owner.settings.resolve_timeout_s):
                 targets = await self._resolve(address)
         except TimeoutError:
-            return PeerUnreachable(f"{address}: name resolution timed out")
+            unresolved = PeerUnreachable(f"{address}: name resolution timed out")
         except PeerUnreachable as error:
-            return error
-        last = PeerUnreachable(f"{address}: no address", took_effect="no")
+            unresolved = PeerUnreachable(str(error), took_effect="no")
+        else:
+            return await self._try_ips(targets, name, lane, expected)
+        # The address may now belong to another cluster, which only an expected node ID rules out.
+        if expected and (ip := self.hints.ips.get(address.host)):
+            result = await self._try_ips([Address(ip, address.port)], name, lane, expected)
+            if isinstance(result, PeerConnection):
+                return result
+        return unresolved
+
+    async def _try_ips(
+        self, targets: list[Address], name: str, lane: Lane, expected: str
+    ) -> PeerConnection | PeerUnreachable:
+        """Try IP addresses in order. If TLS is optional, fall back to plaintext."""
+        last = PeerUnreachable(f"{name}: no address", took_effect="no")
         tls = self._tls
         for target in targets[:IPS_MAX]:
             result = await self._try_ip(target, name, lane, expected, tls)
             if tls is not None and not tls.required and not isinstance(result, PeerConnection):
                 result = await self._try_ip(target, name, lane, expected, None)
             if isinstance(result, PeerConnection):
+                if expected:
+                    self.hints.record(name, target.host)
                 return result
             last = PeerUnreachable(f"{target}: {result}", took_effect="no")
         return last

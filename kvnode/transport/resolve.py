@@ -105,6 +105,27 @@ class Sources:
         return source if source is not None and self._clock() < source.expires_at else None
 
 
+class AddressHints:
+    """The IP address at which the member behind each host name last completed a handshake.
+
+    A hint is dialed only while its name does not resolve. ``kvnode.agent.tasks.address_hints`` persists them.
+    """
+
+    def __init__(self) -> None:
+        self.ips: dict[str, str] = {}
+        self.changed = asyncio.Event()
+
+    def record(self, host: str, ip: str) -> None:
+        """Remember the address of a host, and forget the oldest hint if there are too many."""
+        if is_ip(host) or self.ips.get(host) == ip:
+            return
+        self.ips.pop(host, None)
+        self.ips[host] = ip
+        if len(self.ips) > SOURCES_MAX:
+            del self.ips[next(iter(self.ips))]
+        self.changed.set()
+
+
 def _getaddrinfo(host: str) -> list[str] | OSError:
     try:
         rows = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)

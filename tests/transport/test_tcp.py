@@ -392,6 +392,30 @@ async def test_peer_is_reached_at_its_source_address_while_dns_is_wrong(net):
     await net.until(lambda: a.connected() == {"b": True})
 
 
+@pytest.mark.parametrize("failure", ["error", "timeout"])
+async def test_member_is_dialed_at_its_last_address_while_its_name_does_not_resolve(net, failure):
+    is_dns_up = True
+
+    async def resolve(address):
+        if is_dns_up:
+            return [address._replace(host="127.0.0.1")]
+        await asyncio.sleep(60 if failure == "timeout" else 0)
+        raise PeerUnreachable("cannot resolve kvnode-b")
+
+    a = await net.start("a", resolve=resolve, settings=replace(QUICK, resolve_timeout_s=0.05))
+    b = await net.start("b")
+    peers = {"b": (f"kvnode-b:{b.port}",)}
+    a.set_peers(peers)
+    await net.until(lambda: a.connected() == {"b": True})
+    a.set_peers({})
+    is_dns_up = False
+    a.set_peers(peers)
+    await net.until(lambda: a.connected() == {"b": True})
+    # Without an expected ID, the node at a reused address would be taken for the named one.
+    _, error = await net.request_address(a, f"kvnode-b:{b.port}")
+    assert "resol" in str(error)
+
+
 async def test_two_addresses_of_one_node_make_one_connection_per_lane(net):
     a, b = await net.start("a"), await net.start("b")
     a.set_peers({"b": (b.address, f"localhost:{b.port}")})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from tests.suites.deployment.statefulset import (
     statefulset,
 )
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.integration,
@@ -143,6 +145,21 @@ async def test_bootstrap_waits_while_dns_is_down_empty_or_partial(tmp_path: Path
         pods._list()
         await pods.until_readiness_contains(pods[2], "note discovery")
         await pods.cluster.write(pods[0], "a", "1")
+
+
+async def test_restarted_pod_rejoins_from_a_new_address_while_dns_is_down(tmp_path: Path) -> None:
+    async with statefulset(tmp_path, 3, replicas=3, flags=LONG_TIMEOUTS) as pods:
+        node = pods[2]
+        hints = node.seen_data / "peer-addresses.json"
+        await until(lambda: hints.exists() and len(json.loads(hints.read_text())) == 2)
+        assert await pods.stop(node.name) == [0]
+        pods.silence()
+        pods.move(node.name)
+        pods.pods[node.name] = pods.pod(node.name)
+        node.start()
+        pods._list()
+        await pods.ready()
+        await pods.cluster.write(node, "a", "1")
 
 
 async def test_late_pods_with_bootstrap_expect_do_not_create_a_second_cluster(
