@@ -10,6 +10,11 @@ rules:
     resources: [statefulsets]
     resourceNames: [kvnode]
     verbs: [get]
+  # The leader renews this Lease while it cannot reach a pod, which tells that pod to leave the Service.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [kvnode]
+    verbs: [get, create, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -1,4 +1,4 @@
-"""A small client of the Kubernetes API: a StatefulSet's size, a pod's labels, Services and Secrets.
+"""A small client of the Kubernetes API: a StatefulSet's size, a Lease, a pod's labels, Services and Secrets.
 
 A *scale* is a StatefulSet's name, ``spec.replicas`` and ``spec.ordinals.start``
 (``kvnode.ports.Scale``). The *credentials* are the token, CA and namespace that Kubernetes mounts for a
@@ -6,9 +6,9 @@ pod's service account.
 
 Invariants:
 
-- A node needs few permissions: ``get`` on one StatefulSet, ``patch`` on pods for the leader label, and
-  ``list`` on Services and EndpointSlices for catalog sync. Only a Job reads and creates Secrets
-  (``secrets``).
+- A node needs few permissions: ``get`` on one StatefulSet, ``get``, ``create`` and ``patch`` on the Lease of
+  the same name, ``patch`` on pods for the leader label, and ``list`` on Services and EndpointSlices for
+  catalog sync. Only a Job reads and creates Secrets (``secrets``).
 - An unclear response is an error. A StatefulSet that is missing, is being deleted or has no replica
   count never counts as having zero replicas.
 - The token and the CA are reread for each request, because the kubelet rotates them.

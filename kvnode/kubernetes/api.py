@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Any
 
@@ -25,6 +26,12 @@ PAGE = 100
 """The page size of lists. A page of EndpointSlices with 100 pods each fits into ``RESPONSE_BYTES_MAX``."""
 TEXT_MAX = 300
 """The number of characters of the API server's message that an error quotes."""
+_MERGE_PATCH = "application/merge-patch+json"
+_APPLY_PATCH = "application/apply-patch+yaml"
+
+
+class Forbidden(ApiServerFailed):
+    """The service account lacks the permission for a request."""
 
 
 class ApiServer:
@@ -79,6 +86,35 @@ class ApiServer:
         """
         return _ready_pods(await self.call("GET", self._statefulset(statefulset)))
 
+    async def renew_lease(self) -> None:
+        """Create or update the Lease that is named after the StatefulSet, with this node as its holder.
+
+        Raises:
+            ApiServerFailed: The request failed, or its outcome is unknown.
+        """
+        name, now = self._config.kubernetes_statefulset, datetime.now(UTC)
+        lease = {
+            "apiVersion": "coordination.k8s.io/v1",
+            "kind": "Lease",
+            "metadata": {"name": name},
+            "spec": {
+                "holderIdentity": self._config.node_name,
+                "renewTime": now.strftime("%Y-%m-%dT%H:%M:%S.%fZ"),
+            },
+        }
+        # Unlike a POST, server-side apply lets a Role limit the creation to one name.
+        query = {"fieldManager": "kvnode", "force": "true"}
+        await self.call("PATCH", self._lease(name), lease, query=query, patch_type=_APPLY_PATCH)
+
+    async def lease_renewal(self, name: str) -> str:
+        """Return the ``renewTime`` of a Lease, or an empty string if the Lease does not exist.
+
+        Raises:
+            ApiServerFailed: The Lease could not be read.
+        """
+        lease = await self.call("GET", self._lease(name), may_be=HTTPStatus.NOT_FOUND) or {}
+        return str(lease.get("spec", {}).get("renewTime", ""))
+
     async def has_pods_without(self, secret: str) -> bool:
         """Whether the StatefulSet may run pods that do not mount a Secret that does not exist yet.
 
@@ -124,6 +160,9 @@ class ApiServer:
         name = name or self._config.kubernetes_statefulset
         return f"/apis/apps/v1/namespaces/{self.namespace()}/statefulsets/{name}"
 
+    def _lease(self, name: str) -> str:
+        return f"/apis/coordination.k8s.io/v1/namespaces/{self.namespace()}/leases/{name}"
+
     async def _report_scale(self, done: Done[Scale]) -> None:
         try:
             found = await self.scale()
@@ -143,15 +182,17 @@ class ApiServer:
         *,
         query: Mapping[str, str] | None = None,
         may_be: int = HTTPStatus.OK,
+        patch_type: str = _MERGE_PATCH,
     ) -> Any:
         """Send a request and return the decoded response.
 
         Args:
             method: The HTTP method.
             path: A path that starts with ``/api`` or ``/apis``.
-            document: The JSON body. With PATCH, it is a merge patch.
+            document: The JSON body.
             query: The query parameters.
             may_be: An expected error status, for which the result is None.
+            patch_type: The media type of the body of a PATCH.
 
         Raises:
             ApiServerFailed: The request was rejected, or its outcome is unknown.
@@ -161,8 +202,7 @@ class ApiServer:
         headers = {"Accept": "application/json", "User-Agent": "kvnode"}
         body = None
         if document is not None:
-            patches = method == "PATCH"
-            headers["Content-Type"] = f"application/{'merge-patch+' if patches else ''}json"
+            headers["Content-Type"] = patch_type if method == "PATCH" else "application/json"
             body = json.dumps(document).encode()
         secure = url.scheme == "https"
         if secure:
@@ -216,7 +256,8 @@ def _parse_response(status: int, content: bytes, what: str, config: Config) -> A
         return found
     message = found.get("message") if isinstance(found, dict) else None
     text = _shorten(message if isinstance(message, str) and message else f"status {status}")
-    raise ApiServerFailed(f"{what}: {text}: {_advice(status, what, config)}")
+    error = Forbidden if status == HTTPStatus.FORBIDDEN else ApiServerFailed
+    raise error(f"{what}: {text}: {_advice(status, what, config)}")
 
 
 def _advice(status: int, what: str, config: Config) -> str:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from multidict import CIMultiDict
@@ -14,42 +17,104 @@ from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.operations import Request
 from kvnode.http.routes.health import HealthRoutes
 from kvnode.kubernetes import ApiServer
+from kvnode.raft.types import Role
 from tests.suites.deployment import api_server
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
+OLD_ROLE = [("get", "statefulsets", "kv")]
+ROLE = [*OLD_ROLE, *[(verb, "leases", "kv") for verb in ("get", "create", "patch")]]
+NO_LEADER = {"leader_id": None, "leader_lost_ms": 60_000, "role": Role.FOLLOWER}
 
-@pytest.mark.parametrize("own_statefulset", ["kv", "kv-read"])
-async def test_survivor_is_ready_and_partitioned_node_is_not(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own_statefulset: str
-) -> None:
+
+@pytest.fixture
+async def server(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[api_server.ApiServer]:
     monkeypatch.setattr(outage, "INTERVAL_S", 0.01)
-    replica = ObservedReplica()
-    voters = tuple(replica.status().members[0]._replace(name=f"kv-{n}") for n in range(3))
-    replica.report(leader_id=None, leader_lost_ms=60_000, members=voters)
+    monkeypatch.setattr(outage, "LEASE_S", 0.2)
     async with api_server.ApiServer(tmp_path) as server:
         server.statefulset("kv", 3)
-        status = server.objects["statefulsets", "kv"]["status"]
-        folder = server.account("kv", ("get", "statefulsets", "kv"))
+        server.objects["statefulsets", "kv"]["status"]["readyReplicas"] = 3
+        server.account("kv", *ROLE)
+        yield server
+
+
+class Pod:
+    """A node of a cluster of three voters, with its monitor and its readiness probe."""
+
+    def __init__(self, server: api_server.ApiServer, statefulset: str) -> None:
+        self.replica = replica = ObservedReplica()
+        self.checks = 0
         config = Config(
             kubernetes_api=server.url,
-            kubernetes_credentials=str(folder),
-            kubernetes_statefulset=own_statefulset,
+            kubernetes_credentials=str(server.folder / "kv"),
+            kubernetes_statefulset=statefulset,
         )
-        monitor = outage.OutageMonitor(ApiServer(config), replica.status)
-        routes = HealthRoutes(
+        self.monitor = outage.OutageMonitor(ApiServer(config), self._status)
+        self._routes = HealthRoutes(
             HttpContext(
                 replica=replica,  # type: ignore[arg-type]
                 settings=HttpSettings(),
-                is_quorum_lost=lambda: monitor.is_quorum_lost,
+                is_quorum_lost=lambda: self.monitor.is_quorum_lost,
             )
         )
 
-        def probe(query: bytes) -> int:
-            return routes.ready(Request("GET", b"/health/ready", query, CIMultiDict(), b"")).status
+    def _status(self) -> Any:
+        self.checks += 1
+        return self.replica.status()
 
-        async with background(monitor.run(), "outage monitor"):
-            for ready, fault, expected in ((1, 0, 200), (2, 0, 503), (1, 0, 200), (1, 503, 503)):
-                status["readyReplicas"], server.fault = ready, fault
-                await until(lambda expected=expected: probe(b"stale") == expected)
-                assert probe(b"") == 503
+    def probe(self, query: bytes = b"stale") -> int:
+        request = Request("GET", b"/health/ready", query, CIMultiDict(), b"")
+        return self._routes.ready(request).status
+
+
+@asynccontextmanager
+async def pod(
+    server: api_server.ApiServer, statefulset: str = "kv", *, connected: int, **status: Any
+) -> AsyncIterator[Pod]:
+    node = Pod(server, statefulset)
+    first = node.replica.status().members[0]
+    voters = tuple(first._replace(name=f"kv-{n}", connected=n < connected) for n in range(3))
+    node.replica.report(members=voters, **status)
+    async with background(node.monitor.run(), "outage monitor"):
+        yield node
+
+
+@pytest.mark.parametrize("statefulset", ["kv", "kv-read"])
+async def test_node_is_ready_unless_a_leader_exists_elsewhere(
+    server: api_server.ApiServer, statefulset: str
+) -> None:
+    """All pods count as ready throughout, as when they cannot reach each other."""
+    async with pod(server, statefulset, connected=1, **NO_LEADER) as node:
+        await until(lambda: node.probe() == 200)
+        assert node.probe(b"") == 503
+        async with pod(server, connected=2, role=Role.LEADER):
+            await until(lambda: node.probe() == 503)
+        await until(lambda: node.probe() == 200)
+        server.fault = 503
+        await until(lambda: node.probe() == 503)
+
+
+async def test_lease_of_an_earlier_outage_proves_no_leader(server: api_server.ApiServer) -> None:
+    server.objects["leases", "kv"] = {"spec": {"renewTime": "2999-01-01T00:00:00.000000Z"}}
+    async with pod(server, connected=1, **NO_LEADER) as node:
+        await until(lambda: node.checks > 1)
+        assert node.probe() == 200
+
+
+async def test_healthy_cluster_sends_no_requests(server: api_server.ApiServer) -> None:
+    async with (
+        pod(server, connected=3, role=Role.LEADER) as leader,
+        pod(server, connected=2, role=Role.FOLLOWER) as follower,
+    ):
+        await until(lambda: min(leader.checks, follower.checks) > 2)
+    assert server.requests == []
+
+
+async def test_ready_pods_decide_if_the_role_lacks_the_lease(server: api_server.ApiServer) -> None:
+    server.account("kv", *OLD_ROLE)
+    async with pod(server, connected=1, **NO_LEADER) as node:
+        for ready, expected in ((1, 200), (2, 503)):
+            server.objects["statefulsets", "kv"]["status"]["readyReplicas"] = ready
+            await until(lambda expected=expected: node.probe() == expected)

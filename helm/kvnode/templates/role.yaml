@@ -12,6 +12,11 @@ rules:
     resources: [statefulsets]
     resourceNames: [{{ $fullname | quote }}{{ if .Values.readReplicas.enabled }}, {{ include "kvnode.readName" . }}{{ end }}]
     verbs: [get]
+  # The leader renews this Lease while it cannot reach a pod, which tells that pod to leave the Service.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [{{ $fullname | quote }}]
+    verbs: [get, create, patch]
   {{- end }}
   {{- if .Values.leaderService.enabled }}
   # For the leader label. This cannot be limited with resourceNames, because the pod names change with scaling.

@@ -33,7 +33,7 @@ CONFIRM_S = 2.0
 """How long the ``leader`` probe waits for a quorum."""
 _STALE: Final = Parameter(
     "stale",
-    "Stay ready without a leader if too few pods of `kubernetes_statefulset` are ready for a quorum.",
+    "Stay ready without a leader if no other pod of `kubernetes_statefulset` has one either.",
     FLAG,
 )
 _LABELS = {True: "ok  ", False: "FAIL", None: "note"}

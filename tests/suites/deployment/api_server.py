@@ -1,6 +1,6 @@
 """A fake Kubernetes API server with the paths, tokens, TLS and errors that kvnode depends on.
 
-It serves StatefulSets, pods, Secrets, Services and EndpointSlices, and authorizes bearer tokens. Like
+It serves StatefulSets, pods, Leases, Secrets, Services and EndpointSlices, and authorizes bearer tokens. Like
 the real server, it returns ``Status`` objects for errors, applies merge patches with resource versions,
 and paginates lists. Tests can make it slow, failing or unavailable.
 """
@@ -35,6 +35,7 @@ REASONS = {
     503: "ServiceUnavailable",
 }
 MERGE_PATCH = "application/merge-patch+json"
+APPLY_PATCH = "application/apply-patch+yaml"
 NAMESPACE = "default"
 ACCOUNT = f"system:serviceaccount:{NAMESPACE}:kvnode"
 
@@ -102,6 +103,9 @@ class ApiServer:
         app.router.add_get("/api/v1/namespaces/{namespace}/services", self._list)
         slices = "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
         app.router.add_get(slices, self._list)
+        lease = "/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}"
+        app.router.add_get(lease, self._get)
+        app.router.add_patch(lease, self._apply_lease)
         secrets = "/api/v1/namespaces/{namespace}/secrets"
         app.router.add_post(secrets, self._post_secret)
         app.router.add_get(secrets + "/{name}", self._get)
@@ -213,6 +217,16 @@ class ApiServer:
         self.version += 1
         found["metadata"]["resourceVersion"] = str(self.version)
         return web.json_response(found)
+
+    async def _apply_lease(self, request: web.Request) -> web.Response:
+        key = "leases", request.match_info["name"]
+        denial, _ = await self._admit(request, "patch" if key in self.objects else "create")
+        if denial is not None:
+            return denial
+        if request.content_type != APPLY_PATCH:
+            return status(415, f"the body of the request was in an unknown format - {APPLY_PATCH}")
+        self.objects[key] = json.loads(await request.text())
+        return web.json_response(self.objects[key])
 
     async def _post_secret(self, request: web.Request) -> web.Response:
         denial, _ = await self._admit(request, "create")

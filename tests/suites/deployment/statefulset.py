@@ -33,6 +33,7 @@ DOMAIN = "kvnode-headless.default.svc.cluster.local"
 SERVICE = f"_raft._tcp.{DOMAIN}"
 API_PORT = 6443
 ROLE = ("get", "statefulsets", NAME)
+LEASE_RIGHTS = [(verb, "leases", NAME) for verb in ("get", "create", "patch")]
 
 
 def lacks_statefulsets() -> str:
@@ -52,7 +53,7 @@ class StatefulSet:
         self._known: dict[str, SandboxNode] = {}
         """All pods that ever existed, so that a returning pod gets its old volume."""
         self._dns: subprocess.Popen[bytes] | None = None
-        self._account = api.account(NAME, ROLE)
+        self._account = api.account(NAME, ROLE, *LEASE_RIGHTS)
         self.flags: list[str] = []
         # unused, because the flag overrides it
         self.environment = {"KUBERNETES_SERVICE_HOST": "192.0.2.1"}
