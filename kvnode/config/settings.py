@@ -188,6 +188,11 @@ class Config:
         bounds=(0, 3600),
         consul_json=("dns_config.recursor_timeout",),
     )
+    dns_resolve_aliases: bool = _dns(
+        False,
+        "Without dns_recursors, resolve the host names that are registered as addresses with the "
+        "system's resolver, so that a CNAME is followed by its addresses. Other names still get REFUSED.",
+    )
     dns_only_passing: bool = _dns(
         False,
         "Also omit service instances with a check in the warning state. Critical ones are always "

@@ -1,4 +1,4 @@
-"""Forwards queries for external names to upstream DNS servers."""
+"""Forwards queries for external names to upstream DNS servers, and resolves the targets of aliases."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ from kvnode.discovery.resolver import DNS_PORT, open_resolver, query_ips
 from kvnode.dns import wire
 from kvnode.dns.wire import Question, ResourceRecord
 from kvnode.errors import PeerUnreachable
-from kvnode.net.addresses import parse_address
+from kvnode.net.addresses import Address, parse_address
+from kvnode.transport.resolve import ThreadResolver
 
 _LOG = structlog.get_logger("kvnode.dns")
 _TIMEOUT_S: Final = 2.0
+_LOOKUPS_MAX: Final = 256
+"""The number of distinct names that the system's resolver looks up concurrently."""
 _FINAL_CODES: Final = frozenset({wire.NO_ERROR, wire.NO_SUCH_NAME})
 
 
@@ -32,6 +35,7 @@ class Recursor:
         self._servers = servers
         self._addresses = [parse_address(server, DNS_PORT) for server in servers]
         self._timeout_s = timeout_s or _TIMEOUT_S
+        self._system = ThreadResolver(_LOOKUPS_MAX)
 
     async def forward(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes | None:
         """Forward a query, and return the first NOERROR or NXDOMAIN response, or None.
@@ -55,13 +59,30 @@ class Recursor:
     async def addresses(
         self, names: Sequence[str], kind: int
     ) -> dict[str, Sequence[ResourceRecord]]:
-        """Resolve names to A or AAAA records. A name that cannot be resolved has no records."""
+        """Resolve names to A or AAAA records. A name that cannot be resolved has no records.
+
+        Without upstream servers, the system's resolver is used, including its search path.
+        """
+        if not self._servers:
+            local = await asyncio.gather(*[self._system_addresses(name, kind) for name in names])
+            return dict(zip(names, local, strict=True))
         try:
             async with open_resolver(self._servers, timeout=self._timeout_s, tries=1) as resolver:
                 found = await asyncio.gather(*[_addresses(resolver, name, kind) for name in names])
         except PeerUnreachable:
             return {}
         return dict(zip(names, found, strict=True))
+
+    async def _system_addresses(self, name: str, kind: int) -> Sequence[ResourceRecord]:
+        try:
+            owner = wire.encode_name(name)
+            async with asyncio.timeout(self._timeout_s):
+                found = await self._system(Address(name.removesuffix("."), 0))
+        except (PeerUnreachable, TimeoutError, ValueError):
+            return ()
+        ips = [ip_address(address.host) for address in found]
+        version = 6 if kind == wire.AAAA else 4
+        return [ResourceRecord(owner, kind, 0, ip.packed) for ip in ips if ip.version == version]
 
 
 async def _addresses(

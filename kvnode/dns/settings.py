@@ -17,3 +17,8 @@ class DnsSettings(Config):
     """The time that a TCP client has to send its next query, and to read a response."""
     forwarded_max: int = 256
     """The maximum number of pending UDP queries, such as forwarded ones. Further ones get REFUSED."""
+
+    @property
+    def follows_aliases(self) -> bool:
+        """Whether responses include the addresses of external host names."""
+        return bool(self.dns_recursors) or self.dns_resolve_aliases

@@ -139,7 +139,7 @@ class Zone:
         missing: dict[str, None] = {}
 
         def resolve_external(name: str) -> Sequence[ResourceRecord]:
-            if known is None and self._settings.dns_recursors:
+            if known is None and self._settings.follows_aliases:
                 missing[name] = None
             return (known or {}).get(name, ())
 
@@ -282,7 +282,7 @@ class Zone:
                 found = yield from self._targets(matching, text, ttl)
             else:
                 found = yield from self._addresses(matching, text, kind, ttl)
-            if not self._settings.dns_recursors:
+            if not self._settings.follows_aliases:
                 return found
             return found._replace(
                 names=(yield from self._first_names(found.items or found.aliases))

@@ -24,6 +24,7 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from kvnode.store.store import Store
+from kvnode.transport import resolve
 from tests.dns.zones import define, register, running
 from tests.store import memory
 from tests.support.dns_server import DnsServer as OtherServer
@@ -214,6 +215,27 @@ async def test_external_names_are_forwarded() -> None:
             assert (await look_up(server, "none.example")).header.rcode == RCODE.NXDOMAIN
             other.rcode = RCODE.SERVFAIL
             assert (await look_up(server, "host.example")).header.rcode == RCODE.SERVFAIL
+
+
+@pytest.mark.real_time
+@pytest.mark.parametrize("is_enabled", [True, False])
+async def test_aliases_are_resolved_by_the_system_without_recursors(
+    monkeypatch: pytest.MonkeyPatch, is_enabled: bool
+) -> None:
+    hosts = {"db.shop.svc": ["fd00::9", "10.9.9.9"]}
+    monkeypatch.setattr(resolve, "_getaddrinfo", lambda host: hosts.get(host, OSError("unknown")))
+    replica = ObservedReplica()
+    for name in ("db", "gone"):
+        register(replica, Service("n1", name, name, address=f"{name}.shop.svc", port=1))
+    async with running(replica, dns_resolve_aliases=is_enabled) as server:
+        for name, kind, ips in (
+            ("db", "A", ["10.9.9.9"]),
+            ("db", "AAAA", ["fd00::9"]),
+            ("gone", "A", []),
+        ):
+            found = await look_up(server, f"{name}.service.consul", kind)
+            assert [str(row.rdata) for row in found.rr] == [f"{name}.shop.svc.", *ips * is_enabled]
+        assert (await look_up(server, "db.shop.svc")).header.rcode == RCODE.REFUSED
 
 
 async def test_pending_queries_are_limited() -> None:

@@ -218,6 +218,11 @@ volumes:
 - name: KVNODE_AWAIT_RESTORE
   value: "true"
 {{- end }}
+{{- if and .Values.dnsService.enabled (not (hasKey .Values.settings "dns_resolve_aliases")) }}
+{{- /* Neither CoreDNS nor a pod's resolver follows a CNAME. A variable, because images before 0.5.0 would reject the flag. */}}
+- name: KVNODE_DNS_RESOLVE_ALIASES
+  value: "true"
+{{- end }}
 {{- if include "kvnode.acl" . }}
 - name: KVNODE_ACL_INITIAL_MANAGEMENT
   valueFrom:
