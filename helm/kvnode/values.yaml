@@ -400,7 +400,7 @@ networkPolicy:
   apiServerPorts: [443, 6443]
   # -- Additional ingress rules.
   extraIngress: []
-  # -- Additional egress rules.
+  # -- Additional egress rules. HTTP, TCP and gRPC health checks fail unless a rule here allows their targets.
   extraEgress: []
 
 ingress:

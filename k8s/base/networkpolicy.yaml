@@ -26,6 +26,7 @@ spec:
     - ports:
         - port: 8500
           protocol: TCP
+  # HTTP, TCP and gRPC health checks fail unless an overlay adds a rule for their targets.
   egress:
     - to:
         - podSelector:

@@ -7,6 +7,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from typing import Final, TypeVar
 
 from kvnode.errors import PeerUnreachable
@@ -21,6 +22,9 @@ LOOKUPS_MAX: Final = 256
 """The number of distinct host names that are resolved concurrently."""
 _ATTEMPT_MIN_S: Final = 2.0
 """The next address of a host is tried after half the timeout, but not earlier than this."""
+
+pending_target: Final[ContextVar[str]] = ContextVar("pending_target", default="")
+"""The IP address to which the current task has tried to connect without success, or an empty string."""
 
 T = TypeVar("T")
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
@@ -77,11 +81,14 @@ class Dialer:
         host = definition.tls_server_name or address.host
         # Certificates and SNI omit the final dot of an absolute name (RFC 6066 §3).
         name = (host.removesuffix(".") or host) if use_tls else None
+        addresses = await self.resolve(address)
+        pending_target.set(addresses[0].host)
         reader, writer = await _first_success(
-            await self.resolve(address),
+            addresses,
             lambda ip: asyncio.open_connection(*ip, ssl=context, server_hostname=name),
             max(_ATTEMPT_MIN_S, timeout_s(definition) / 2),
         )
+        pending_target.set("")
         try:
             yield reader, writer
         finally:

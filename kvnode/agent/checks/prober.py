@@ -6,10 +6,11 @@ import asyncio
 import importlib
 import os
 import ssl
+from ipaddress import ip_address
 from typing import Final
 
 from kvnode.agent.checks import http
-from kvnode.agent.checks.dialer import Dialer, parse_target, timeout_s
+from kvnode.agent.checks.dialer import Dialer, parse_target, pending_target, timeout_s
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.definitions import OUTPUT_MAX
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
@@ -17,6 +18,10 @@ from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
 PROBED_TYPES: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping"})
 OUTPUT_LENGTH_MAX: Final = 2 * OUTPUT_MAX
 """Characters of output that are stored: ``OUTPUT_MAX`` for a response body, and as many for the rest."""
+_EGRESS_NOTE: Final = (
+    "; if the target is up, check that a NetworkPolicy lets kvnode's pods reach it "
+    "(networkPolicy.extraEgress in the Helm chart)"
+)
 
 
 def describe(check: Check) -> str:
@@ -67,6 +72,7 @@ class Prober:
         self._dialer = Dialer()
         self._http_probes: dict[str, http.HttpProbe] = {}
         self._has_http2 = False
+        self._is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
 
     def forget(self, check_id: str) -> None:
         """Drop the cached request of a check that was removed."""
@@ -80,13 +86,22 @@ class Prober:
             self._has_http2 = True
         limit_s = timeout_s(check.definition)
         deadline = asyncio.timeout(limit_s)
+        pending_target.set("")
         try:
             async with deadline:
                 return _truncated(*await self._probe(check, deadline))
         except (OSError, ValueError) as error:
+            note = _EGRESS_NOTE if self._may_be_blocked(error) else ""
             if deadline.expired():
-                return no_response(check, limit_s)
-            return _truncated(CRITICAL, f"{describe(check)}: {_reason(error)}")
+                return no_response(check, limit_s, note)
+            return _truncated(CRITICAL, f"{describe(check)}: {_reason(error)}{note}")
+
+    def _may_be_blocked(self, error: Exception) -> bool:
+        """Whether a NetworkPolicy can explain a failure. Network plugins drop or reject the connection."""
+        target = pending_target.get()
+        if not self._is_in_pod or not target or isinstance(error, ssl.SSLError):
+            return False
+        return not ip_address(target).is_loopback
 
     async def _probe(self, check: Check, deadline: asyncio.Timeout) -> ProbeResult:
         definition, dialer = check.definition, self._dialer

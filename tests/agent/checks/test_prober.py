@@ -94,3 +94,48 @@ async def test_certificate_is_verified_against_the_configured_name(
     result, output = await prober.probe(rejected)
     assert (result, output.endswith("is not valid for 'other.example'.")) == ("critical", True)
     server.close()
+
+
+@pytest.mark.parametrize("kind", ["tcp", "http"])
+@pytest.mark.parametrize(
+    ("is_in_pod", "host", "failure", "is_named"),
+    [
+        (True, "192.0.2.1", "dropped", True),
+        (True, "192.0.2.1", "rejected", True),
+        (True, "127.0.0.1", "rejected", False),
+        (False, "192.0.2.1", "dropped", False),
+    ],
+)
+async def test_failed_connection_from_a_pod_names_the_network_policy(
+    monkeypatch: pytest.MonkeyPatch,
+    kind: str,
+    is_in_pod: bool,
+    host: str,
+    failure: str,
+    is_named: bool,
+) -> None:
+    async def open_connection(*_address: object, **_options: object) -> None:
+        if failure == "dropped":
+            await asyncio.Event().wait()
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(asyncio, "open_connection", open_connection)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    if not is_in_pod:
+        monkeypatch.delenv("KUBERNETES_SERVICE_HOST")
+    address = f"{'http://' if kind == 'http' else ''}{host}:80"
+    result = await Prober().probe(check(kind, address, timeout_ns=10_000_000))
+    assert result.status == "critical"
+    assert ("networkPolicy.extraEgress" in result.output) == is_named
+
+
+async def test_target_that_accepted_the_connection_is_not_reported_as_blocked(
+    monkeypatch: pytest.MonkeyPatch, target: Target
+) -> None:
+    open_locally = partial(asyncio.open_connection, "127.0.0.1", target.port)
+    monkeypatch.setattr(asyncio, "open_connection", lambda *_address, **_options: open_locally())
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+    target.response = b"not HTTP\r\n\r\n"
+    result = await Prober().probe(check("http", "http://192.0.2.1"))
+    assert result.status == "critical"
+    assert "NetworkPolicy" not in result.output

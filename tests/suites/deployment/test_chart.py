@@ -795,6 +795,12 @@ def test_notes_reflect_the_values(values: str) -> None:
     assert warned in ([], ["of which 1 may fail"])
 
 
+def test_notes_warn_only_if_the_network_policy_blocks_health_checks() -> None:
+    assert "networkPolicy.extraEgress" in notes("replicas: 3")
+    for values in ("enabled: false", "extraEgress: [{}]"):
+        assert "health checks" not in notes(f"networkPolicy: {{{values}}}")
+
+
 @pytest.mark.parametrize(
     ("named", "source"),
     [
