@@ -144,8 +144,8 @@ A hook Job. Arguments: (dict "root" $ "name" name "component" name "hook" events
 "pod" yaml), and optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure, and
 "input" for data that it reads from elsewhere.
 
-`kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and delete themselves
-so that a return to earlier values runs them again.
+`kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and are deleted as soon
+as they finish, so that a return to earlier values runs them again.
 */}}
 {{- define "kvnode.hookJob" -}}
 {{- $isOffline := include "kvnode.isOffline" .root -}}
@@ -168,7 +168,7 @@ spec:
   backoffLimit: {{ .retries }}
   activeDeadlineSeconds: {{ int64 .deadline }}
   {{- if and $isOffline (ne .component "restore") }}
-  ttlSecondsAfterFinished: 60
+  ttlSecondsAfterFinished: 0
   {{- end }}
   template:
     metadata:

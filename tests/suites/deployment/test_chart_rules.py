@@ -246,3 +246,9 @@ def test_jobs_for_kubectl_apply_get_a_new_name_when_their_input_changes() -> Non
 
     assert len(jobs() - jobs(image={"tag": "other"})) == 2
     assert len(jobs() - jobs(acl={"enabled": True, "policies": [{"Name": "a", "Rules": ""}]})) == 1
+
+
+def test_finished_job_does_not_keep_kubectl_apply_from_running_it_again() -> None:
+    values = {"acl": {"enabled": True}, "membership": {"preUpgradeHook": True}}
+    jobs = [o for o in render("helm-4", values, crds=()) if o["kind"] == "Job"]
+    assert [job["spec"]["ttlSecondsAfterFinished"] for job in jobs] == [0, 0, 0]
