@@ -558,6 +558,16 @@ rules:
   - statefulsets
   verbs:
   - get
+- apiGroups:
+  - coordination.k8s.io
+  resourceNames:
+  - kvnode
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -820,6 +830,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_DNS_RESOLVE_ALIASES
+          value: 'true'
         - name: KVNODE_ACL_INITIAL_MANAGEMENT
           valueFrom:
             secretKeyRef:

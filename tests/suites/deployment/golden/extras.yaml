@@ -239,6 +239,16 @@ rules:
   - statefulsets
   verbs:
   - get
+- apiGroups:
+  - coordination.k8s.io
+  resourceNames:
+  - kvnode
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -413,6 +423,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_DNS_RESOLVE_ALIASES
+          value: 'true'
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

@@ -1010,6 +1010,16 @@ rules:
   - statefulsets
   verbs:
   - get
+- apiGroups:
+  - coordination.k8s.io
+  resourceNames:
+  - kvnode
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

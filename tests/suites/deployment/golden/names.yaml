@@ -239,6 +239,16 @@ rules:
   - statefulsets
   verbs:
   - get
+- apiGroups:
+  - coordination.k8s.io
+  resourceNames:
+  - store
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -285,6 +285,16 @@ rules:
   verbs:
   - get
 - apiGroups:
+  - coordination.k8s.io
+  resourceNames:
+  - kvnode
+  resources:
+  - leases
+  verbs:
+  - get
+  - create
+  - patch
+- apiGroups:
   - ''
   resources:
   - pods
