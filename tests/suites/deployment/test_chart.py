@@ -367,7 +367,9 @@ def hook_of(o: Object) -> str:
 def test_permission_to_create_secrets_ends_with_the_hook() -> None:
     """``helm uninstall`` does not delete hook resources, so they must delete themselves."""
     for role in (o for o in rendered("helm-4", "jobs") if o["kind"] == "Role"):
-        creates = any("create" in rule["verbs"] for rule in role["rules"])
+        creates = any(
+            "create" in rule["verbs"] and "secrets" in rule["resources"] for rule in role["rules"]
+        )
         policy = (role["metadata"].get("annotations") or {}).get("helm.sh/hook-delete-policy", "")
         assert not creates or "hook-succeeded" in policy
 
