@@ -11,6 +11,7 @@ from typing import Final
 from kvnode.acl.errors import denial_of
 from kvnode.acl.rules import Access, Rule
 from kvnode.store.commands.permissions import Permission
+from kvnode.store.encoding.catalog import CLUSTER_NODE
 from kvnode.store.encoding.records import successor
 
 _NEVER_BY_DEFAULT: Final = frozenset({"acl"})
@@ -266,6 +267,32 @@ class Authorizer:
         if is_allowed and self._note is not None:
             self._note(resource, access, name)
         return is_allowed
+
+
+def with_cluster_node(
+    rules: Iterable[Rule], front_nodes: Sequence[str], *, default_allow: bool
+) -> tuple[Rule, ...]:
+    """Add rules that give the cluster's node the highest access of any node that serves its address.
+
+    A rule that names the cluster's node, or a part of its name, takes precedence (decision 0018).
+    """
+    given, added = tuple(rules), []
+    for resource in ("node", "session") if front_nodes else ():
+        own = [rule for rule in given if rule.resource == resource]
+        if not own or any(_names_cluster_node(rule) for rule in own):
+            continue
+        names = _MergedRules(own).names[resource]
+        found = [names.find(node.encode("utf-8", "surrogateescape")) for node in front_nodes]
+        accesses = [access for access in found if access is not None]
+        if accesses and not (default_allow and None in found):
+            added.append(Rule(resource, CLUSTER_NODE, False, max(accesses)))
+    return (*given, *added)
+
+
+def _names_cluster_node(rule: Rule) -> bool:
+    if rule.is_prefix:
+        return bool(rule.name) and CLUSTER_NODE.startswith(rule.name)
+    return rule.name == CLUSTER_NODE
 
 
 def _stronger(one: Access, other: Access | None) -> Access:

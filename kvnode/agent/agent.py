@@ -42,6 +42,7 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
 from kvnode.agent.tasks.catalog_entry import CatalogEntry
 from kvnode.agent.tasks.change_times import ChangeTimes
+from kvnode.agent.tasks.cluster_address import Handover, resolve_hosts
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.agent.tasks.kubernetes_services import KubernetesServices
 from kvnode.agent.tasks.leader_label import LeaderLabel
@@ -59,6 +60,7 @@ from kvnode.agent.tasks.report import report
 from kvnode.agent.tasks.security import Security
 from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
+from kvnode.catalog.ownership import Ownership
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
@@ -177,8 +179,11 @@ class Agent:
                 api = self._build_kubernetes_client()
                 replica = self._build_replica(disk, transport, api, bootstrap)
                 self._access = AccessControl.if_enabled(replica, self._config)
+                ownership = Ownership(self._config)
                 monitors = self._build_monitors(replica, security, files)
-                http = self._build_http(disk, replica, transport, security, files, monitors)
+                http = self._build_http(
+                    disk, replica, transport, security, files, monitors, ownership
+                )
             await self._keep_running(security.watch(), "certificates")
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
@@ -187,7 +192,7 @@ class Agent:
             await self._start_monitors(monitors)
             await self._keep_running(self._activity.run(replica, http.recorder), "activity")
             _start_scrubber(disk, replica)
-            await self._start_tasks(disk.data_dir, replica, api)
+            await self._start_tasks(disk.data_dir, replica, api, ownership)
             if self._observer is not None:
                 await self._keep_running(self._observer(replica, http.port), "observer")
             systemd.ready()
@@ -351,6 +356,7 @@ class Agent:
         security: Security,
         files: FileBounds,
         monitors: _Monitors,
+        ownership: Ownership,
     ) -> HttpServer:
         config, data_dir, journal = self._config, disk.data_dir, disk.journal
         space = replica.storage.disk_space.monitor
@@ -379,6 +385,7 @@ class Agent:
                 changed_at=times.find,
                 activity=self._activity.samples,
                 local_health=checks.local,
+                ownership=ownership,
                 collectors=(
                     checks,
                     catalog_counter,
@@ -409,13 +416,19 @@ class Agent:
         monitors.checks.start()
 
     async def _start_tasks(
-        self, data_dir: DataDir, replica: Replica, api: ApiServer | None
+        self, data_dir: DataDir, replica: Replica, api: ApiServer | None, ownership: Ownership
     ) -> None:
         config = self._config
         self._services = services = ConfiguredServices(
             replica, config.node_name, data_dir.path, self._definitions
         )
         await self._keep_running(services.run(), "configured services")
+        if ownership.hosts:
+            handover = Handover(replica, config.node_name, ownership, services.service_ids)
+            await self._keep_running(handover.run(), "handover")
+            await self._keep_running(
+                resolve_hosts(ownership.hosts, resolver(config)), "cluster hosts"
+            )
         if config.node_meta or config.node_id:
             entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
             await self._keep_running(entry.run(), "catalog entry")

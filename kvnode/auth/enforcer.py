@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final, final
 
-from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.authorizer import Authorizer, with_cluster_node
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
@@ -33,6 +33,7 @@ from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import Permitted, read_acl_index
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
+from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.permissions import Permission
 from kvnode.store.commands.txn import Txn, Verb
@@ -90,6 +91,10 @@ class AccessControl:
         self._unverified: dict[str, _Resolved] = {}
         """Recently used tokens, oldest first. Most ACL changes, such as logins, do not affect them."""
         self._as_of = -1
+        self._own_front = {settings.node_name: False} if settings.cluster_hosts else {}
+        self._front_nodes: list[str] = []
+        """The nodes whose rules also apply to the cluster's node."""
+        self._front_changes = 0
         self._checked_meta: object = None
         """The store's meta record at which ``_as_of`` was read. Every change replaces that record."""
 
@@ -130,6 +135,12 @@ class AccessControl:
                 self._token_cache.clear()
                 for oldest in list(self._unverified)[:-_UNVERIFIED_TOKENS_MAX]:
                     del self._unverified[oldest]
+            front_nodes = sorted(read_front_nodes(store.engine.get) | self._own_front)
+            if front_nodes != self._front_nodes:
+                self._front_nodes = front_nodes
+                self._front_changes += 1
+                self._token_cache.clear()
+                self._unverified.clear()
             self._as_of, self._checked_meta = as_of, meta
         secret = secret or self._default_secret()
         found = self._token_cache.get(secret)
@@ -158,14 +169,17 @@ class AccessControl:
         if token is None or (store.is_discarded and key != self._management):
             raise PermissionDenied("ACL not found")
         warns = self._default_policy == "warn"
+        allows = self._default_policy != "deny"
+        rules = rules_of(store.engine, token, self._datacenter)
         authorizer = Authorizer(
-            rules_of(store.engine, token, self._datacenter),
-            default_allow=self._default_policy != "deny",
+            with_cluster_node(rules, self._front_nodes, default_allow=allows),
+            default_allow=allows,
             note=partial(self.audit.allowed_by_default, _public_id(token)) if warns else None,
             requires_list=self._requires_list,
         )
         # The ACL index is part of the cache key, so new rules invalidate cached responses.
-        filtered = AclFilteredStore(store, authorizer, f"{token.row_id}@{self._as_of}")
+        viewer = f"{token.row_id}@{self._as_of}.{self._front_changes}"
+        filtered = AclFilteredStore(store, authorizer, viewer)
         return _Resolved(token, authorizer, filtered, row_versions(store.engine, token))
 
     def is_current(self, secret: str) -> bool:

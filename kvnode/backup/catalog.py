@@ -5,6 +5,8 @@ been running since the archive was saved gets nothing from it. A member that was
 same name (in a new cluster, or after its data was lost) gets its services back, because they have no other
 copy. That does not happen if it already has a service that the archive lacks: its applications have
 registered again under new IDs, and nothing would deregister the old ones.
+
+The cluster's own node is treated like a member, but is restored whole into a cluster that lacks it.
 """
 
 from __future__ import annotations
@@ -15,8 +17,18 @@ from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.catalog import ArchivedCatalog, ArchivedNode, omit_records
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.scratch import Table
-from kvnode.store.commands.restore_catalog import checks_of, is_member
-from kvnode.store.encoding.catalog import CRITICAL, MEMBER_SERVICE, Check, Node, fold
+from kvnode.features import Feature
+from kvnode.store.commands.cluster import read_level
+from kvnode.store.commands.restore_catalog import is_member
+from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
+    CRITICAL,
+    MEMBER_SERVICE,
+    Check,
+    Node,
+    checks_of,
+    fold,
+)
 from kvnode.store.view import View
 
 
@@ -53,6 +65,9 @@ def select_catalog(view: View, nodes: ArchivedCatalog, omissions: Omissions) -> 
             reason = "a member of this cluster has the name or the ID of the node"
             omissions.add("node", reason, archived.node.name)
         elif member is None:
+            if name == fold(CLUSTER_NODE) and read_level(view.get) >= Feature.CLUSTER_NODE.level:
+                exceptions[name] = archived._replace(is_member=False)
+                continue
             reason = "its agent is not a member of this cluster"
         elif member.node_id == archived.node.node_id:
             continue

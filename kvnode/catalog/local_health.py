@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvnode.store.encoding.catalog import CRITICAL, Check
+from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, Check
 
 
 class _Heartbeat(NamedTuple):
@@ -19,11 +19,16 @@ class _Heartbeat(NamedTuple):
     output: str
 
 
+def probe_key(check: Check) -> str:
+    """Return a key that is unique among a node's own checks and the cluster's."""
+    return f"{CLUSTER_NODE}\0{check.check_id}" if check.node == CLUSTER_NODE else check.check_id
+
+
 class LocalHealth:
     """The check results of one node that are not in the catalog.
 
     Attributes:
-        unsaved: Probed checks with their latest result, by ID, until the local store has that result.
+        unsaved: Probed checks with their latest result, by ``probe_key``, until the local store has it.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
@@ -54,11 +59,13 @@ class LocalHealth:
         return object() if self.unsaved or self.is_isolated else None
 
     def latest(self, check: Check) -> Check:
-        """Return a stored check of this node with its latest known status and output."""
-        unsaved = self.unsaved.get(check.check_id)
+        """Return a stored check with its latest known status and output."""
+        unsaved = self.unsaved.get(probe_key(check))
         if unsaved is not None and unsaved.definition == check.definition:
             return check._replace(status=unsaved.status, output=unsaved.output)
         if self._isolated_at is None or not (check.is_local and check.definition.ttl_ns):
+            return check
+        if check.node == CLUSTER_NODE:  # its heartbeats may reach other nodes
             return check
         stored = _Heartbeat(self._isolated_at, check.status, check.output)
         received_at, status, output = self._heartbeats.get(check.check_id, stored)

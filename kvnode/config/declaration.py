@@ -8,7 +8,7 @@ from typing import Any, Literal, NamedTuple
 Kind = Literal["str", "int", "float", "bool", "list"]
 StringFormat = Literal[
     "text", "path", "host", "hosts", "address", "pair", "ttl", "uuid", "url", "whole", "cidr", "origin",
-    "endpoint", "header",
+    "endpoint", "header", "authority",
 ]  # fmt: skip
 Value = str | int | float | bool | tuple[str, ...]
 
@@ -45,7 +45,7 @@ class Setting(NamedTuple):
 
     ``host``: a host without a port; ``hosts``: several hosts; ``address``: a host with an optional
     port; ``pair``: ``key:value``; ``ttl``: ``name:duration``; ``whole``: never split or trimmed;
-    ``endpoint``: a URL path prefix; ``header``: ``Name:value``.
+    ``endpoint``: a URL path prefix; ``header``: ``Name:value``; ``authority``: an address or ``*``.
     """
 
     @property

@@ -145,6 +145,13 @@ class Config:
         form="address",
         consul_json=("advertise_addr",),
     )
+    cluster_hosts: tuple[str, ...] = _network(
+        (),
+        "Host or host:port of a load balancer in front of the nodes; repeatable. Services and sessions "
+        "that are registered through it belong to the cluster instead of the receiving node. * means "
+        "every host that does not name this node.",
+        form="authority",
+    )
 
     dns_port: int = _dns(
         8600,

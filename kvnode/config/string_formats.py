@@ -73,6 +73,8 @@ def validate_string(setting: Setting, raw: str, where: str) -> str:
             _check_address(part, setting.form, where)
     elif setting.form in ("host", "address"):
         _check_address(text, setting.form, where)
+    elif setting.form == "authority" and text != "*":
+        _check_address(text, "address", where)
     return text
 
 

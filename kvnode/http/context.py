@@ -11,6 +11,7 @@ from prometheus_client.registry import Collector
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.catalog.local_health import LocalHealth
+from kvnode.catalog.ownership import Ownership
 from kvnode.config import Config
 from kvnode.net.addresses import Address
 from kvnode.replica.facade import ReplicaFacade
@@ -133,5 +134,7 @@ class HttpContext:
     """Returns the approximate Unix time at which an index was committed, or None if it is unknown."""
     local_health: LocalHealth = field(default_factory=LocalHealth)
     """The results of this node's checks that are not in the catalog."""
+    ownership: Ownership | None = None
+    """Shared with the handover of this node's registrations. By default the server builds its own."""
     collectors: tuple[Collector, ...] = field(default=())
     """Additional metric collectors, which are read on each scrape."""

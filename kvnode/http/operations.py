@@ -171,6 +171,8 @@ class Read:
         return Read(self.options.fresh(), self.build_response, None, self.v1)
 
 
+WriteResponse = Response | Steps[Response] | Read
+"""See ``Write.build_response``."""
 RESULT_TOO_LARGE: Final = Response(409)
 """A marker that is never sent; see ``Write``."""
 
@@ -184,7 +186,7 @@ class Write:
     def __init__(
         self,
         command: Command,
-        build_response: Callable[[Result], Response | Steps[Response]],
+        build_response: Callable[[Result], WriteResponse],
         v1: bool = True,
         retry: Operation | None = None,
         large_result: tuple[int, Write] | None = None,
@@ -194,7 +196,8 @@ class Write:
         Args:
             command: The command to replicate.
             build_response: Builds the response from the result, or returns steps that build a large one over
-                several event-loop iterations. It is not called if the store rejects the command.
+                several event-loop iterations. It is not called if the store rejects the command. If the
+                command has had no effect that the client requested, it may return a read to continue with.
             v1: Whether to use Consul's error format.
             retry: For an ACL change, the operation to retry if the ACLs changed concurrently. Such a
                 write has already been authorized by its route.

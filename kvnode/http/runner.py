@@ -562,6 +562,9 @@ class Runner:
                 )
             else:
                 built = operation.build_response(value)
+                if isinstance(built, Read):
+                    self.start(built, respond, None, caller)
+                    return
                 if not isinstance(built, Response):
                     self._long_responses.begin(_respond_in_steps(built, operation.v1, respond))
                     return

@@ -244,7 +244,7 @@ class ReplicaFacade(Protocol):
     session_watches: Watches
     """Watches on sessions, by session ID."""
     catalog_watches: Watches
-    """Watches on the catalog, by index name (``store.commands.catalog.advance_index``)."""
+    """Watches on the catalog, by index name (``store.commands.catalog_rows.advance_index``)."""
     query_watches: Watches
     """Like ``catalog_watches``, but the end of any session also wakes them."""
     event_watches: Watches

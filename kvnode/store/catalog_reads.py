@@ -14,6 +14,7 @@ from typing import NamedTuple, TypeVar
 
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
+    CLUSTER_NODE,
     EXTINCTION_INDEX,
     NODE_INDEX,
     SERVICE_INDEX,
@@ -96,6 +97,13 @@ class CatalogReader:
     def check(self, node: str, check_id: str) -> Check | None:
         """Return a check of a node, or None."""
         return self._get(check_key(node, check_id), decode_check)
+
+    def claimed_by(self, service: Service) -> Service | None:
+        """Return the cluster's instance that registering a service on a member would replace, or None."""
+        shared = self.service(CLUSTER_NODE, service.service_id)
+        if shared is None or service.via_cluster or fold(shared.former_node) == fold(service.node):
+            return shared
+        return None
 
     def _get(self, raw: bytes, decode: Callable[[bytes, bytes], T]) -> T | None:
         return find(self._source.get, raw, decode)

@@ -31,7 +31,7 @@ class TtlChange(NamedTuple):
 
 
 class SessionChange(NamedTuple):
-    """A session was created or destroyed."""
+    """A session was created, moved to another node, or destroyed."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     session_id: str
@@ -47,7 +47,7 @@ class EventFired(NamedTuple):
 
 
 class IndexChange(NamedTuple):
-    """A named index has advanced (see ``commands.catalog_apply.advance_index``)."""
+    """A named index has advanced (see ``commands.catalog_rows.advance_index``)."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     name: bytes

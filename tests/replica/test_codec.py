@@ -23,6 +23,8 @@ from kvnode.store.commands.base import (
 )
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
+from kvnode.store.commands.cluster_node import SetProbers
+from kvnode.store.commands.handover import HandOver, TakeBack
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
@@ -80,6 +82,9 @@ COMMANDS: list[Command] = [
     RaiseLevel(1),
     SetQuota(b"a/", 0, None),
     RecordUse("cluster+1"),
+    SetProbers(("a", "b")),
+    HandOver("a", ("web",), (ID,), is_last=True),
+    TakeBack("a", "web"),
     RecordBackup(1_800_000_000_000),
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
@@ -164,6 +169,9 @@ def test_command_numbers_are_never_reused() -> None:
         11: "Register",
         12: "Deregister",
         13: "UpdateCheck",
+        14: "SetProbers",
+        15: "HandOver",
+        16: "TakeBack",
         70: "RestorePiece",
         71: "RestoreFinish",
         72: "RestoreDrop",
@@ -332,4 +340,5 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
         *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
+        *(SetProbers, HandOver),
     }, "only nodes propose these"

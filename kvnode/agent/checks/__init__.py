@@ -1,6 +1,7 @@
-"""Runs the health checks that were registered through this node. The leader times TTL checks.
+"""Runs the health checks of this node, and its share of the cluster's. The leader times TTL checks.
 
 - ``runner`` schedules the checks, and ``slots`` limits the number of concurrent probes.
+- ``assignment`` selects this node's share of the cluster's checks.
 - ``prober`` runs one probe. ``http`` and ``http2`` implement the protocols, on top of ``dialer``.
 - ``alias`` evaluates checks that follow another service or node.
 - ``results`` applies a check's thresholds, and ``recorder`` writes the results to the catalog.

@@ -6,13 +6,16 @@ from typing import Final
 
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.local_health import LocalHealth
+from kvnode.catalog.ownership import Addressee, Scope
 from kvnode.gocompat.go_text import quote
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
     CRITICAL,
     PASSING,
     WARNING,
     Check,
+    Service,
     fold,
     is_membership_check,
 )
@@ -34,9 +37,14 @@ class AliasEvaluator:
         Unlike in Consul, the output does not quote that of the failing check, which the alias's readers
         may not be allowed to see.
         """
-        node, service_id = alias.definition.alias_node or self._node, alias.definition.alias_service
-        if service_id and catalog.service(node, service_id) is None:
-            return ProbeResult(CRITICAL, f"Service {service_id} could not be found on node {node}")
+        node, service_id = alias.definition.alias_node or alias.node, alias.definition.alias_service
+        if service_id:
+            target = _target(alias, node, catalog)
+            if target is None:
+                return ProbeResult(
+                    CRITICAL, f"Service {service_id} could not be found on node {node}"
+                )
+            node = target.node
         if catalog.node(node) is None:
             return ProbeResult(CRITICAL, f"Node {node} could not be found")
         own_key = fold(alias.node, alias.check_id)
@@ -69,6 +77,16 @@ class AliasEvaluator:
                 ]
             self._worst[node, service_id] = sorted(checks, key=_severity)[:2]
         return self._worst[node, service_id]
+
+
+def _target(alias: Check, node: str, catalog: CatalogReader) -> Service | None:
+    """Return the service that an alias follows, even if one of the two was handed to the cluster."""
+    service_id = alias.definition.alias_service
+    found = Scope(node, Addressee.NODE).service(catalog, service_id)
+    if found is None and node == CLUSTER_NODE and not alias.definition.alias_node:
+        own = catalog.service(node, alias.service_id)
+        return catalog.service(own.former_node, service_id) if own else None
+    return found
 
 
 def _severity(check: Check) -> int:

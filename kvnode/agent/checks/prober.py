@@ -13,6 +13,7 @@ from kvnode.agent.checks import http
 from kvnode.agent.checks.dialer import Dialer, parse_target, pending_target, timeout_s
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.definitions import OUTPUT_MAX
+from kvnode.catalog.local_health import probe_key
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
 
 PROBED_TYPES: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping"})
@@ -74,9 +75,9 @@ class Prober:
         self._has_http2 = False
         self._is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ
 
-    def forget(self, check_id: str) -> None:
-        """Drop the cached request of a check that was removed."""
-        self._http_probes.pop(check_id, None)
+    def forget(self, key: str) -> None:
+        """Drop the cached request of the check with this ``probe_key``."""
+        self._http_probes.pop(key, None)
 
     async def probe(self, check: Check) -> ProbeResult:
         """Run a check once, within its timeout. A failure is returned as a critical result."""
@@ -106,9 +107,9 @@ class Prober:
     async def _probe(self, check: Check, deadline: asyncio.Timeout) -> ProbeResult:
         definition, dialer = check.definition, self._dialer
         if check.type == "http":
-            probe = self._http_probes.get(check.check_id)
+            probe = self._http_probes.get(probe_key(check))
             if probe is None or probe.definition != definition:
-                probe = self._http_probes[check.check_id] = http.HttpProbe(definition)
+                probe = self._http_probes[probe_key(check)] = http.HttpProbe(definition)
             return await probe.run(dialer, deadline)
         if check.type in ("grpc", "h2ping"):
             from kvnode.agent.checks.http2 import check_grpc, ping

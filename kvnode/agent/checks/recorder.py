@@ -13,7 +13,7 @@ from math import inf
 from typing import Final
 
 from kvnode.agent.checks.results import ProbeResult
-from kvnode.catalog.local_health import LocalHealth
+from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import wait_for
@@ -43,20 +43,20 @@ class ResultRecorder:
         stored = self._stored(check)
         if stored is None:
             return
-        check_id, loop = check.check_id, asyncio.get_running_loop()
-        latest = self._unsaved.get(check_id, stored)
-        is_recent = loop.time() - self._changed_at.get(check_id, -inf) < OUTPUT_PAUSE_S
+        key, loop = probe_key(check), asyncio.get_running_loop()
+        latest = self._unsaved.get(key, stored)
+        is_recent = loop.time() - self._changed_at.get(key, -inf) < OUTPUT_PAUSE_S
         if latest.status == result.status and (is_recent or latest.output == result.output):
             return
-        self._changed_at[check_id] = loop.time()
-        self._unsaved[check_id] = stored._replace(status=result.status, output=result.output)
-        if check_id not in self._tasks:
-            self._tasks[check_id] = loop.create_task(self._save(check_id), name="check result")
+        self._changed_at[key] = loop.time()
+        self._unsaved[key] = stored._replace(status=result.status, output=result.output)
+        if key not in self._tasks:
+            self._tasks[key] = loop.create_task(self._save(key), name="check result")
 
-    def forget(self, check_id: str) -> None:
-        """Drop the state of a check that was removed or redefined."""
-        self._changed_at.pop(check_id, None)
-        self._unsaved.pop(check_id, None)
+    def forget(self, key: str) -> None:
+        """Drop the state of a check that was removed, redefined or assigned to another server."""
+        self._changed_at.pop(key, None)
+        self._unsaved.pop(key, None)
 
     async def close(self) -> None:
         """Abandon the unsaved results."""
@@ -70,25 +70,27 @@ class ResultRecorder:
         is_same = stored is not None and stored.is_local and stored.definition == check.definition
         return stored if is_same else None
 
-    async def _save(self, check_id: str) -> None:
+    async def _save(self, key: str) -> None:
         try:
-            while check_id in self._unsaved:
+            while key in self._unsaved:
                 try:
                     async with self._writes:
-                        await self._write_latest(check_id)
+                        await self._write_latest(key)
                 except KvnodeError:
                     await asyncio.sleep(RETRY_S)
         finally:
-            del self._tasks[check_id]
+            del self._tasks[key]
 
-    async def _write_latest(self, check_id: str) -> None:
-        check = self._unsaved.get(check_id)
+    async def _write_latest(self, key: str) -> None:
+        check = self._unsaved.get(key)
         if check is None:
             return
         if self._stored(check) is not None:
-            command = UpdateCheck(check.node, check_id, check.type, check.status, check.output)
+            command = UpdateCheck(
+                check.node, check.check_id, check.type, check.status, check.output
+            )
             result = await wait_for(partial(self._replica.write_internal, command))
             while self._replica.store.data_index < result.index:  # noqa: ASYNC110  # a follower lags
                 await asyncio.sleep(APPLY_POLL_S)
-        if self._unsaved.get(check_id) is check:
-            del self._unsaved[check_id]
+        if self._unsaved.get(key) is check:
+            del self._unsaved[key]

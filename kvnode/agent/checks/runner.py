@@ -1,4 +1,6 @@
-"""Schedules the checks that one node owns, and exports how punctually they run.
+"""Schedules the checks that one node runs, and exports how punctually they run.
+
+These are the node's own checks, and its share of the cluster's (``assignment``).
 
 The checks are defined in the replicated catalog. One task follows the definitions, another starts the
 probes that are due, and each probe runs in a task of its own.
@@ -21,14 +23,16 @@ from prometheus_client.registry import Collector
 
 from kvnode.agent.checks import slots
 from kvnode.agent.checks.alias import AliasEvaluator
+from kvnode.agent.checks.assignment import prober_of
 from kvnode.agent.checks.prober import PROBED_TYPES, Prober, no_response
 from kvnode.agent.checks.recorder import ResultRecorder
 from kvnode.agent.checks.results import ProbeResult, ResultCounter
-from kvnode.catalog.local_health import LocalHealth
+from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.encoding.catalog import CHECK_INDEX, Check
+from kvnode.store.commands.cluster_node import read_probers
+from kvnode.store.encoding.catalog import CHECK_INDEX, CLUSTER_NODE, Check
 
 _LOG = structlog.get_logger("kvnode.checks")
 
@@ -64,7 +68,7 @@ class _Scheduled:
 
 
 class CheckRunner(Collector):
-    """Runs the checks that one node owns.
+    """Runs the checks of one node.
 
     Attributes:
         local: The results that are newer than the catalog.
@@ -84,6 +88,8 @@ class CheckRunner(Collector):
         self._has_checks = asyncio.Event()
         self._checks_index = -1
         """The index of the check table when it was last read."""
+        self._probers: tuple[str, ...] = ()
+        """The servers that shared the cluster's checks at that time."""
         self._next_refresh = -inf
         self._tasks: set[asyncio.Task[None]] = set()
         self._probing = 0
@@ -134,41 +140,45 @@ class CheckRunner(Collector):
     async def _refresh(self, now: float) -> None:
         """Reread the checks if any has changed. The next call picks up changes made during the read."""
         index = self._replica.store.catalog().index(CHECK_INDEX)
-        if index == self._checks_index or now < self._next_refresh:
+        # The leader gives the share of a node that is cut off to the others.
+        probers = () if self.local.is_isolated else read_probers(self._replica.store.engine.get)
+        if probers == self._probers and (index == self._checks_index or now < self._next_refresh):
             return
-        removed = set(self._scheduled)
-        last, rest_s = None, 0.0
-        while True:
-            page = self._replica.store.catalog().checks_after(last, PAGE_SIZE, self._node)
-            for check in page:
-                if check.is_local and (check.type in PROBED_TYPES or check.type == "alias"):
-                    removed.discard(check.check_id)
-                    self._schedule(check)
-            if len(page) < PAGE_SIZE:
-                break
-            last, rest_s = page[-1], rest_s + REST_S
-            await asyncio.sleep(0)
-        for check_id in removed:
-            self._unschedule(check_id)
-        self._checks_index, self._next_refresh = index, now + rest_s
+        removed, rest_s = set(self._scheduled), 0.0
+        for node in (self._node, CLUSTER_NODE) if self._node in probers else (self._node,):
+            last = None
+            while True:
+                page = self._replica.store.catalog().checks_after(last, PAGE_SIZE, node)
+                for check in filter(_is_run, page):
+                    if node == self._node or prober_of(check, probers) == self._node:
+                        removed.discard(probe_key(check))
+                        self._schedule(check)
+                if len(page) < PAGE_SIZE:
+                    break
+                last, rest_s = page[-1], rest_s + REST_S
+                await asyncio.sleep(0)
+        for key in removed:
+            self._unschedule(key)
+        self._checks_index, self._probers, self._next_refresh = index, probers, now + rest_s
 
     def _schedule(self, check: Check) -> None:
-        if (entry := self._scheduled.get(check.check_id)) is not None:
+        key = probe_key(check)
+        if (entry := self._scheduled.get(key)) is not None:
             before = entry.check
             if (before.definition, before.create_index) == (check.definition, check.create_index):
                 return
-            self._unschedule(check.check_id)
+            self._unschedule(key)
         # Start at a random time within the first interval, so that checks do not all run together.
         due = asyncio.get_running_loop().time() + random.uniform(0, _interval_s(check))
-        self._scheduled[check.check_id] = _Scheduled(check, ResultCounter(check), due)
-        self._deadlines.set(check.check_id, due)
+        self._scheduled[key] = _Scheduled(check, ResultCounter(check), due)
+        self._deadlines.set(key, due)
         self._has_checks.set()
 
-    def _unschedule(self, check_id: str) -> None:
-        entry = self._scheduled.pop(check_id)
-        self._deadlines.drop(check_id)
-        self._recorder.forget(check_id)
-        self._prober.forget(check_id)
+    def _unschedule(self, key: str) -> None:
+        entry = self._scheduled.pop(key)
+        self._deadlines.drop(key)
+        self._recorder.forget(key)
+        self._prober.forget(key)
         if entry.task is not None:
             entry.task.cancel()
         if not self._scheduled:
@@ -181,9 +191,11 @@ class CheckRunner(Collector):
         while await self._has_checks.wait():
             self._slots.abort_overdue(loop.time())
             due = self._deadlines.take_due(loop.time(), STARTS_PER_ITERATION)
-            for check_id in due:
-                entry = self._scheduled[check_id]
-                entry.task = loop.create_task(self._run_once(entry), name=f"check {check_id}")
+            for key in due:
+                entry = self._scheduled[key]
+                entry.task = loop.create_task(
+                    self._run_once(entry), name=f"check {entry.check.check_id}"
+                )
                 self._tasks.add(entry.task)
                 entry.task.add_done_callback(partial(self._on_probe_done, entry))
             await asyncio.sleep(0 if len(due) == STARTS_PER_ITERATION else TICK_S)
@@ -191,13 +203,13 @@ class CheckRunner(Collector):
     def _on_probe_done(self, entry: _Scheduled, task: asyncio.Task[None]) -> None:
         """Schedule the next probe. Those that fell due while this one ran are skipped."""
         self._tasks.discard(task)
-        check_id, entry.task = entry.check.check_id, None
+        key, entry.task = probe_key(entry.check), None
         if not task.cancelled() and task.exception() is not None:
-            _LOG.error("check_failed", check=check_id, exc_info=task.exception())
-        if self._scheduled.get(check_id) is entry:
+            _LOG.error("check_failed", check=entry.check.check_id, exc_info=task.exception())
+        if self._scheduled.get(key) is entry:
             interval_s, elapsed_s = _interval_s(entry.check), task.get_loop().time() - entry.due
             entry.due += (elapsed_s // interval_s + 1) * interval_s
-            self._deadlines.set(check_id, entry.due)
+            self._deadlines.set(key, entry.due)
 
     async def _run_once(self, entry: _Scheduled) -> None:
         check = entry.check
@@ -221,6 +233,10 @@ class CheckRunner(Collector):
         finally:
             self._probing -= 1
             entry.is_slow = loop.time() - started_at >= slots.QUICK_S
+
+
+def _is_run(check: Check) -> bool:
+    return check.is_local and (check.type in PROBED_TYPES or check.type == "alias")
 
 
 def _interval_s(check: Check) -> float:

@@ -72,6 +72,10 @@ class ConfiguredServices:
         self._attempted.clear()
         self._changed.set()
 
+    def service_ids(self) -> set[str]:
+        """Return the IDs of the configured services."""
+        return {str(_name_of(each)) for each in self._definitions if each.kind == "service"}
+
     async def wait(self, timeout_s: float) -> list[str]:
         """Wait until this node's catalog reflects the definitions. Return the reasons why it does not."""
         try:

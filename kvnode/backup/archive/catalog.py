@@ -36,6 +36,7 @@ from kvnode.errors import BadArchive, BadRequest
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
     MEMBER_CHECK,
     MEMBER_SERVICE,
     UNREACHABLE_CHECK,
@@ -318,7 +319,8 @@ class CatalogRecordReader:
             if health is None or health.is_local:
                 self._catalog.has_members = True
                 found.services.discard(fold(MEMBER_SERVICE))
-                found.checks.discard(fold(MEMBER_CHECK))
+                if found.node.name != CLUSTER_NODE:  # its restored sessions depend on the check
+                    found.checks.discard(fold(MEMBER_CHECK))
             else:
                 # Earlier releases also marked an external node to which a client had added serfHealth.
                 self._catalog.put(found.node, False)

@@ -15,7 +15,7 @@ from kvnode.cli.output import Output, OutputOption, confirm, emit_json, emit_lin
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import path_segment
 
-app = typer.Typer(help="Register and deregister services on one node.", no_args_is_help=True)
+app = typer.Typer(help="Register and deregister services.", no_args_is_help=True)
 
 Files = Annotated[
     list[str] | None,
@@ -23,6 +23,7 @@ Files = Annotated[
 ]
 ServiceId = Annotated[str, typer.Option("--id", metavar="ID", help="ID of the instance.")]
 _CHECK_INTERVAL_S: Final = 10.0
+_CLUSTER_NODE: Final = "_cluster"
 
 
 class _Definition(NamedTuple):
@@ -107,7 +108,7 @@ def deregister(
 ) -> None:
     """Deregister a service by its ID, or the services and checks in files.
 
-    Run it against the node that registered them.
+    Run it against the node that registered them. Any node can deregister those that belong to the cluster.
 
     Examples: kvnode services deregister --id web · kvnode services deregister web.hcl
     """
@@ -123,15 +124,28 @@ def deregister(
         for kind, target in targets:
             # The API reports success for an unknown ID, which would hide a command to the wrong node.
             local = await request_object(kv, f"/v1/agent/{kind}s")
-            if target.lower() not in map(str.lower, local):
+            if target.lower() in map(str.lower, local):
+                await kv.request("PUT", f"/v1/agent/{kind}/deregister/{path_segment(target, 'ID')}")
+            elif target.lower() in await _ids_of_cluster(kv, kind):
+                await kv.catalog_deregister(_CLUSTER_NODE, **{f"{kind}_id": target})
+            else:
                 fail(f"this node has no {kind} {target}; kvnode health SERVICE shows its node")
-            await kv.request("PUT", f"/v1/agent/{kind}/deregister/{path_segment(target, 'ID')}")
             if output is Output.text:
                 emit_text(f"Deregistered {kind}: {target}\n")
 
     cluster.call(run)
     if output is Output.json:
         emit_json({"success": True, "ids": [target for _, target in targets]})
+
+
+async def _ids_of_cluster(kv: KvnodeClient, kind: str) -> set[str]:
+    """Return the lowercased IDs of the services, or of their checks, that belong to the cluster."""
+    if kind == "check":
+        return {
+            each.check_id.lower() for each in await kv.checks(node=_CLUSTER_NODE) if each.service_id
+        }
+    node = (await kv.request("GET", f"/v1/catalog/node/{_CLUSTER_NODE}")).json()
+    return set(map(str.lower, node["Services"] or ())) if node else set()
 
 
 def maint(

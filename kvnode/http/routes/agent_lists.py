@@ -1,16 +1,17 @@
-"""Reads of the services and checks that are registered with this node."""
+"""Reads of the services and checks in the scope of a request to the agent API."""
 
 from __future__ import annotations
 
 import sys
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
 from kvnode.acl.rules import Access
 from kvnode.catalog.filters import Filter
 from kvnode.catalog.local_health import LocalHealth
+from kvnode.catalog.ownership import Scope
 from kvnode.catalog.serializers import agent_check_json, agent_service_json
 from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import (
@@ -48,9 +49,9 @@ _WORST: Final = (_MAINTENANCE, CRITICAL, WARNING, PASSING)
 
 
 class AgentQuery(NamedTuple):
-    """The parameters of a request about this node's services or checks."""
+    """The parameters of a request about an agent's services or checks."""
 
-    node: str
+    scope: Scope
     datacenter: str
     name: str
     as_text: bool
@@ -67,12 +68,14 @@ def _is_own(service: Service) -> bool:
 
 
 def service_needs(
-    node: str, access: Access, request: Request, store: ReadableStore
+    scope_of: Callable[[Request], Scope], access: Access, request: Request, store: ReadableStore
 ) -> Iterator[Permission]:
     """Require access to the service whose ID is in the path, so that a denied request gets 403 instead
     of 404.
     """
-    found = store.catalog().service(node, request.rest.decode("utf-8", "surrogateescape"))
+    found = scope_of(request).service(
+        store.catalog(), request.rest.decode("utf-8", "surrogateescape")
+    )
     if found is not None:
         yield Permission("service", access, found.name.encode())
 
@@ -84,34 +87,37 @@ def name_needs(request: Request, _store: ReadableStore) -> Iterator[Permission]:
 
 def services(wanted: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's services."""
-    found = {}
-    for service in view.catalog().each_service(wanted.node):
-        if service is not None and _is_own(service):
-            found[service.service_id] = service
-        yield None
+    found, scope, whole = {}, wanted.scope, unfiltered_catalog(view)
+    for node in scope.nodes:
+        for service in view.catalog().each_service(node):
+            if service is not None and _is_own(service) and scope.has(whole, service):
+                found[service.service_id] = service
+            yield None
     for name, service in sorted(found.items()):
         yield name, agent_service_json(service) | {"Datacenter": wanted.datacenter}
 
 
 def checks(wanted: AgentQuery, view: View) -> Iterator[tuple[str, Any] | None]:
     """List this node's checks."""
-    found = {}
     # Unlike in the catalog, reading a service's check here does not require access to the node.
-    for check in unfiltered_catalog(view).each_check(wanted.node):
-        if (
-            check is not None
-            and not is_membership_check(check.check_id)
-            and has_permission(view, read_permission(check))
-        ):
-            found[check.check_id] = check
-        yield None
+    found, scope, whole = {}, wanted.scope, unfiltered_catalog(view)
+    for node in scope.nodes:
+        for check in whole.each_check(node):
+            if (
+                check is not None
+                and not is_membership_check(check.check_id)
+                and scope.has(whole, check)
+                and has_permission(view, read_permission(check))
+            ):
+                found[check.check_id] = check
+            yield None
     for name, check in sorted(found.items()):
         yield name, agent_check_json(wanted.local.latest(check))
 
 
 def service(wanted: AgentQuery, catalog: CatalogReader) -> Response:
     """Return one service with its content hash."""
-    service = catalog.service(wanted.node, wanted.name)
+    service = wanted.scope.service(catalog, wanted.name)
     if service is None or not _is_own(service):
         raise ApiError(404, f"unknown service ID: {wanted.name}")
     document = agent_service_json(service)
@@ -122,7 +128,7 @@ def service(wanted: AgentQuery, catalog: CatalogReader) -> Response:
 
 def hash_differs(wanted: AgentQuery, known: str, catalog: CatalogReader) -> bool:
     """Whether the service is gone or its content hash differs from ``known``."""
-    service = catalog.service(wanted.node, wanted.name)
+    service = wanted.scope.service(catalog, wanted.name)
     return service is None or service_digest(agent_service_json(service)) != known
 
 
@@ -131,9 +137,11 @@ def service_digest(document: Any) -> str:
     return f"{zlib.crc32(dump_json(document)):08x}{zlib.adler32(dump_json(document)):08x}"
 
 
-def _checks_of(wanted: AgentQuery, catalog: CatalogReader, service_id: str = "") -> list[Check]:
+def _checks_of(
+    wanted: AgentQuery, catalog: CatalogReader, node: str, service_id: str = ""
+) -> list[Check]:
     """Return the checks of a service, or else those of the node, with their latest results."""
-    stored = catalog.checks_of(wanted.node, service_id)
+    stored = catalog.checks_of(node, service_id)
     return [wanted.local.latest(one) for one in stored if not is_membership_check(one.check_id)]
 
 
@@ -155,12 +163,12 @@ def health_of_id(wanted: AgentQuery, catalog: CatalogReader) -> Response:
     """Read the aggregated health of a local service by ID."""
     if not wanted.name:
         raise ApiError(500, "Bad request: Missing serviceID")
-    service = catalog.service(wanted.node, wanted.name)
+    service = wanted.scope.service(catalog, wanted.name)
     if service is None:
         missing = dump_json({"AggregatedStatus": CRITICAL, "Service": None, "Checks": None})
         return _health_response(wanted, f"ServiceId {wanted.name} not found", missing)
-    own = _checks_of(wanted, catalog, service.service_id)
-    state = _state(service, own + _checks_of(wanted, catalog))
+    own = _checks_of(wanted, catalog, service.node, service.service_id)
+    state = _state(service, own + _checks_of(wanted, catalog, service.node))
     return _health_response(wanted, state["AggregatedStatus"], dump_json(state))
 
 
@@ -190,16 +198,17 @@ class _HealthOfName(NamedTuple):
 
     def _steps(self, catalog: CatalogReader, body: Body) -> Steps[int]:
         query = self.wanted
-        of_node = _checks_of(query, catalog)
         found: set[str] = set()
-        for service in catalog.each_service_named(query.node, query.name):
-            if service is not None:
-                own = _checks_of(query, catalog, service.service_id)
-                state = _state(service, own + of_node)
-                found.add(state["AggregatedStatus"])
-                if not query.as_text:
-                    body.add(dump_json(state))
-            yield
+        for node in query.scope.nodes:
+            of_node = _checks_of(query, catalog, node)
+            for service in catalog.each_service_named(node, query.name):
+                if service is not None and query.scope.has(catalog, service):
+                    own = _checks_of(query, catalog, node, service.service_id)
+                    state = _state(service, own + of_node)
+                    found.add(state["AggregatedStatus"])
+                    if not query.as_text:
+                        body.add(dump_json(state))
+                yield
         body.summary = _worst(found) if found else f"ServiceName {query.name} Not Found"
         return 0
 

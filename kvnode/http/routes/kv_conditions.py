@@ -11,10 +11,8 @@ from functools import partial
 
 from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH, unsupported_header
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Response
-from kvnode.http.operations import Write
+from kvnode.http.operations import Write, WriteResponse
 from kvnode.net.api_error import ApiError
-from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_copy import KvCopy
@@ -72,7 +70,7 @@ def _if_present(command: Command, settings: HttpSettings) -> Command:
             raise unsupported_header(IF_MATCH)
 
 
-def _respond(write: Write, header: str, result: Result) -> Response | Steps[Response]:
+def _respond(write: Write, header: str, result: Result) -> WriteResponse:
     if isinstance(outcome := result.value, TxnOutcome):
         index = 0 if outcome.errors else outcome.pairs[-1].modify_index
         result = result._replace(value=not outcome.errors, modify_index=index)

@@ -14,7 +14,7 @@ from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response
-from kvnode.http.operations import Operation, Read, ReadResult, Request, Write
+from kvnode.http.operations import Operation, Read, ReadResult, Request, Write, WriteResponse
 from kvnode.http.parameters import (
     CONDITIONAL_HEADERS,
     CONSISTENT,
@@ -32,7 +32,6 @@ from kvnode.http.routes import kv, kv_conditions
 from kvnode.http.routes.pods import find_pods
 from kvnode.replica.facade import PodValue, ReadView
 from kvnode.replica.futures import wait_for
-from kvnode.scheduling.steps import Steps
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 
@@ -78,7 +77,7 @@ class RootKeyRoutes:
         stored = Write(write.command, partial(self._stored, write), write.v1)
         return kv_conditions.with_headers(stored, request.headers, settings)
 
-    def _stored(self, write: Write, result: Result) -> Response | Steps[Response]:
+    def _stored(self, write: Write, result: Result) -> WriteResponse:
         if result.value is False:
             return write.build_response(result)
         return Response(200, _HEAD, b"Data stored on pod %b\n" % self._name)

@@ -12,6 +12,7 @@ from kvnode import limits
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.catalog.field_rules import SESSION, FieldChecker
+from kvnode.catalog.ownership import Addressee, Ownership
 from kvnode.errors import PermissionDenied
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns
@@ -36,6 +37,7 @@ from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Priority, Route, declare
 from kvnode.http.routes.session_ids import canonical
 from kvnode.net.api_error import ApiError
+from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.encoding.validation import is_session_id
@@ -64,8 +66,12 @@ _CREATE_PERMISSIONS: Final = if_large(Access.WRITE, "session")
 class SessionRoutes:
     """The handlers for sessions."""
 
-    def __init__(self, settings: HttpSettings) -> None:
+    def __init__(
+        self, replica: ReplicaFacade, settings: HttpSettings, ownership: Ownership
+    ) -> None:
+        self._replica = replica
         self._settings = settings
+        self._ownership = ownership
 
     def routes(self) -> tuple[Route, ...]:
         """Return the session routes."""
@@ -134,7 +140,10 @@ class SessionRoutes:
     def create(self, request: Request) -> Write:
         """Create a session."""
         # The ID is generated before the command is proposed, so that all nodes agree on it (RC-28).
-        command = _parse_create(request.body, self._settings)
+        scope = self._ownership.scope(self._replica.store, request.headers.get("Host", ""))
+        command = _parse_create(request.body, self._settings, via_cluster=scope.is_cluster)
+        if scope.addressee is not Addressee.HOST and not command.via_cluster:
+            self._ownership.keep(command.session_id)
         return Write(command, partial(_created, command))
 
     def destroy(self, request: Request) -> Write:
@@ -269,7 +278,7 @@ def _watch(session_id: str, options: QueryOptions) -> WatchCondition | None:
 # -- create ---------------------------------------------------------------------------------------
 
 
-def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
+def _parse_create(body: bytes, settings: HttpSettings, *, via_cluster: bool) -> SessionCreate:
     try:
         fields = _checked_fields(load(body) if body else None, "", "structs.Session")
         node_checks, service_checks = _checks(fields)
@@ -302,6 +311,7 @@ def _parse_create(body: bytes, settings: HttpSettings) -> SessionCreate:
         node_checks,
         service_checks,
         checked=True,
+        via_cluster=via_cluster and not fields.text("Node"),
     )
 
 

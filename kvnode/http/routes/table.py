@@ -5,6 +5,7 @@ from __future__ import annotations
 from prometheus_client import CollectorRegistry
 
 from kvnode.auth.enforcer import AccessControl
+from kvnode.catalog.ownership import Ownership
 from kvnode.http import openapi
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
@@ -44,16 +45,17 @@ def build_routes(
 ) -> tuple[Route, ...]:
     """Collect the routes of all modules, in the order in which the manual lists them."""
     replica, settings = context.replica, context.settings
+    ownership = context.ownership or Ownership(settings)
     usage = usage or UsageRoute(
         context, AdmissionControl(connections_max=0, requests_max=0, bytes_max=0), access
     )
     routes = (
         *KeyRoutes(settings).routes(),
         *(feeds or Feeds(replica, settings)).routes(),
-        *SessionRoutes(settings).routes(),
+        *SessionRoutes(replica, settings, ownership).routes(),
         *TxnRoute(settings).routes(),
         *CatalogRoutes(settings).routes(),
-        *RegistrationRoutes(settings, context.local_health).routes(),
+        *RegistrationRoutes(replica, settings, context.local_health, ownership).routes(),
         *QueryRoutes(replica, access, settings).routes(),
         *EventRoutes(settings).routes(),
         *SnapshotRoutes(context, registry).routes(),

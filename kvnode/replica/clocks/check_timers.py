@@ -14,7 +14,7 @@ from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.catalog import Deregister, UpdateCheck
-from kvnode.store.encoding.catalog import CRITICAL, Check, fold
+from kvnode.store.encoding.catalog import CRITICAL, TTL_EXPIRED, Check, fold, is_expired
 from kvnode.store.store import Store
 
 RETRY_S: Final = 1.0
@@ -29,7 +29,6 @@ DEREGISTER_MIN_S: Final = 60.0
 """A critical service stays registered for at least this long, whatever its definition says, as in
 Consul.
 """
-EXPIRED: Final = "TTL expired"
 OUTPUT_MAX: Final = 4096
 """Maximum length of a check's output, in characters."""
 
@@ -94,7 +93,7 @@ class CheckTimers:
     def _set(self, check: Check, *, written: bool) -> None:
         key = fold(check.node, check.check_id)
         definition = check.definition
-        if not check.is_local or not definition.ttl_ns or _is_expired(check):
+        if not check.is_local or not definition.ttl_ns or is_expired(check):
             self._ttl.drop(key)
             self._reported_at.pop(key, None)
         elif written or key not in self._ttl:
@@ -150,14 +149,10 @@ class CheckTimers:
         self._propose(command, self._clock.in_this_term(done))
 
 
-def _is_expired(check: Check) -> bool:
-    return check.status == CRITICAL and check.output.startswith(EXPIRED)
-
-
 def _expired_output(before: str) -> str:
     if not before:
-        return EXPIRED
-    return f"{EXPIRED} (last output before timeout follows): {before}"[:OUTPUT_MAX]
+        return TTL_EXPIRED
+    return f"{TTL_EXPIRED} (last output before timeout follows): {before}"[:OUTPUT_MAX]
 
 
 def _critical_max_s(check: Check) -> float:

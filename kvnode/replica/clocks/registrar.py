@@ -18,6 +18,8 @@ Both are undone after a short period of continuous contact.
 
 A member that leaves is deregistered, which invalidates its sessions that have the default check.
 Sessions without checks do not depend on a node, and survive.
+
+The same observations decide which voters run the probes of the cluster's own checks (``SetProbers``).
 """
 
 from __future__ import annotations
@@ -34,7 +36,9 @@ from kvnode.replica.node import NodeContext
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.cluster_node import CLUSTER_HEALTH, SetProbers, read_probers
 from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
     CRITICAL,
     MEMBER_CHECK,
     PASSING,
@@ -105,6 +109,8 @@ class Registrar:
         self._first_tick = 0
         """The Raft tick at which this node became the leader."""
         self._rounds = 0
+        self._round_commit = 0
+        """The commit index at the previous round."""
         self._has_changed = self._is_sweeping = False
         self._swept: CatalogNode | None = None
         """The last catalog node scanned, or None to start from the beginning."""
@@ -155,7 +161,36 @@ class Registrar:
             self._update_unreachable_check(name, catalog)
         if self._is_sweeping or self._rounds % SWEEP_ROUNDS == 0:
             self._sweep(catalog, named)
+        if self._node.store.level() >= Feature.CLUSTER_NODE.level and catalog.node(CLUSTER_NODE):
+            self._maintain_cluster_node(catalog, named)
         self._rounds += 1
+        self._round_commit = self._node.raft.log.commit_index
+
+    def _maintain_cluster_node(
+        self, catalog: CatalogReader, named: dict[str, list[Member]]
+    ) -> None:
+        if not _same(catalog.check(CLUSTER_NODE, MEMBER_CHECK), CLUSTER_HEALTH):
+            self._propose(CLUSTER_NODE, Register(CLUSTER_NODE, checks=(CLUSTER_HEALTH,)))
+        before = read_probers(self._node.store.engine.get)
+        names = [name for name in named if self._can_probe(named[name], is_prober=name in before)]
+        if names and tuple(names) != before:
+            self._propose(CLUSTER_NODE, SetProbers(tuple(names)))
+
+    def _can_probe(self, members: list[Member], *, is_prober: bool) -> bool:
+        """Whether a voter is live. To become a prober, it must also have recovered and caught up."""
+        raft, member = self._node.raft, self._preferred_member(members)
+        contact = self._contacts[member.name]
+        if (
+            member.node_id not in raft.membership.voters
+            or contact.silent_s
+            or contact.is_restarting
+        ):
+            return False
+        if is_prober or member.node_id == raft.id:
+            return True
+        return (
+            contact.heard_s >= RECOVERY_S and raft.match_index(member.node_id) >= self._round_commit
+        )
 
     def _observe(self, contact: _Contact, members: list[Member], step_s: float) -> None:
         raft = self._node.raft
@@ -326,4 +361,4 @@ def _same(
 def _is_member(name: str, catalog: CatalogReader) -> bool:
     """Whether a catalog node was registered as a member. Nodes registered by clients lack this check."""
     check = catalog.check(name, MEMBER_CHECK)
-    return check is not None and check.is_local
+    return check is not None and check.is_local and name != CLUSTER_NODE

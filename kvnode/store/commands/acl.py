@@ -26,7 +26,7 @@ from kvnode.store.commands.base import (
     applies,
     execute,
 )
-from kvnode.store.commands.catalog_apply import advance_index
+from kvnode.store.commands.catalog_rows import advance_index
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.permissions import (
     write,
@@ -46,7 +46,7 @@ from kvnode.store.engine import RowSource, scan_in_chunks
 from kvnode.store.results import Refused, Result
 
 ACL_INDEX: Final = "acl"
-"""Name of the index that every ACL change advances (``catalog_apply.advance_index``)."""
+"""Name of the index that every ACL change advances (``catalog_rows.advance_index``)."""
 _INDEX_KEY: Final = INDEXES + ACL_INDEX.encode()
 QUERY_INDEX: Final = "acl.queries"
 """Name of the index of prepared queries. It begins with ``ACL_INDEX``, so one prefix watch covers both."""

@@ -37,8 +37,8 @@ class Register(NamedTuple):
 class Deregister(NamedTuple):
     """Remove a check, a service with its checks, or a node with its services and checks.
 
-    Result: True, even if nothing matched. Sessions that are bound to a removed check or node are
-    invalidated.
+    Result: True, even if nothing matched, but False if the node has handed the service to the cluster.
+    Sessions that are bound to a removed check or node are invalidated.
     """
 
     node: NonEmptyName

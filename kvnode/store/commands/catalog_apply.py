@@ -19,15 +19,18 @@ from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.changes import CheckChange, IndexChange
 from kvnode.store.commands.base import ANY_SESSION, Extent, applies
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.catalog_rows import advance_index, by_service_key, put_record
 from kvnode.store.commands.cluster import read_level
+from kvnode.store.commands.cluster_node import ensure_cluster_node, read_front_nodes
 from kvnode.store.commands.permissions import (
     to_deregister,
     to_register,
     to_update_check,
 )
-from kvnode.store.commands.sessions import SessionDestroy, destroy_session
+from kvnode.store.commands.sessions import SessionDestroy, destroy_session, move_session
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
+    CLUSTER_NODE,
     CRITICAL,
     EXTINCTION_INDEX,
     MEMBER_CHECK,
@@ -35,18 +38,16 @@ from kvnode.store.encoding.catalog import (
     SERVICE_INDEX,
     Check,
     Node,
-    Record,
     Service,
     check_key,
+    checks_of,
     decode_check,
     decode_node,
     decode_service,
-    encode_record,
     fold,
     forget_decoded,
     is_unchanged,
     node_key,
-    replace_decoded,
     service_key,
     with_indexes,
 )
@@ -58,11 +59,9 @@ from kvnode.store.encoding.records import (
     INDEXES,
     NODES,
     SERVICES,
-    decode_tombstone,
-    encode_tombstone,
+    Session,
     find,
     key_range,
-    named,
 )
 from kvnode.store.engine import Rows, RowSource
 from kvnode.store.results import RefusalReason, Refused, Result
@@ -81,6 +80,11 @@ class RegistrationError(Exception):
 
 
 def _ended_by_register(command: Register, source: RowSource) -> list[bytes]:
+    service = command.service
+    if service is not None and (
+        service.node == CLUSTER_NODE or CatalogReader(source).claimed_by(service)
+    ):
+        return [ANY_SESSION]  # it may replace an instance on another node
     if command.record is not None:
         found = CatalogReader(source).node(command.node)
         if command.record.node_id != (found.node_id if found else ""):
@@ -118,13 +122,16 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
     Raises:
         RegistrationError: A referenced node or service is missing, or the node name is taken.
     """
+    if command.node == CLUSTER_NODE:
+        ensure_cluster_node(batch, index)
     found = CatalogReader(batch).node(command.node)
     if command.record is not None and not (found is not None and command.skip_node_update):
         yield from _set_node(batch, index, command.record, found, forced=command.forced)
     elif found is None:
         raise RegistrationError(_NO_NODE)
     if command.service is not None:
-        yield from _set_service(batch, index, command.service)
+        yield from _replace_other_instances(batch, index, command.service)
+        yield from set_service(batch, index, command.service)
     for check in command.checks:
         yield from set_check(batch, index, check, keep_status=command.keep_status)
         yield
@@ -133,6 +140,33 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
         for check in (yield from _checks_of(batch, command.node, command.service.service_id)):
             if check.is_local and fold(check.check_id) not in kept:
                 yield from remove_check(batch, index, check)
+
+
+def _replace_other_instances(batch: Batch, index: int, service: Service) -> Steps[None]:
+    """Keep an ID at the cluster's address to one instance, whichever node holds it."""
+    if service.node == CLUSTER_NODE:
+        yield from _remove_members_copies(batch, index, service)
+        return
+    catalog = CatalogReader(batch)
+    claimed = catalog.claimed_by(service)
+    if claimed is not None and (
+        catalog.service(service.node, service.service_id) is not None
+        or not (yield from move_service(batch, index, claimed, service))
+    ):
+        yield from remove_service(batch, index, claimed)
+
+
+def _remove_members_copies(batch: Batch, index: int, service: Service) -> Steps[None]:
+    for node in read_front_nodes(batch.get):
+        copy = CatalogReader(batch).service(node, service.service_id)
+        if copy is not None and copy.via_cluster and copy.name == service.name:
+            yield from remove_service(batch, index, copy)
+
+
+def _ended_by_deregister(command: Deregister, _source: RowSource) -> list[bytes]:
+    if command.node == CLUSTER_NODE and command.service_id:
+        return [ANY_SESSION]
+    return [fold(command.node, "" if command.service_id else command.check_id)]
 
 
 def _services_of_node(command: Deregister) -> list[Extent]:
@@ -147,7 +181,7 @@ def _services_of_node(command: Deregister) -> list[Extent]:
     to_deregister,
     needs_fresh_rows=True,
     extents=_services_of_node,
-    ends_sessions=lambda end, _: [fold(end.node, "" if end.service_id else end.check_id)],
+    ends_sessions=_ended_by_deregister,
 )
 def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     """Remove a service, a check or a node."""
@@ -160,17 +194,27 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
             return Result(True, index)
     if service_id:
         service = CatalogReader(batch).service(node, service_id)
-        if service is not None:
-            yield from remove_service(batch, index, service)
+        if service is None:
+            return Result(not _was_handed_over(batch, node, service_id), index)
+        if node == CLUSTER_NODE and not if_critical:
+            yield from _remove_members_copies(batch, index, service)
+        yield from remove_service(batch, index, service)
     elif check_id:
         check = CatalogReader(batch).check(node, check_id)
-        if check is not None:
-            yield from remove_check(batch, index, check)
+        if check is None:
+            moved = CatalogReader(batch).check(CLUSTER_NODE, check_id)
+            return Result(not (moved and _was_handed_over(batch, node, moved.service_id)), index)
+        yield from remove_check(batch, index, check)
     else:
         found = CatalogReader(batch).node(node)
         if found is not None:
             yield from remove_node(batch, index, found, keeps_unbound=keeps_unbound)
     return Result(True, index)
+
+
+def _was_handed_over(batch: Batch, node: str, service_id: str) -> bool:
+    service = CatalogReader(batch).service(CLUSTER_NODE, service_id)
+    return service is not None and fold(service.former_node) == fold(node)
 
 
 @applies(
@@ -230,15 +274,6 @@ def service_index_name(name: str) -> str:
     return f"service.{name}"
 
 
-def advance_index(batch: Batch, index: int, name: str) -> None:
-    """Advance the named catalog index and queue a notification for its watchers."""
-    raw = INDEXES + fold(name)
-    old = batch.get(raw)
-    if old is None or decode_tombstone(raw, old) != index:
-        batch.put(raw, encode_tombstone(raw, index), old)
-        batch.changes.append(named(IndexChange, (index, raw[1:])))
-
-
 def _touch_services_of(batch: Batch, index: int, node: str) -> Steps[None]:
     """Advance the index of every service on a node, at most once per entry.
 
@@ -280,12 +315,6 @@ def _instance_removed(batch: Batch, index: int, name: str) -> Steps[None]:
 # -- writing ----------------------------------------------------------------------------------------
 
 
-def _put(batch: Batch, raw: bytes, record: Record) -> None:
-    encoded = encode_record(raw, record)
-    batch.put(raw, encoded, batch.get(raw))
-    replace_decoded(raw, encoded, record)
-
-
 def _drop(batch: Batch, raw: bytes) -> None:
     old = batch.get(raw)
     assert old is not None, "it was just read"
@@ -313,7 +342,7 @@ def _set_node(
                     found = other
                     yield from remove_node(batch, index, other, keeps_unbound=False)
     create = found.create_index if found is not None else index
-    _put(batch, node_key(node.name), with_indexes(node, create, index))
+    put_record(batch, node_key(node.name), with_indexes(node, create, index))
     advance_index(batch, index, NODE_INDEX)
     yield from _touch_services_of(batch, index, node.name)
 
@@ -331,13 +360,14 @@ def _is_healthy(batch: Batch, node: str) -> bool:
     return check is not None and check.status != CRITICAL
 
 
-def _set_service(batch: Batch, index: int, service: Service) -> Steps[None]:
+def set_service(batch: Batch, index: int, service: Service, created: int = 0) -> Steps[None]:
+    """Write a service, whose node must exist. ``created`` is the create index of one that has moved."""
     raw = service_key(service.node, service.service_id)
     found = CatalogReader(batch).service(service.node, service.service_id)
     if found is not None and is_unchanged(service, found):
         return
-    create = index if found is None else found.create_index
-    _put(batch, raw, with_indexes(service, create, index))
+    create = (created or index) if found is None else found.create_index
+    put_record(batch, raw, with_indexes(service, create, index))
     end = b"\0" + raw[1:]
     is_renamed = found is not None and fold(found.name) != fold(service.name)
     if found is None or is_renamed:
@@ -374,10 +404,10 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
         return
     create = index if found is None else found.create_index
     raw = check_key(check.node, check.check_id)
-    _put(batch, raw, with_indexes(check, create, index))
+    put_record(batch, raw, with_indexes(check, create, index))
     if found is not None:
-        batch.overlay[_by_service(found)] = None
-    batch.overlay[_by_service(check)] = b""
+        batch.overlay[by_service_key(found)] = None
+    batch.overlay[by_service_key(check)] = b""
     yield from _check_touched(batch, index, check)
     if found is not None and fold(found.service_id) != fold(check.service_id):
         yield from _check_left(batch, index, found)
@@ -392,10 +422,6 @@ def missing_service_message(check: Check) -> str:
 
 def _quoted(name: str) -> str:
     return '"' + name.replace("\\", "\\\\").replace('"', '\\"') + '"'
-
-
-def _by_service(check: Check) -> bytes:
-    return BY_SERVICE + fold(check.node, check.service_id, check.check_id)
 
 
 def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
@@ -426,7 +452,7 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
     if not check.service_id:
         advance_index(batch, index, SERVICE_INDEX)
     _drop(batch, check_key(check.node, check.check_id))
-    batch.overlay[_by_service(check)] = None
+    batch.overlay[by_service_key(check)] = None
     batch.changes.append(CheckChange(check._replace(status="", is_local=False)))
     yield
     yield from _end_sessions(batch, index, check.node, check.check_id)
@@ -443,6 +469,43 @@ def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
     advance_index(batch, index, CHECK_INDEX)
     yield from _instance_removed(batch, index, service.name)
     yield
+
+
+def move_service(batch: Batch, index: int, service: Service, moved: Service) -> Steps[bool]:
+    """Replace a service with ``moved`` on another node, which gets its checks and their sessions.
+
+    Returns False and changes nothing if that node is missing or has one of the check IDs, or if a session
+    also depends on a check that would stay behind.
+    """
+    catalog = CatalogReader(batch)
+    checks = yield from _checks_of(batch, service.node, service.service_id)
+    sessions = yield from sessions_on(batch, checks)
+    movable = {fold(MEMBER_CHECK), *[fold(check.check_id) for check in checks]}
+    if (
+        catalog.node(moved.node) is None
+        or any(catalog.check(moved.node, check.check_id) for check in checks)
+        or any(fold(name) not in movable for session in sessions for name in checks_of(session))
+    ):
+        return False
+    yield from set_service(batch, index, moved, service.create_index)
+    for check in checks:
+        yield from set_check(batch, index, check._replace(node=moved.node))
+        yield
+    for session in sessions:
+        move_session(batch, index, session, moved.node)
+        yield
+    yield from remove_service(batch, index, service)
+    return True
+
+
+def sessions_on(batch: Batch, checks: list[Check]) -> Steps[list[Session]]:
+    """Return the sessions that are bound to any of the checks, ordered by ID."""
+    ids: set[bytes] = set()
+    for check in checks:
+        prefix = fold(check.node, check.check_id) + b"\0"
+        rows = yield from _raw_keys(batch, BOUND, prefix)
+        ids.update([raw[len(BOUND) + len(prefix) :] for raw in rows])
+    return [session for each in sorted(ids) if (session := batch.session(each)) is not None]
 
 
 def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) -> Steps[None]:

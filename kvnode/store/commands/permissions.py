@@ -86,9 +86,12 @@ def to_register(
     service = command.service
     if service is not None:
         yield Permission("service", Access.WRITE, service.name.encode())
-        former = catalog.service(command.node, service.service_id)
-        if former is not None:  # the service may be renamed
-            yield Permission("service", Access.WRITE, former.name.encode())
+        for former in (
+            catalog.service(command.node, service.service_id),
+            catalog.claimed_by(service),
+        ):
+            if former is not None:  # it may have another name
+                yield Permission("service", Access.WRITE, former.name.encode())
     for check in command.checks:
         is_covered = service is not None and check.service_id == service.service_id
         yield from _set_check(check, catalog, is_covered=is_covered)

@@ -45,8 +45,8 @@ from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
 from kvnode.store.commands.base import ANY_SESSION, INTERNAL, applies
-from kvnode.store.commands.restore_catalog import AclMode, CatalogMerge, checks_of
-from kvnode.store.encoding.catalog import CRITICAL, bound_keys, decode_check, fold
+from kvnode.store.commands.restore_catalog import AclMode, CatalogMerge
+from kvnode.store.encoding.catalog import CRITICAL, bound_keys, checks_of, decode_check, fold
 from kvnode.store.encoding.records import (
     ACL,
     BY_NAME,

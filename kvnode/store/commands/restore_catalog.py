@@ -26,6 +26,7 @@ from kvnode.store.encoding.catalog import (
     Node,
     Service,
     check_key,
+    checks_of,
     decode_check,
     decode_node,
     decode_service,
@@ -67,11 +68,6 @@ def is_member(get: Callable[[bytes], bytes | None], node: str) -> bool:
     """Return whether the leader registered this node of the catalog as a cluster member."""
     check = find(get, check_key(node, MEMBER_CHECK), decode_check)
     return check is not None and check.is_local
-
-
-def checks_of(session: Session) -> tuple[str, ...]:
-    """Return the IDs of all checks that a session is bound to."""
-    return (*session.node_checks, *(name for name, _ in session.service_checks))
 
 
 class CatalogMerge:

@@ -12,10 +12,14 @@ from contextlib import closing
 from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import CorruptLog
+from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.changes import SessionChange
 from kvnode.store.commands.base import ANY_SESSION, INTERNAL, applies
+from kvnode.store.commands.cluster_node import ensure_cluster_node
 from kvnode.store.commands.kv import drop_key
 from kvnode.store.commands.kv_put import PutMode as PutMode
 from kvnode.store.commands.kv_put import lock_key, put_key, unlock_key
@@ -25,9 +29,11 @@ from kvnode.store.commands.permissions import (
     write_key,
 )
 from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
     CRITICAL,
     bound_keys,
     check_key,
+    checks_of,
     decode_check,
     fold,
     node_key,
@@ -138,6 +144,7 @@ CHECKS_MAX: Final = 0xFFFF
 """Maximum number of node checks, and of service checks, that a session record can hold."""
 
 
+@since(via_cluster=Feature.CLUSTER_NODE)
 class SessionCreate(NamedTuple):
     """Create a session.
 
@@ -163,6 +170,8 @@ class SessionCreate(NamedTuple):
     """Pairs of check ID and namespace."""
     checked: bool = False
     """Require the node and checks to be in the catalog. False in entries that predate the catalog."""
+    via_cluster: bool = False
+    """Give the session to the cluster's node instead, unless it depends on a check that only ``node`` has."""
 
 
 @applies(
@@ -174,28 +183,57 @@ class SessionCreate(NamedTuple):
 )
 def create_session(batch: Batch, index: int, command: SessionCreate) -> Result:
     """Create a session if its node and checks exist and no check is critical."""
-    fields = command._asdict()
-    error = _catalog_error(batch, command) if fields.pop("checked") else ""
+    session = Session(*command[:9], index, index)
+    if command.via_cluster:
+        ensure_cluster_node(batch, index)
+    if _belongs_to_cluster(batch, session, via_cluster=command.via_cluster):
+        session = session._replace(node=CLUSTER_NODE)
+    error = _catalog_error(batch, session) if command.checked else ""
     if error:
         return Result(Refused(RefusalReason.REGISTRY, key=error.encode()), index)
-    session = Session(**fields, create_index=index, modify_index=index)
-    raw = SESSIONS + session.session_id.encode("ascii")
-    if batch.get(raw) is not None:
+    if batch.get(SESSIONS + session.session_id.encode("ascii")) is not None:
         return Result(False, index)
-    for row in bound_keys(session):
-        batch.overlay[row] = b""
-    batch.put(raw, encode_session(raw, session), None)
+    _put_session(batch, index, session)
     batch.sessions += 1
-    batch.session_index = index
-    batch.changes.append(SessionChange(index, session.session_id, session))
     return Result(True, index)
 
 
-def _catalog_error(batch: Batch, command: SessionCreate) -> str:
-    if batch.get(node_key(command.node)) is None:
+def _belongs_to_cluster(batch: Batch, session: Session, *, via_cluster: bool) -> bool:
+    """Whether a new session is the cluster's by its address, or depends on a service that was handed over."""
+    catalog = CatalogReader(batch)
+    checks = [catalog.check(CLUSTER_NODE, check_id) for check_id in checks_of(session)]
+    if not all(checks):
+        return False
+    services = [
+        catalog.service(CLUSTER_NODE, each.service_id)
+        for each in checks
+        if each and each.service_id
+    ]
+    former_nodes = {fold(service.former_node) for service in services if service}
+    return via_cluster or former_nodes == {fold(session.node)}
+
+
+def move_session(batch: Batch, index: int, session: Session, node: str) -> None:
+    """Bind a session to another node, which must have its checks. Its locks and its TTL are unaffected."""
+    for row in bound_keys(session):
+        batch.overlay[row] = None
+    _put_session(batch, index, session._replace(node=node, modify_index=index))
+
+
+def _put_session(batch: Batch, index: int, session: Session) -> None:
+    raw = SESSIONS + session.session_id.encode("ascii")
+    for row in bound_keys(session):
+        batch.overlay[row] = b""
+    batch.put(raw, encode_session(raw, session), batch.get(raw))
+    batch.session_index = index
+    batch.changes.append(SessionChange(index, session.session_id, session))
+
+
+def _catalog_error(batch: Batch, session: Session) -> str:
+    if batch.get(node_key(session.node)) is None:
         return "Missing node registration"
-    for check in (*command.node_checks, *(name for name, _ in command.service_checks)):
-        raw = check_key(command.node, check)
+    for check in checks_of(session):
+        raw = check_key(session.node, check)
         record = batch.get(raw)
         if record is None:
             return f"Missing check '{check}' registration"
@@ -215,7 +253,7 @@ class SessionDestroy(NamedTuple):
 
 def dependencies_of(session: Session) -> list[bytes]:
     """Return the names under which ``Declaration.ends_sessions`` refers to a session, its node and checks."""
-    checks = ("", *session.node_checks, *[name for name, _ in session.service_checks])
+    checks = ("", *checks_of(session))
     return [
         ANY_SESSION,
         session.session_id.encode(),
@@ -232,7 +270,8 @@ def _to_destroy(command: SessionDestroy, source: RowSource) -> list[Permission]:
     SessionDestroy,
     8,
     _to_destroy,
-    needs_fresh_rows=lambda end, source: not _to_destroy(end, source),  # its node never changes
+    # A session moves only to or from the cluster's node, to which its member's rules also apply.
+    needs_fresh_rows=lambda end, source: not _to_destroy(end, source),
     ends_sessions=lambda end, _: [end.session_id.encode()],
     extents=lambda end: [(end, key_range(HELD, end.session_id.encode()), 1)],
     idempotent=True,

@@ -44,6 +44,10 @@ UNREACHABLE_CHECK: Final = "_node_unreachable"
 """A critical check that a member has only while the leader cannot reach it. No session is bound to it."""
 MEMBER_SERVICE: Final = "consul"
 """Name and ID of the service that is registered for every member."""
+CLUSTER_NODE: Final = "_cluster"
+"""The node of the services and sessions that belong to the cluster as a whole."""
+TTL_EXPIRED: Final = "TTL expired"
+"""The start of the output of a check whose TTL has passed."""
 
 VERSION: Final = 1
 
@@ -71,6 +75,7 @@ class Node(NamedTuple):
     modify_index: Signed = 0
 
 
+@since(former_node=Feature.CLUSTER_NODE, via_cluster=Feature.CLUSTER_NODE)
 class Service(NamedTuple):
     """One instance of a service."""
 
@@ -90,6 +95,10 @@ class Service(NamedTuple):
     enable_tag_override: bool = False
     create_index: Signed = 0
     modify_index: Signed = 0
+    former_node: Name = ""
+    """On the cluster's node: the member that handed the instance over, and may take it back."""
+    via_cluster: bool = False
+    """On a member: the instance and the cluster's instance with the same ID and name replace each other."""
 
 
 @since(
@@ -235,6 +244,11 @@ def is_membership_check(check_id: str) -> bool:
     return fold(check_id) in (fold(MEMBER_CHECK), fold(UNREACHABLE_CHECK))
 
 
+def is_expired(check: Check) -> bool:
+    """Whether a check is critical because it was not updated within its TTL."""
+    return check.status == CRITICAL and check.output.startswith(TTL_EXPIRED)
+
+
 def node_key(node: str) -> bytes:
     """Raw key of a node."""
     return NODES + fold(node)
@@ -250,12 +264,15 @@ def check_key(node: str, check_id: str) -> bytes:
     return CHECKS + fold(node, check_id)
 
 
+def checks_of(session: Session) -> tuple[str, ...]:
+    """Return the IDs of all checks that a session is bound to."""
+    return (*session.node_checks, *[name for name, _ in session.service_checks])
+
+
 def bound_keys(session: Session) -> set[bytes]:
     """Raw keys of the rows that bind a session to its node and its checks."""
     end = b"\0" + session.session_id.encode("ascii")
-    services = [name for name, _ in session.service_checks]
-    checks = ("", *session.node_checks, *services)
-    return {BOUND + fold(session.node, check) + end for check in checks}
+    return {BOUND + fold(session.node, check) + end for check in ("", *checks_of(session))}
 
 
 def encode_record(raw: bytes, record: Record) -> bytes:

@@ -8,6 +8,7 @@ from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
 from tests.suites.simulation.workloads.catalog import Catalog
 from tests.suites.simulation.workloads.change_feed import ChangeFeed
 from tests.suites.simulation.workloads.control import Control
+from tests.suites.simulation.workloads.handovers import Handovers
 from tests.suites.simulation.workloads.keys import Keys
 from tests.suites.simulation.workloads.kv_extensions import KvExtensions
 from tests.suites.simulation.workloads.long_commands import LongCommands
@@ -33,4 +34,5 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Upgrades,
     Acls,
     Quotas,
+    Handovers,
 )

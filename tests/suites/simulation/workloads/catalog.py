@@ -15,7 +15,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode.feature_levels import level_of
-from kvnode.replica.clocks.check_timers import EXPIRED
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
@@ -28,6 +27,7 @@ from kvnode.store.encoding.catalog import (
     NODE_INDEX,
     PASSING,
     SERVICE_INDEX,
+    TTL_EXPIRED,
     WARNING,
     AnyRecord,
     Check,
@@ -143,7 +143,7 @@ class Catalog(Workload):
                         self.bench.note("check registered in a transaction")
                         self._reported(index, op.record.check)
             case UpdateCheck(node, check_id, _, status, output) if value is True:
-                if output.startswith(EXPIRED):
+                if output.startswith(TTL_EXPIRED):
                     self._expired(index, node, check_id)
                 else:
                     found = self.bench.oracle.catalog().check(node, check_id)
@@ -162,6 +162,8 @@ class Catalog(Workload):
         if check.check_id == MEMBER_CHECK:
             if check.status == CRITICAL:
                 self.bench.note("member called dead")
+            return
+        if check.type != "ttl":  # another workload's
             return
         requested_at = self._requested_at.get(check.output)
         if requested_at is None:

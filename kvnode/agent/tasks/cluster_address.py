@@ -1,0 +1,122 @@
+"""The background work of a node that serves the cluster's address (``cluster_hosts``, decision 0018)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from functools import partial
+from typing import Final
+
+import structlog
+
+from kvnode.catalog.ownership import Ownership, reason_to_stay
+from kvnode.errors import KvnodeError
+from kvnode.net.addresses import Address
+from kvnode.net.cluster_hosts import ClusterHosts
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.futures import catch_up, wait_for
+from kvnode.store.commands.cluster_node import read_front_nodes
+from kvnode.store.commands.handover import HANDOVER_ITEMS_MAX, HandOver
+from kvnode.store.encoding.catalog import MEMBER_SERVICE, fold
+from kvnode.store.view import View
+from kvnode.transport.resolve import Resolve
+
+_LOG: Final = structlog.get_logger("kvnode.agent")
+
+POLL_S: Final = 0.25
+RESOLVE_INTERVAL_S: Final = 60.0
+RESOLVE_TIMEOUT_S: Final = 10.0
+_ROWS_PER_ITERATION: Final = 100
+
+
+async def resolve_hosts(hosts: ClusterHosts, resolve: Resolve) -> None:
+    """Keep the IP addresses of the cluster's names current. A failed lookup keeps the previous ones."""
+
+    async def follow(name: Address) -> None:
+        retry_s = 1.0
+        while True:
+            pause_s = retry_s = min(2 * retry_s, RESOLVE_INTERVAL_S)
+            with suppress(KvnodeError, TimeoutError):
+                async with asyncio.timeout(RESOLVE_TIMEOUT_S):
+                    hosts.set_resolved(name, await resolve(name))
+                pause_s = RESOLVE_INTERVAL_S
+            await asyncio.sleep(pause_s)
+
+    await asyncio.gather(*map(follow, hosts.names))
+
+
+class Handover:
+    """Hands the services and sessions that this node already has to the cluster, once."""
+
+    def __init__(
+        self,
+        replica: ReplicaFacade,
+        node: str,
+        ownership: Ownership,
+        configured: Callable[[], set[str]],
+    ) -> None:
+        """``configured`` returns the IDs of the services in this node's configuration files."""
+        self._replica = replica
+        self._node = node
+        self._ownership = ownership
+        self._configured = configured
+
+    async def run(self) -> None:
+        """Wait until the feature level allows the handover, and retry it until it has finished."""
+        while self._ownership.kept is not None:
+            with suppress(KvnodeError):  # there is no leader, or the node is not ready
+                if self._ownership.is_active(self._replica.store):
+                    await self._hand_over(self._ownership.kept)
+                    self._ownership.kept = None
+            await asyncio.sleep(POLL_S)
+
+    async def _hand_over(self, kept: set[bytes]) -> None:
+        await catch_up(self._replica)
+        if read_front_nodes(self._replica.store.engine.get).get(self._node):
+            return
+        kept.update(map(fold, (MEMBER_SERVICE, *self._configured())))
+        with closing(self._replica.store.view()) as view:
+            services = await _collect(self._movable_services(view))
+            sessions = await _collect(self._own_sessions(view))
+        for start in range(0, max(len(services), len(sessions)), HANDOVER_ITEMS_MAX):
+            service_ids, session_ids = [
+                tuple(
+                    [
+                        each
+                        for each in ids[start : start + HANDOVER_ITEMS_MAX]
+                        if fold(each) not in kept
+                    ]
+                )
+                for ids in (services, sessions)
+            ]
+            await self._write(HandOver(self._node, service_ids, session_ids))
+        await self._write(HandOver(self._node, is_last=True))
+        _LOG.info("registrations_handed_over")
+
+    def _movable_services(self, view: View) -> Iterator[str | None]:
+        catalog = view.catalog()
+        for service in catalog.each_service(self._node):
+            yield None
+            if service is not None:
+                checks = catalog.checks_of(self._node, service.service_id)
+                # Other checks came through the catalog API, whose client named this node.
+                if all(check.is_local for check in checks) and not reason_to_stay(service, checks):
+                    yield service.service_id
+
+    def _own_sessions(self, view: View) -> Iterator[str | None]:
+        for session in view.each_session():
+            yield session.session_id if session and session.node == self._node else None
+
+    async def _write(self, command: HandOver) -> None:
+        await wait_for(partial(self._replica.write_internal, command))
+
+
+async def _collect(ids: Iterator[str | None]) -> list[str]:
+    found = []
+    for count, each in enumerate(ids, 1):
+        if each is not None:
+            found.append(each)
+        if count % _ROWS_PER_ITERATION == 0:
+            await asyncio.sleep(0)
+    return found

@@ -1,0 +1,136 @@
+"""Decides whether a request to the agent API means this node's services or the cluster's (decision 0018)."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterable, Iterator
+from enum import Enum, auto
+from typing import Final, NamedTuple
+from urllib.parse import urlsplit
+
+from kvnode.config import Config
+from kvnode.features import Feature
+from kvnode.net.cluster_hosts import ClusterHosts
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
+from kvnode.store.store import Store
+
+_LOCAL_HOSTS: Final = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
+_KEPT_MAX: Final = 10_000
+
+
+class Addressee(Enum):
+    """The agent that a request is addressed to."""
+
+    HOST = auto()
+    """A node that does not serve the cluster's address."""
+    NODE = auto()
+    """A node that also serves the cluster's address. It still owns the services that it handed over."""
+    CLUSTER = auto()
+
+
+class Scope(NamedTuple):
+    """The services and checks that one request to the agent API can name."""
+
+    node: str
+    addressee: Addressee = Addressee.HOST
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether the request is addressed to the cluster."""
+        return self.addressee is Addressee.CLUSTER
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """The catalog nodes that can hold records in this scope."""
+        return (self.node,) if self.addressee is Addressee.HOST else (self.node, CLUSTER_NODE)
+
+    def service(self, catalog: CatalogReader, service_id: str) -> Service | None:
+        """Return the instance that an ID names, or None."""
+        own = catalog.service(self.node, service_id)
+        if self.addressee is Addressee.HOST or (own and (own.via_cluster or not self.is_cluster)):
+            return own
+        shared = catalog.service(CLUSTER_NODE, service_id)
+        if shared is not None and (self.is_cluster or fold(shared.former_node) == fold(self.node)):
+            return shared
+        return own
+
+    def check(self, catalog: CatalogReader, check_id: str) -> Check | None:
+        """Return the check that an ID names, or None."""
+        own = catalog.check(self.node, check_id)
+        if self.addressee is Addressee.HOST or (own and not self.is_cluster):
+            return own
+        service = catalog.service(self.node, own.service_id) if own and own.service_id else None
+        shared = catalog.check(CLUSTER_NODE, check_id)
+        if shared is None or not shared.service_id or (service and service.via_cluster):
+            return own
+        service = self.service(catalog, shared.service_id)
+        return shared if service is not None and service.node == CLUSTER_NODE else own
+
+    def has(self, catalog: CatalogReader, record: Service | Check) -> bool:
+        """Whether a record of one of ``nodes`` is the one that its ID names."""
+        if self.addressee is Addressee.HOST:
+            return True
+        if isinstance(record, Service):
+            return self.service(catalog, record.service_id) == record
+        return self.check(catalog, record.check_id) == record
+
+
+class Ownership:
+    """Finds the scope of this node's requests.
+
+    Attributes:
+        hosts: The addresses of the cluster.
+        kept: The folded IDs of the services and sessions that clients have placed on this node since the
+            cluster could own them, which the handover skips. None once the handover has finished.
+    """
+
+    def __init__(self, config: Config) -> None:
+        self._node = config.node_name
+        own_names = (config.node_name, config.advertise.partition(":")[0], socket.gethostname())
+        self.hosts = ClusterHosts(config.cluster_hosts, filter(None, own_names))
+        self.kept: set[bytes] | None = set()
+
+    def is_active(self, store: Store) -> bool:
+        """Whether this node serves the cluster's address, and the feature level allows that."""
+        return bool(self.hosts) and store.level() >= Feature.CLUSTER_NODE.level
+
+    def scope(self, store: Store, host: str) -> Scope:
+        """Return the scope of a request with this ``Host`` header."""
+        if not self.is_active(store):
+            return Scope(self._node)
+        return Scope(self._node, Addressee.CLUSTER if self.hosts.includes(host) else Addressee.NODE)
+
+    def keep(self, record_id: str) -> None:
+        """Exempt a service or session from the handover, because its client chose this node."""
+        if self.kept is not None and len(self.kept) < _KEPT_MAX:
+            self.kept.add(fold(record_id))
+
+
+def reason_to_stay(service: Service | None, checks: Iterable[Check]) -> str:
+    """Return why a registration depends on the node that receives it, or an empty string."""
+    if service is not None and not service.address:
+        return "it has no address"
+    if any(host in _LOCAL_HOSTS for check in checks for host in _probed_hosts(check)):
+        return "it probes localhost"
+    return ""
+
+
+def _probed_hosts(check: Check) -> Iterator[str]:
+    wanted = check.definition
+    targets = (wanted.tcp, wanted.udp, wanted.grpc, wanted.h2ping)
+    for url in filter(None, (wanted.http, *[f"//{target}" for target in targets if target])):
+        try:
+            yield (urlsplit(url.strip()).hostname or "").rstrip(".")
+        except ValueError:  # the probe reports the invalid target
+            continue
+
+
+def placed_on(node: str, command: Register) -> Register:
+    """Return an agent's registration for another node."""
+    return command._replace(
+        node=node,
+        service=command.service and command.service._replace(node=node),
+        checks=tuple([check._replace(node=node) for check in command.checks]),
+    )

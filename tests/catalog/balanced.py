@@ -1,0 +1,143 @@
+"""Three servers in this process, on virtual time, that clients reach directly or as ``lb``."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import AsyncExitStack
+from functools import partial
+
+from kvnode.agent.checks.runner import CheckRunner
+from kvnode.agent.tasks.background import background
+from kvnode.agent.tasks.cluster_address import Handover
+from kvnode.catalog.ownership import Ownership
+from kvnode.feature_levels import LEVEL
+from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.replica.futures import wait_for
+from tests.suites.conformance.wire import Wire
+from tests.support.replicas import ObservedReplica
+from tests.support.waiting import until
+
+MANAGEMENT = "11111111-2222-4333-8444-555555555555"
+ACLS = {"acl_enabled": True, "acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
+
+
+class Client:
+    """Sends requests to one server, with one ``Host`` header and token."""
+
+    def __init__(self, wire, host, token):
+        self._wire, self._headers = wire, {"Host": host, "X-Consul-Token": token}
+
+    async def request(self, method, path, body=None):
+        content = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body)
+        return await self._wire(method, f"/v1/{path}", content, self._headers)
+
+    async def status(self, path, body=None):
+        return (await self.request("PUT", path, body)).status
+
+    async def put(self, path, body=None):
+        response = await self.request("PUT", path, body)
+        assert response.status == 200, response.body
+        return response
+
+    async def get(self, path):
+        response = await self.request("GET", path)
+        assert response.status == 200, response.body
+        return response.json
+
+    async def register(self, service_id="web-1", address="192.0.2.1", name="web", **fields):
+        check = {"TTL": "30s", "Status": "passing"}
+        body = {"ID": service_id, "Name": name, "Address": address, "Port": 80, "Check": check}
+        return await self.put("agent/service/register", body | fields)
+
+    async def lock(self, key="lock", **fields):
+        session = (await self.put("session/create", fields)).json["ID"]
+        assert (await self.put(f"kv/{key}?acquire={session}")).json is True
+        return session
+
+    async def holder(self, key="lock"):
+        return (await self.get(f"kv/{key}"))[0].get("Session")
+
+    async def instances(self, query=""):
+        """Return the node, ID and address of each instance of the service ``web``."""
+        found = await self.get(f"health/service/web{query}")
+        return [
+            (one["Node"]["Node"], one["Service"]["ID"], one["Service"]["Address"]) for one in found
+        ]
+
+
+class Balanced:
+    def __init__(self, level=LEVEL, **settings):
+        self.cluster = ObservedReplica(3, level=level).cluster
+        self.machines = self.cluster.machines
+        self._settings = {"cluster_hosts": ("lb",), "shutdown_s": 0.1, **settings}
+        self._stacks = [AsyncExitStack() for _ in self.machines]
+        self._wires = {}
+        self.ownerships = {}
+        self.configured = set()
+
+    async def __aenter__(self):
+        for number in range(3):
+            await self.serve(number)
+        return self
+
+    async def __aexit__(self, *_):
+        for stack in self._stacks:
+            await stack.aclose()
+
+    async def serve(self, number):
+        machine, stack = self.machines[number], self._stacks[number]
+        replica, settings = machine.replica, HttpSettings(node_name=machine.name, **self._settings)
+        self.ownerships[number] = ownership = Ownership(settings)
+        runner = CheckRunner(replica, machine.name, 8)
+        runner.start()
+        stack.push_async_callback(runner.close)
+        server = HttpServer(
+            HttpContext(
+                replica=replica, settings=settings, ownership=ownership, local_health=runner.local
+            )
+        )
+        await server.start("127.0.0.1", 0)
+        stack.push_async_callback(server.close)
+        self._wires[number] = wire = Wire("127.0.0.1", server.port)
+        stack.push_async_callback(wire.close)
+        handover = Handover(replica, machine.name, ownership, lambda: self.configured)
+        await stack.enter_async_context(background(handover.run(), "handover"))
+
+    def lb(self, number, token=MANAGEMENT):
+        """Return a client whose requests to the load balancer reach this server."""
+        return Client(self._wires[number], "lb:8500", token)
+
+    def pod(self, number, token=MANAGEMENT):
+        return Client(self._wires[number], f"kvnode-{number}:8500", token)
+
+    async def kill(self, number):
+        await self._stacks[number].aclose()
+        self.machines[number].kill()
+
+    async def restart(self, number):
+        self.machines[number].start()
+        await self.serve(number)
+
+    async def remove(self, number):
+        """Remove a follower from the cluster and from the catalog, as a scale-down does."""
+        node_id, leader = self.machines[number].record.node_id, self.cluster.leader().replica
+        await self.kill(number)
+        await wait_for(partial(leader.remove_member, node_id))
+        await until(lambda: leader.store.catalog().node(self.machines[number].name) is None)
+
+    async def finalize(self):
+        await wait_for(self.cluster.leader().replica.finalize_upgrade)
+        await self.handed_over()
+
+    async def handed_over(self):
+        await until(lambda: all(each.kept is None for each in self.ownerships.values()))
+        await asyncio.sleep(0.5)  # virtual time, in which the followers apply the last entry
+
+    async def token(self, rules):
+        policy = (
+            await self.pod(0).put("acl/policy", {"Name": f"p{abs(hash(rules))}", "Rules": rules})
+        ).json
+        return (await self.pod(0).put("acl/token", {"Policies": [{"ID": policy["ID"]}]})).json[
+            "SecretID"
+        ]

@@ -1,0 +1,109 @@
+"""Handover workload: services and sessions move between the members and the cluster's node.
+
+- A move ends no session and loses no address, unless another instance with that ID has the same address.
+- Every session's node and checks exist, and every check's service does.
+- After faults stop, exactly the running voters run the cluster's probes.
+"""
+
+from __future__ import annotations
+
+from kvnode.features import Feature
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.cluster_node import SetProbers, read_probers
+from kvnode.store.commands.handover import HandOver, TakeBack
+from kvnode.store.commands.sessions import SessionCreate
+from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
+    MEMBER_CHECK,
+    PASSING,
+    Check,
+    Service,
+    checks_of,
+)
+from kvnode.store.encoding.records import RELEASE
+from kvnode.store.results import Value
+from tests.suites.simulation.bench import Bench, Client
+from tests.suites.simulation.checkers import Violation
+from tests.suites.simulation.workloads.base import Workload
+
+NAME = "shared"
+IDS = ("shared-0", "shared-1", "shared-2")
+
+
+class Handovers(Workload):
+    """Checks that moves between catalog nodes lose nothing."""
+
+    name = "handovers"
+    commands = (HandOver, TakeBack, SetProbers)
+    weights = (0.0, 0.0, 0.0, 3.0)
+
+    def __init__(self, bench: Bench) -> None:
+        super().__init__(bench)
+        self._numbers = 0
+        self._state: tuple[set[str], set[tuple[str, str]]] = (set(), set())
+        """The live sessions of this workload, and the ID and address of each instance."""
+
+    def turn(self, client: Client) -> None:
+        rng, bench = client.rng, self.bench
+        node, owner = rng.choice(bench.up()), rng.choice(bench.nodes).name
+        service_id = rng.choice(IDS)
+        if node.level < Feature.CLUSTER_NODE.level:
+            bench.read(
+                client, node, "instances", lambda store: len(store.catalog().instances(NAME))
+            )
+            return
+        via_cluster = rng.random() < 0.3
+        target = CLUSTER_NODE if via_cluster else owner
+        command: Command
+        match rng.choices(("register", "session", "hand", "back", "drop"), (4, 3, 3, 2, 1))[0]:
+            case "register":
+                service = Service(target, service_id, NAME, address=rng.choice("ab"))
+                check = Check(target, service_id, "", PASSING, service_id=service_id, is_local=True)
+                command = Register(target, service=service, checks=(check,))
+            case "session":
+                self._numbers += 1
+                session_id = f"{self._numbers:08d}-0000-4000-a000-{bench.seed % 10**12:012d}"
+                bound = tuple([(each, "") for each in rng.sample(IDS, rng.choice((0, 1, 1, 2)))])
+                command = SessionCreate(
+                    session_id, NAME, owner, 0, RELEASE, "", 0, (MEMBER_CHECK,), bound, True, via_cluster
+                )  # fmt: skip
+            case "hand":
+                command = HandOver(owner, IDS, tuple(sorted(self._state[0])[-10:]))
+            case "back":
+                command = TakeBack(owner, service_id)
+            case _:
+                command = Deregister(target, service_id)
+        bench.write(client, node, command)
+
+    def committed(self, index: int, command: Command, value: Value) -> None:
+        if not self._numbers and not isinstance(command, (Register, Deregister, HandOver)):
+            return
+        oracle = self.bench.oracle
+        catalog = oracle.catalog()
+        sessions = [session for session in oracle.sessions() if session.name == NAME]
+        instances = [instance.service for instance in catalog.instances(NAME)]
+        state = (
+            {one.session_id for one in sessions},
+            {(one.service_id, one.address) for one in instances},
+        )
+        if isinstance(command, (HandOver, TakeBack)) and state != self._state:
+            raise Violation(f"{index}: {command} changed {self._state} to {state}")
+        self._state = state
+        if not isinstance(command, (Register, Deregister, HandOver, TakeBack)):
+            return
+        for session in sessions:
+            if not all(catalog.check(session.node, name) for name in checks_of(session)):
+                raise Violation(f"{index}: {session} outlived one of its checks")
+        for check in catalog.checks():
+            if check.service_id and catalog.service(check.node, check.service_id) is None:
+                raise Violation(f"{index}: {check} outlived its service")
+
+    def missing(self) -> str | None:
+        bench, membership = self.bench, self.bench.invariants.membership
+        if membership is None or bench.oracle.catalog().node(CLUSTER_NODE) is None:
+            return None
+        up = {node.name for node in bench.up()}
+        voters = {one.name for one in membership.members if one.node_id in membership.voters}
+        probers = set(read_probers(bench.oracle.engine.get))
+        return None if probers == up & voters else f"the probers {sorted(up & voters)}"
