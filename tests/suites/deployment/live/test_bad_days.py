@@ -146,6 +146,9 @@ def test_rendered_manifests_work_with_kubectl_apply(kv: Namespace) -> None:
     writer = Writer(kv, kv.secret(f"{SET}-acl", "management"))
     apply("first")
     until(lambda: '"first"' in (now := policies()) and '"second"' not in now, "the removal")
+    until(lambda: not kv.get("jobs")["items"], "the deletion of the finished Jobs")
+    apply("first", "second")  # the same Job ran a moment ago
+    until(lambda: '"second"' in policies(), "the return to the earlier values")
     account = f"system:serviceaccount:{kv.name}:{SET}-secrets"
     can_create = f"kubectl auth can-i create secrets --as {account}"
     until(lambda: kv.sh(can_create, check=False).startswith("no"), "the end of the permission")
