@@ -19,6 +19,8 @@ import yaml
 
 from tests.support.waiting import HANG_S
 
+API_HOST = "127.0.0.2"
+"""Patroni registers a check of its API, and one of 127.0.0.1 would stay with the node that received it."""
 TTL_S = 20
 """The smallest TTL that Patroni allows. The session TTL is half of it."""
 
@@ -81,7 +83,7 @@ class Server:
 
     def _settings(self, programs: Path, consul_url: str) -> dict[str, Any]:
         address = f"127.0.0.1:{self.port}"
-        api = f"127.0.0.1:{self.api_port}"
+        api = f"{API_HOST}:{self.api_port}"
         return {
             "scope": "pair",
             "name": self.name,
@@ -159,7 +161,7 @@ class Server:
     async def role(self, session: aiohttp.ClientSession) -> str:
         """Return ``primary``, ``<role>/<state>``, or the name of the connection error."""
         try:
-            async with session.get(f"http://127.0.0.1:{self.api_port}/patroni") as response:
+            async with session.get(f"http://{API_HOST}:{self.api_port}/patroni") as response:
                 facts = await response.json()
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             return type(error).__name__
@@ -174,7 +176,7 @@ class Server:
 
     async def cluster(self, session: aiohttp.ClientSession) -> dict[str, Any]:
         """Return Patroni's view of the cluster."""
-        async with session.get(f"http://127.0.0.1:{self.api_port}/cluster") as response:
+        async with session.get(f"http://{API_HOST}:{self.api_port}/cluster") as response:
             return dict(await response.json())
 
     def query(self, statement: str, arguments: tuple[object, ...] = ()) -> list[tuple[Any, ...]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import tempfile
 from collections.abc import Iterator
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.suites.consul_clients.haproxy import haproxy
 from tests.suites.consul_clients.postgres import Server, find_programs
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running_cluster
@@ -27,14 +29,14 @@ def directory() -> Iterator[Path]:
 
 
 class Pair:
-    """Two PostgreSQL servers whose Patroni processes each use a different kvnode node."""
+    """Two PostgreSQL servers whose Patroni processes each use a different kvnode node, or ``url``."""
 
-    def __init__(self, cluster: Cluster, directory: Path) -> None:
+    def __init__(self, cluster: Cluster, directory: Path, url: str = "") -> None:
         programs = find_programs()
         ports = free_ports(4)
         self.cluster = cluster
         self.servers = [
-            Server(f"pg-{n}", directory / f"pg-{n}", programs, cluster.nodes[n].url,
+            Server(f"pg-{n}", directory / f"pg-{n}", programs, url or cluster.nodes[n].url,
                    (ports[2 * n], ports[2 * n + 1]))
             for n in range(2)
         ]  # fmt: skip
@@ -73,6 +75,61 @@ async def test_a_postgres_pair_fails_over(directory: Path) -> None:
         finally:
             for server in pair.servers:
                 server.kill()
+
+
+async def test_a_pair_behind_a_load_balancer_outlives_each_node(directory: Path) -> None:
+    """Each node in turn is down for longer than ``node_failure_s``. Only a failed primary is replaced."""
+    find_programs()
+    (port,) = free_ports(1)
+    flags = [f"--cluster-hosts=127.0.0.1:{port}", "--node-failure-s=2"]
+    async with running_cluster(directory / "kvnode", flags=flags) as cluster:
+        await cluster.ready()
+        with haproxy(directory, port, cluster.nodes) as url:
+            pair = Pair(cluster, directory, url)
+            try:
+                await outlive_each_node(pair)
+            finally:
+                for server in pair.servers:
+                    server.kill()
+
+
+async def outlive_each_node(pair: Pair) -> None:
+    cluster, (first, second) = pair.cluster, pair.servers
+
+    async def read(path: str) -> list[dict]:
+        node = next(node for node in cluster.nodes if node.is_running)
+        return json.loads(await cluster.read(node, f"/v1/{path}") or "[]")
+
+    async def primaries() -> list[str]:
+        found = await read("health/service/pair?passing&tag=primary")
+        return [one["Service"]["ID"] for one in found]
+
+    first.start()
+    await pair.becomes(first, "primary")
+    second.start()
+    await pair.synchronous(first)
+    assert await until(primaries) == [f"pair/{first.name}"]
+    session = (await read("kv/service/pair/leader"))[0]["Session"]
+
+    for node in cluster.nodes:
+        node.kill()
+
+        async def has_failed(name: str = node.name) -> bool:
+            return any(one["Node"] == name for one in await read("health/state/critical"))
+
+        await until(has_failed)
+        assert await primaries() == [f"pair/{first.name}"]
+        assert (await read("kv/service/pair/leader"))[0]["Session"] == session
+        node.start()
+        await cluster.ready()
+
+    first.kill()
+    await pair.becomes(second, "primary")
+
+    async def has_moved() -> bool:
+        return await primaries() == [f"pair/{second.name}"]
+
+    await until(has_moved)
 
 
 async def fail_over_twice(pair: Pair) -> None:
