@@ -12,6 +12,7 @@ from kvnode.cli.connection import Cluster, request_object
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import key_values, path
 from kvnode.cli.output import Output, OutputOption, confirm, emit_json, emit_lines, emit_text, fail
+from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import path_segment
 
@@ -90,7 +91,9 @@ def register(
 
     async def run(kv: KvnodeClient) -> None:
         for each in definitions:
-            await kv.request("PUT", f"/v1/agent/{each.kind}/register", json=each.body)
+            reply = await kv.request("PUT", f"/v1/agent/{each.kind}/register", json=each.body)
+            if warning := reply.headers.get("X-Kvnode-Warning"):
+                print_message(f"kvnode: warning: {warning}")
             if output is Output.text:
                 emit_text(f"Registered {each.kind}: {each.field('name')}\n")
 

@@ -8,7 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
+from kvnode.cli.app import app
 from tests.cli.conftest import Run
 
 pytestmark = pytest.mark.slow
@@ -122,3 +124,20 @@ def test_registration_and_health_are_printed_as_json(admin: Run) -> None:
 )
 def test_incomplete_command_names_what_is_missing(admin: Run, line: str, message: str) -> None:
     assert message in admin(line, 2).stderr
+
+
+def test_services_of_the_cluster_are_managed_through_any_address(start) -> None:
+    node = start("-dev", "--http-port=0", "--peer-port=0", "--cluster-hosts=localhost")
+    direct = node.ready()
+
+    def run(address: str, line: str, code: int = 0):
+        done = CliRunner().invoke(app, line.split(), env={"KVNODE_HTTP_ADDR": address})
+        assert done.exit_code == code, done.output
+        return done
+
+    cluster = direct.replace("127.0.0.1", "localhost")
+    assert run(cluster, "services register --name web --address 192.0.2.1").stderr == ""
+    assert "_cluster" in run(direct, "health web").stdout
+    assert "it has no address" in run(cluster, "services register --name local").stderr
+    run(direct, "services deregister --id web")
+    assert "no such service" in run(direct, "health web", 1).stderr
