@@ -89,6 +89,8 @@ class Zone:
         self._unfiltered = unfiltered
         self._catalog = CatalogCache(only_passing=settings.dns_only_passing)
         self._datacenter = settings.datacenter.lower()
+        self._localities = ([], [self._datacenter], [self._datacenter, "dc"])
+        """The labels that may stand between the kind of a lookup and the domain."""
         self.domain = settings.dns_domain.strip(".").lower() + "."
         alt_domain = settings.dns_alt_domain.strip(".").lower() + "."
         names = {self.domain, alt_domain} - {"."}
@@ -202,11 +204,11 @@ class Zone:
                 lookup_kind, parts = "service", labels[: at + 1]
                 break
         else:
-            has_children = labels in ([], [self._datacenter]) or any(
+            has_children = labels in (*self._localities, ["dc"]) or any(
                 domain.endswith(f".{text}") for domain in self._domains
             )
             return _negative(has_children=has_children)
-        if lookup_kind in _MESH_KINDS or rest not in ([], [self._datacenter]):
+        if lookup_kind in _MESH_KINDS or rest not in self._localities:
             return _NO_SUCH_NAME
         if not parts:
             return _NO_DATA
