@@ -126,6 +126,7 @@ def open_pool(token: str = "", login: Login | None = None) -> aiohttp.ClientSess
         if login is None
         else (partial(_add_token, login), _prevent_retry),
         trace_configs=[trace],
+        skip_auto_headers=("Accept-Encoding",),  # on a LAN, gzip costs more time than it saves
         headers={"X-Consul-Token": token} if token else None,
     )
 

@@ -73,6 +73,8 @@ class AiohttpHandler:
         try:
             response = exchange.rejection or head.found.response
             result = response or await self._receive_and_run(delegated, request, exchange)
+            if isinstance(result, Response) and exchange.wants_gzip(result):
+                result = await self._compressed(result)
         except asyncio.CancelledError:
             exchange.abandon()
             raise
@@ -97,6 +99,11 @@ class AiohttpHandler:
             shares.remove(user, exchange)
             exchange.leave()
         return reply
+
+    async def _compressed(self, response: Response) -> Response:
+        future: asyncio.Future[Response] = asyncio.get_running_loop().create_future()
+        self._pipeline.compressor.compress(response, future.set_result)
+        return await asyncio.shield(future)
 
     async def _receive_and_run(
         self, delegated: DelegatedRequest, request: web.BaseRequest, exchange: Exchange

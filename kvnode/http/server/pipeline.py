@@ -26,6 +26,7 @@ from kvnode.http.request_counters import BLOCKING, OVERLOAD, STREAM, RequestCoun
 from kvnode.http.router import Priority, Route
 from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import CLIENT_CLOSED, AccessLog
+from kvnode.http.server.compression import Compressor, accepts_gzip
 from kvnode.http.server.headers import RequestHead, is_blocking
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
@@ -68,6 +69,7 @@ class Pipeline:
         self.admission_control: Final = admission_control
         self.limits: Final = limits
         self.access: Final = access
+        self.compressor: Final = Compressor(admission_control)
         self.perimeter: Final = Perimeter(settings)
         self.is_restricted: Final = not self.perimeter.is_default
         self.closing = False
@@ -245,6 +247,15 @@ class Exchange:
             head.method, found.path, head.query, head.headers.fields, body, upload, found.rest, secret,
             self._pipeline.runner.store_of(secret), self._client.address, found.route.path,
         ))  # fmt: skip
+
+    def wants_gzip(self, response: Response) -> bool:
+        """Whether to pass the response through ``Pipeline.compressor`` before ``finish``."""
+        head = self.head
+        return (
+            len(response.body) > LARGE_RESPONSE_BYTES
+            and accepts_gzip(head.headers.fields.get("Accept-Encoding", ""))
+            and not parse_options(head.query).pretty
+        )
 
     def finish(self, response: Response, *, is_sent: bool = True) -> Response:
         """End the request, and return the response to send.

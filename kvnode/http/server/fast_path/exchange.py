@@ -125,6 +125,13 @@ class FastPathExchange:
 
     def respond(self, response: Response) -> None:
         """Accept the response. This may be called after the client has disconnected."""
+        if not self.exchange.wants_gzip(response):
+            self._send(response)
+            return
+        self.parked = None  # the query has ended, so a disconnect has nothing to cancel
+        self.connection.context.pipeline.compressor.compress(response, self._send)
+
+    def _send(self, response: Response) -> None:
         assert self.response is None, "the request already has a response"
         connection = self.connection
         context = connection.context
