@@ -148,8 +148,8 @@ INSTANCE: Final = object_of(
     ServiceConnect=_CONNECT,
 )
 CHECK: Final = object_of(
-    "Node CheckID Name Status Notes Output ServiceID ServiceName Type",
-    _INDEXES,
+    "Node CheckID Name Status Notes Output ServiceID ServiceName Type Interval Timeout",
+    f"ExposedPort {_INDEXES}",
     ServiceTags=TEXTS,
     Definition=object_of(
         "Interval Timeout DeregisterCriticalServiceAfter HTTP Method Body TLSServerName TCP UDP "

@@ -121,7 +121,8 @@ def instance_json(instance: Instance, datacenter: str) -> Json:
 
 
 def check_json(check: Check) -> Json:
-    """Encode a check."""
+    """Encode a check. As in Consul, only the checks of agents report their schedule outside ``Definition``."""
+    definition = check.definition
     return {
         "Node": check.node,
         "CheckID": check.check_id,
@@ -133,19 +134,24 @@ def check_json(check: Check) -> Json:
         "ServiceName": check.service_name,
         "ServiceTags": check.service_tags,
         "Type": check.type,
-        "Definition": {} if check.is_local else _definition_json(check.definition),
+        "Interval": _duration(definition.interval_ns) if check.is_local else "",
+        "Timeout": _duration(definition.timeout_ns) if check.is_local else "",
+        "ExposedPort": 0,
+        "Definition": {} if check.is_local else _definition_json(definition),
         "CreateIndex": check.create_index,
         "ModifyIndex": check.modify_index,
     }
 
 
+def _duration(nanoseconds: int) -> str:
+    return format_duration(nanoseconds) if nanoseconds else ""
+
+
 def _definition_json(definition: CheckDefinition) -> Json:
     fields: Json = {
-        "Interval": format_duration(definition.interval_ns) if definition.interval_ns else "",
-        "Timeout": format_duration(definition.timeout_ns) if definition.timeout_ns else "",
-        "DeregisterCriticalServiceAfter": (
-            format_duration(definition.deregister_ns) if definition.deregister_ns else ""
-        ),
+        "Interval": _duration(definition.interval_ns),
+        "Timeout": _duration(definition.timeout_ns),
+        "DeregisterCriticalServiceAfter": _duration(definition.deregister_ns),
         "HTTP": definition.http,
         "TLSServerName": definition.tls_server_name,
         "TLSSkipVerify": definition.tls_skip_verify,

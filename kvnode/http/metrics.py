@@ -7,6 +7,7 @@ output.
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import accumulate
@@ -273,7 +274,9 @@ def consul_document(registry: CollectorRegistry) -> dict[str, Any]:
         for sample in family.samples:
             labels = dict(sample.labels)
             if family.type == "gauge":
-                gauges.append({"Name": sample.name, "Value": sample.value, "Labels": labels})
+                value = int(sample.value) if isinstance(sample.value, bool) else sample.value
+                if math.isfinite(value):  # JSON would have null, which is not a number either
+                    gauges.append({"Name": sample.name, "Value": value, "Labels": labels})
             elif family.type == "histogram" and sample.name.endswith(("_sum", "_count")):
                 name = f"{family.name}\n{sorted(labels.items())}"
                 summed.setdefault(name, (family.name, labels, {}))[2][

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
+from typing import Any
 
 from tests.suites.conformance.wire import Wire, WireResponse
 
@@ -17,6 +19,15 @@ COMPARED = {
     "x-consul-lastcontact",
     "x-content-type-options",
 }
+_NEWER_FIELDS = re.compile(rb'"Interval": ?"[^"]*",\s*"Timeout": ?"[^"]*",\s*"ExposedPort": ?0,\s*')
+
+
+class OlderWire(Wire):
+    """Removes the fields of checks that are newer than the compared Consul from kvnode's responses."""
+
+    async def __call__(self, *arguments: Any, **options: Any) -> WireResponse:
+        response = await super().__call__(*arguments, **options)
+        return replace(response, body=_NEWER_FIELDS.sub(b"", response.body))
 
 
 class Side:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from kvnode.http import HttpContext, HttpServer, HttpSettings
+from tests.suites.conformance.comparison import OlderWire
 from tests.suites.conformance.wire import Kv, Sessions, Wire
 from tests.suites.consul_clients.programs import find_consul
 from tests.support import processes
@@ -209,7 +210,7 @@ async def ours(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
     replica = ObservedReplica(level=marker.args[0]) if marker else ObservedReplica()
     server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(node_name=NODE_NAME)))
     await server.start("127.0.0.1", 0)
-    wire = Wire("127.0.0.1", server.port)
+    wire = OlderWire("127.0.0.1", server.port)
     wire.replica = replica
     yield wire
     await wire.close()

@@ -237,3 +237,12 @@ async def test_invalid_filter_is_rejected(wire: Wire, agent: Agent, path: str) -
         response = await wire("GET", f"{path}?filter={expression}")
         assert response.status == 400
         assert "expression evaluator" in response.text or "is not valid" in response.text
+
+
+async def test_check_reports_its_interval_and_timeout(agent: Agent) -> None:
+    checks = [{"TCP": "127.0.0.1:1", "Interval": "1h", "Timeout": "2s"}, {"TTL": LONG}]
+    await agent.register("timed", Checks=checks)
+    listed = await agent.get("/v1/health/checks/timed")
+    assert [(one["Interval"], one["Timeout"]) for one in listed] == [("1h0m0s", "2s"), ("", "")]
+    matches = await agent.get("/v1/health/checks/timed?filter=" + quote('Timeout == "2s"'))
+    assert matches == listed[:1]
