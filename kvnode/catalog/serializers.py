@@ -121,7 +121,7 @@ def instance_json(instance: Instance, datacenter: str) -> Json:
 
 
 def check_json(check: Check) -> Json:
-    """Encode a check. As in Consul, only the checks of agents report their schedule outside ``Definition``."""
+    """Encode a check. As in Consul, only an agent's check has its schedule outside ``Definition``."""
     definition = check.definition
     return {
         "Node": check.node,

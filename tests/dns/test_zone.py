@@ -85,7 +85,8 @@ async def test_every_parent_of_an_existing_name_exists(server: DnsServer, domain
 
 @pytest.mark.parametrize(
     "name",
-    ["none", "none.service", "1.web.service", "service.dc2", "web.service.dc2.dc", "eu.node", "2.query", "0a00.addr", "connect"],
+    ["none", "none.service", "1.web.service", "service.dc2", "web.service.dc2.dc",
+     "eu.node", "2.query", "0a00.addr", "connect"],
 )  # fmt: skip
 async def test_missing_name_is_nxdomain_for_every_type(server: DnsServer, name: str) -> None:
     for kind in TYPES:

@@ -61,7 +61,8 @@ async def test_committed_write_whose_response_does_not_fit_is_not_reported_as_fa
     admission_control.response_bytes = admission_control.bytes_max
     operations = [{"KV": {"Verb": "set", "Key": f"{n:0400}", "Value": "MQ=="}} for n in range(30)]
     url = f"http://127.0.0.1:{node.server.port}/v1/txn"
-    async with aiohttp.ClientSession() as session, session.put(url, json=operations) as response:
+    session = aiohttp.ClientSession(skip_auto_headers=["Accept-Encoding"])
+    async with session, session.put(url, json=operations) as response:
         assert (response.status, response.headers["X-Kvnode-Error"]) == (500, "outcome_unknown")
         assert "Retry-After" not in response.headers
     admission_control.response_bytes = 0

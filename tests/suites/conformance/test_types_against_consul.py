@@ -111,8 +111,9 @@ async def types_of(wire: Wire) -> dict[str, set[str]]:
         documents.append((f"{method} {path}", response.json if response.body else None))
     await wire.until("/v1/health/checks/web", lambda response: response.json, TOKEN)
     await wire.until("/v1/operator/autopilot/health", lambda r: b'"Voter"' in r.body, TOKEN)
-    for path in READS.split():
-        documents.append((path, (await wire("GET", f"/v1/{path}", headers=TOKEN)).json))
+    documents += [
+        (at, (await wire("GET", f"/v1/{at}", headers=TOKEN)).json) for at in READS.split()
+    ]
     await wire.close()
     types: dict[str, set[str]] = {}
     for name, document in documents:
