@@ -89,7 +89,7 @@ class Zone:
         self._unfiltered = unfiltered
         self._catalog = CatalogCache(only_passing=settings.dns_only_passing)
         self._datacenter = settings.datacenter.lower()
-        self._localities = ([], [self._datacenter], [self._datacenter, "dc"])
+        self._localities: list[list[str]] = [[], [self._datacenter], [self._datacenter, "dc"]]
         """The labels that may stand between the kind of a lookup and the domain."""
         self.domain = settings.dns_domain.strip(".").lower() + "."
         alt_domain = settings.dns_alt_domain.strip(".").lower() + "."
