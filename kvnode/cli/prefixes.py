@@ -1,19 +1,25 @@
 """The rule by which ``exec``, ``sync``, ``render`` and ``kv export`` select and name the keys of a prefix.
 
 ``shop`` means the folder ``shop/`` if that exists. Otherwise it is a partial name, such as ``app/DB_`` or
-``up/web`` for ``up/web1/``. A partial name does not select a folder that adds a word or changes a number, so
-``shop`` never selects ``shop-prod/``. Folder markers, the empty keys that web UIs create, are omitted.
+``up/web`` for ``up/web1/``. Of the folders, a partial name selects only those that add a number, so ``shop``
+never selects ``shop-prod/`` or ``shopping/``. Folder markers, the empty keys that web UIs create, are
+omitted.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from typing import Final
 
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.errors import PermissionDenied
 from kvnode.formats import Item
+
+_NUMBERED: Final = re.compile(r"[\W_]\d+|\d+([\W_].*)?", re.DOTALL)
+"""The rest of a folder's name that only numbers it, as in ``web-2``, ``web1`` and ``web1.example``."""
 
 
 async def resolve_prefix(
@@ -59,9 +65,11 @@ def relative_items(prefix: str, pairs: Sequence[KVPair]) -> list[Item]:
         Item(p.key.removeprefix(prefix), p.value, p.flags) for p in pairs if _selects(prefix, p.key)
     ]
     if not items and (other := next((p.key for p in pairs if _in_other_folder(prefix, p.key)), "")):
+        is_longer_word = other[len(prefix)].isalnum()
+        end = other.index("/", len(prefix)) if is_longer_word else len(prefix)
         raise ValueError(
             f"the prefix {prefix!r} is ambiguous; write {prefix + '/'!r} for that folder, which is empty, "
-            f"or {other[: len(prefix) + 1]!r} for keys such as {other!r}"
+            f"or {other[: end + 1]!r} for keys such as {other!r}"
         )
     return items
 
@@ -76,6 +84,6 @@ def _in_other_folder(prefix: str, key: str) -> bool:
     rest, slash, _ = key.removeprefix(prefix).partition("/")
     if not (slash and prefix[-1:].isalnum()):
         return False
-    if prefix[-1].isdigit() and rest[:1].isdigit():
-        return True
-    return not (rest[:1].isalnum() or rest[1:].isdigit())
+    if prefix[-1].isdigit() and rest[:1].isalnum():
+        return len(rest) > 1 or rest.isdigit()  # web1 selects web1a, but not web10 or web1backup
+    return not _NUMBERED.fullmatch(rest)

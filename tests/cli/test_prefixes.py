@@ -63,6 +63,38 @@ def test_name_that_matches_only_other_folders_is_an_error(
         assert "is ambiguous" in done.stderr
 
 
+@pytest.mark.parametrize("folder", ["cachet", "cache2go", "cacheé"])
+def test_name_does_not_select_a_folder_with_a_longer_word(
+    run: Run, environments: list, tmp_path: Path, folder: str
+) -> None:
+    run("kv", "put", f"{folder}/secret", "hidden")
+    (tmp_path / "t").write_text("{{ keys('cache') }}")
+    lines = (
+        "exec --pristine --prefix shop/ --prefix cache -- env",
+        f"render {tmp_path}/t",
+        "kv export --format=json cache",
+    )
+    for line in lines:
+        done = run(*line.split())
+        assert (bool(done.exit_code), done.stdout, environments) == (True, "", [])
+        assert "'cache/'" in done.stderr
+        assert f"'{folder}/' for" in done.stderr
+
+    run("kv", "import", "cache1/a=1", "cache2.example/a=2")
+    for line in lines:
+        done = run(*line.split())
+        assert done.exit_code == 0
+        assert f"does not select folders such as '{folder}/'" in done.stderr
+        assert "hidden" not in done.stdout
+    assert sorted(environments[0].values()) == [b"1", b"1", b"2"]
+
+
+def test_numbered_name_selects_a_lettered_folder_but_not_a_word() -> None:
+    keys = ("web1a/addr", "web1backup/addr", "web10/addr")
+    pairs = [SimpleNamespace(key=key, value=b"1", flags=0) for key in keys]
+    assert [item.key for item in relative_items("web1", pairs)] == ["a/addr"]
+
+
 def test_later_prefix_overrides_an_earlier_one(run: Run, environments: list) -> None:
     run("exec", "--pristine", "shop", "shop-prod/", "web-prod/", "--", "env")
     run("exec", "--pristine", "-prefix", "web-prod", "-prefix", "shop", "env")
