@@ -4,7 +4,7 @@
 #
 # Without arguments, `docker run IMAGE` starts a development node on port 8500, like Consul's image.
 # Arguments replace that command: `IMAGE agent --data-dir=/data …`, `IMAGE kv get KEY`, or Consul's
-# `IMAGE agent -server -data-dir=/consul/data …`.
+# `IMAGE agent -server …`. See docs/operations/docker.md.
 
 # A tag instead of a digest lets a rebuild pick up security updates. For a reproducible build, pin it:
 # --build-arg BASE_IMAGE=docker.io/library/python@sha256:…
@@ -47,15 +47,23 @@ FROM ${BASE_IMAGE}
 # directly because some base images lack useradd.
 RUN echo 'kvnode:x:10001:' >> /etc/group \
     && echo 'kvnode:x:10001:10001::/nonexistent:/usr/sbin/nologin' >> /etc/passwd \
-    && install -d -o 10001 -g 0 -m 0770 /data /consul /consul/config /consul/data /consul/log
+    && install -d -o 10001 -g 0 -m 0770 /data /consul/data /consul/log \
+    # The entry point lists /consul/config, so every user must be able to.
+    && install -d -o 10001 -g 0 -m 0775 /consul /consul/config
 
 COPY --from=build /opt/kvnode /opt/kvnode
-# The `consul` alias supports hooks and probes in manifests that were written for Consul.
-RUN ln -s kvnode /opt/kvnode/bin/consul
+# kvnode behaves according to the name by which it is invoked. Hooks, probes and scripts that were written for Consul's
+# image use these paths.
+RUN ln -s kvnode /opt/kvnode/bin/consul \
+    && ln -s /opt/kvnode/bin/kvnode /bin/consul \
+    && ln -s /opt/kvnode/bin/kvnode /usr/local/bin/docker-entrypoint.sh
 
 # The bytecode is already in the image, and the file system may be read-only. The fault handler logs each thread's stack
 # after a crash in C code.
 ENV PATH=/opt/kvnode/bin:$PATH PYTHONDONTWRITEBYTECODE=1 PYTHONFAULTHANDLER=1 PYTHONUNBUFFERED=1
+# A recreated container has a new host name.
+ENV KVNODE_REUSE_NODE_NAME=true
+# There is no VOLUME for /consul/data, because it would hide the data of a volume that is mounted at /consul.
 USER 10001:10001
 WORKDIR /
 EXPOSE 8500 8300 8600 8600/udp
@@ -72,6 +80,6 @@ LABEL org.opencontainers.image.title="kvnode" \
       org.opencontainers.image.version="${VERSION}" \
       org.opencontainers.image.revision="${REVISION}"
 
-# The exec form makes the node PID 1, so it receives SIGTERM directly.
-ENTRYPOINT ["kvnode"]
+# This is a link to kvnode, not a shell script, so the node is PID 1 and receives SIGTERM directly.
+ENTRYPOINT ["/usr/local/bin/docker-entrypoint.sh"]
 CMD ["agent", "-dev", "-client=0.0.0.0"]

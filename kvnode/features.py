@@ -88,6 +88,7 @@ class Feature(Enum):
         4,
         "services and sessions that [belong to the cluster](../concepts/cluster-address.md)",
     )
+    NAMESAKE_QUERY = 4
 
 
 def with_table(page: str) -> str:

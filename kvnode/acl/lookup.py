@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property
 from threading import Lock
 from typing import Final, TypeVar
@@ -131,7 +131,7 @@ def rules_of(source: RowSource, token: Token, datacenter: str) -> Iterator[Rule]
     """
     all_grants = [token.grants, *[role.grants for role in roles_of(source, token)]]
     for policy in policies_of(source, all_grants):
-        if datacenter in (policy.datacenters or (datacenter,)):
+        if _applies_in(datacenter, policy.datacenters):
             try:
                 yield from read_rules(policy.rules).rules
             except ValueError as error:
@@ -154,21 +154,26 @@ def policies_of(source: RowSource, all_grants: Iterable[Grants]) -> list[Policy]
     return [policy for policy in found if policy is not None]
 
 
+def _applies_in(datacenter: str, scope: Sequence[str]) -> bool:
+    """Whether a list of datacenters is empty or has this one, in any case."""
+    return not scope or datacenter.lower() in [name.lower() for name in scope]
+
+
 def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
     """Yield the rules of service identities, node identities and templated policies."""
     for name, *datacenters in grants.services:
-        if datacenter not in (datacenters or (datacenter,)):
+        if not _applies_in(datacenter, datacenters):
             continue
         yield from _DISCOVERY_RULES
         for service in (name, f"{name}-sidecar-proxy"):
             yield Rule("service", service, False, Access.WRITE)
             yield Rule(INTENTION, service, False, Access.READ)
     for name, node_datacenter in grants.nodes:
-        if node_datacenter == datacenter:
+        if _applies_in(datacenter, [node_datacenter]):
             yield Rule("service", "", True, Access.READ)
             yield Rule("node", name, False, Access.WRITE)
     for template, name, *datacenters in grants.templates:
-        if datacenter in (datacenters or (datacenter,)):
+        if _applies_in(datacenter, datacenters):
             yield from rules_for(template, name)
 
 

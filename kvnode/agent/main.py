@@ -22,6 +22,7 @@ import structlog
 from kvnode.agent.agent import Agent, Observer
 from kvnode.agent.failure.advice import advice
 from kvnode.agent.process import Process
+from kvnode.agent.startup.stored_name import check_not_running_elsewhere, stored_record
 from kvnode.config import Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
 from kvnode.process.allocator import tuned_allocator
@@ -53,7 +54,8 @@ def run_agent(
     """
     die_with_parent()
     with _directory(loaded.config) as config:
-        config = replace(config, node_name=config.node_name or socket.gethostname())
+        stored, host_name = stored_record(config), socket.gethostname()
+        config = replace(config, node_name=stored.name if stored else config.node_name or host_name)
         logs = Logs(
             config.node_name,
             level=config.log_level,
@@ -71,6 +73,8 @@ def run_agent(
                 _pid_file(config.pid_file),
                 asyncio.Runner(loop_factory=loop_factory()) as runner,
             ):
+                if stored and stored.name != host_name:
+                    runner.run(check_not_running_elsewhere(config, stored))
                 process = Process(config, logs, control)
                 agent = Agent(config, process, logs, read_again, loaded.definitions, observer)
                 try:

@@ -290,7 +290,7 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
     with _decoding():
         parsed = _object_fields(fields, load(body), known.CATALOG)
         node = _node(parsed)
-        is_other_datacenter = parsed.text("Datacenter") not in ("", datacenter)
+        is_other_datacenter = parsed.text("Datacenter").lower() not in ("", datacenter.lower())
         skip = parsed.boolean("SkipNodeUpdate")
         service = _catalog_service(fields, parsed, node.name)
         raw = [*(parsed.typed("Checks", list, "[]structs.Checks") or ()), parsed.get("Check")]
@@ -389,7 +389,7 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
     with _decoding():
         parsed = _object_fields(fields, load(body), known.DEREGISTRATION)
         command = Deregister(parsed.text("Node"), parsed.text("ServiceID"), parsed.text("CheckID"))
-        is_other_datacenter = parsed.text("Datacenter") not in ("", datacenter)
+        is_other_datacenter = parsed.text("Datacenter").lower() not in ("", datacenter.lower())
         parsed.text("Address")
     if is_other_datacenter:
         raise RejectedDefinition("No path to datacenter")

@@ -16,13 +16,14 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.config import Config, SettingError
+from kvnode.config.invocation import ENTRY_POINT, Invocation
 from kvnode.config.loading import load_with_errors
 from kvnode.net.addresses import listen_hosts
 from kvnode.tls.ssl_context import client_context
 
 _TIMEOUT_S: Final = 2
 _LOOPBACK: Final = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}
-_PROGRAMS: Final = ("kvnode", "consul")
+_PROGRAMS: Final = ("kvnode", "consul", ENTRY_POINT)
 
 
 def settings_of(process: Path) -> Config | None:
@@ -33,11 +34,15 @@ def settings_of(process: Path) -> Config | None:
         SettingError: The process has an invalid flag.
     """
     words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")[:-1]
-    if "agent" not in words[1:] or Path(words[words.index("agent", 1) - 1]).name not in _PROGRAMS:
+    if "agent" not in words[1:]:
+        return None
+    start = words.index("agent", 1)
+    program = Path(words[start - 1]).name
+    if program not in _PROGRAMS:
         return None
     variables = os.fsdecode((process / "environ").read_bytes()).split("\0")
     environ = {name: value for name, _, value in (each.partition("=") for each in variables)}
-    loaded, _ = load_with_errors(words[words.index("agent", 1) + 1 :], environ)
+    loaded, _ = load_with_errors(words[start + 1 :], environ, Invocation.of(program))
     return loaded.config
 
 

@@ -81,6 +81,11 @@ def all_commands() -> typer.Typer:
     return _finalize_app(app)
 
 
+def is_command(word: str) -> bool:
+    """Whether a command other than ``agent`` and ``version`` begins with a word."""
+    return word in _PARTS
+
+
 def one_command(words: Sequence[str]) -> typer.Typer | None:
     """Return an application with only the command that ``words`` begin with.
 

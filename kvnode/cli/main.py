@@ -34,6 +34,10 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
 
 
 def _run(program: str, words: list[str]) -> NoReturn:
+    if program == "docker-entrypoint.sh":  # config.invocation.ENTRY_POINT, which is slow to import
+        from kvnode.cli.entry_point import program_of
+
+        program, words = program_of(program, words)
     if program == "consul":
         from kvnode.cli.consul import main as consul
 
@@ -53,7 +57,7 @@ def _run(program: str, words: list[str]) -> NoReturn:
         with signals.held():
             from kvnode.cli.commands import agent
 
-            sys.exit(agent.run(words[1:], as_consul=program == "consul"))
+            sys.exit(agent.run(words[1:], program))
     if words[:1] in (["version"], ["--version"], ["-version"], ["-v"]):
         sys.stdout.write(version_text(program, words[1:]))
         sys.exit(0)

@@ -38,9 +38,10 @@ precedence is flags, variables, files, defaults. A setting's default and range a
   `flag_ignored` or `member_ignored`. One is a startup error only if ignoring it would widen access: see
   [Security](../operations/security.md#consuls-security-settings). As in Consul, lists from several files are
   concatenated.
-- The variables of Consul's container image are supported: `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and
-  `CONSUL_CLIENT_INTERFACE`. An address can contain IPv4 templates such as `{{ GetPrivateIP }}`,
-  `{{ GetInterfaceIP "eth0" }}` or `{{ GetAllInterfaces | include "network" "10.0.0.0/8" | attr "address" }}`.
+- `CONSUL_LOCAL_CONFIG`, `CONSUL_BIND_INTERFACE` and `CONSUL_CLIENT_INTERFACE` work as in Consul's image.
+  kvnode's image also has its [other variables](../operations/docker.md#directories-and-variables).
+- An address can contain IPv4 templates such as `{{ GetPrivateIP }}`, `{{ GetInterfaceIP "eth0" }}` or
+  `{{ GetAllInterfaces | include "network" "10.0.0.0/8" | attr "address" }}`.
 - If a value is invalid, the agent exits with 2 and an error that begins with the setting's name. An
   unknown key or variable is a warning. `kvnode validate FILE` lists every problem without starting a node.
 - Files can also define services and checks: see [the catalog](api/catalog.md#from-configuration-files).

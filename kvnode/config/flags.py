@@ -53,6 +53,17 @@ def read_flags(
     return found
 
 
+def has_consul_flags(argv: Sequence[str]) -> bool:
+    """Whether a flag has Consul's single dash, or a name that kvnode accepts only for Consul's sake."""
+    for argument in argv:
+        spelling = argument.partition("=")[0]
+        name = spelling.lstrip("-")
+        setting = _BY_FLAG.get(name)
+        if setting and spelling.startswith("-") and spelling != setting.flag:
+            return True
+    return False
+
+
 def _put(found: dict[str, Value], setting: Setting, value: str, where: str) -> None:
     """Store a flag's value. A repeated flag appends to a list, and overrides any other type."""
     if setting.kind == "list":

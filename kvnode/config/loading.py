@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -12,8 +13,16 @@ from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
 from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
 from kvnode.config.files import find_files, parse_document, read_document
-from kvnode.config.flags import read_flags
-from kvnode.config.invocation import AS_KVNODE, Invocation
+from kvnode.config.flags import has_consul_flags, read_flags
+from kvnode.config.invocation import (
+    ADDRESS_VARIABLES,
+    AS_KVNODE,
+    Invocation,
+    has_consul_sources,
+    ignored_image_variables,
+    image_data_dir,
+    image_files,
+)
 from kvnode.config.misspellings import intended_setting, widens_access
 from kvnode.config.notices import Findings, Notice, UnknownName
 from kvnode.config.protections import FileValue, check_protections, has_peer_tls
@@ -46,9 +55,6 @@ _NOT_SETTINGS = frozenset(
 
 _SHELL_COMMENT = re.compile(r"\s#")
 """Starts a comment in a shell, but not in the environment files of Docker and systemd."""
-
-_CONSUL_INTERFACES = {"CONSUL_BIND_INTERFACE": "bind", "CONSUL_CLIENT_INTERFACE": "client"}
-"""Variables of Consul's image that name an interface, and the setting that gets its address."""
 
 # Kubernetes injects variables for every Service into every pod (service links). A Service called kvnode
 # produces KVNODE_PORT=tcp://10.0.0.1:8500, and one called kvnode-http even KVNODE_HTTP_PORT.
@@ -93,13 +99,23 @@ def load_with_errors(
     keys: dict[str, FileValue] = {}
     flags = read_flags(argv, notices, keys)
     variables = _read_variables(environ, findings)
+    variables = _read_consul_addresses(environ, invocation, findings) | variables
+    mounted: list[Path] = []
+    if invocation.by_entry_point:
+        notices += ignored_image_variables(environ)
+        with findings.collecting():
+            mounted = image_files(environ, notices)
     definitions: list[Definition] = []
     early_config = Config(**(variables | flags))  # type: ignore[arg-type]
-    files = _read_files(early_config, environ, findings, definitions, keys)
+    files = _read_files(early_config, mounted, environ, findings, definitions, keys)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _apply_domain(given)
-    config = _with_implied_defaults(given | {"stands_in_for_consul": invocation.as_consul})
+    config = _with_implied_defaults(given)
+    if invocation.by_entry_point and not (config.data_dir or config.dev):
+        config = replace(config, data_dir=image_data_dir(environ))
+    if _stands_in_for_consul(invocation, argv, environ, mounted):
+        config = _with_consul_defaults(config, given)
     if "tls_verify_clients" not in {*variables, *flags, *keys}:
         config = _exempt_plain_http(config, notices)
     findings.errors += _conflicts(config, given)
@@ -108,7 +124,9 @@ def load_with_errors(
         _report_implied_tls(config, given, keys, notices)
     check_protections(keys, config, findings)
     _report_unknown(config, findings)
-    loaded = LoadedConfig(config, tuple(notices), frozenset(given), tuple(definitions))
+    loaded = LoadedConfig(
+        config, tuple(dict.fromkeys(notices)), frozenset(given), tuple(definitions)
+    )
     return loaded, list(dict.fromkeys(findings.errors))
 
 
@@ -140,11 +158,22 @@ def _read_variables(environ: Mapping[str, str], findings: Findings) -> dict[str,
             if setting.kind == "str" and not setting.secret and _SHELL_COMMENT.search(value):
                 detail = f"{name}: # does not start a comment here, so it is part of the value"
                 findings.notices.append(Notice("variable_doubted", detail))
-    for name, target in _CONSUL_INTERFACES.items():
-        if interface := trim(environ.get(name, "")):
-            template = f'{{{{ GetInterfaceIP "{interface}" }}}}'
-            with findings.collecting():
-                found.setdefault(target, convert(SETTINGS[target], template, name))
+    return found
+
+
+def _read_consul_addresses(
+    environ: Mapping[str, str], invocation: Invocation, findings: Findings
+) -> dict[str, Value]:
+    """Return the listen addresses from the variables of Consul's image."""
+    found: dict[str, Value] = {}
+    for name, target in ADDRESS_VARIABLES.items():
+        flag = re.fullmatch(rf"--?{target}[= ](.+)", trim(environ.get(name, "")))
+        with findings.collecting():
+            if flag and invocation.by_entry_point:
+                found[target] = convert(SETTINGS[target], flag[1], name)
+            elif interface := trim(environ.get(f"{name}_INTERFACE", "")):
+                template = f'{{{{ GetInterfaceIP "{interface}" }}}}'
+                found[target] = convert(SETTINGS[target], template, f"{name}_INTERFACE")
     return found
 
 
@@ -158,6 +187,7 @@ def _skip_variable(name: str, value: str, reason: str, findings: Findings) -> No
 
 def _read_files(
     where: Config,
+    mounted: list[Path],
     environ: Mapping[str, str],
     findings: Findings,
     definitions: list[Definition],
@@ -165,7 +195,8 @@ def _read_files(
 ) -> dict[str, Value]:
     """Read the configuration files, then ``CONSUL_LOCAL_CONFIG`` (of Consul's image), then ``--hcl``.
 
-    A later source wins. Services and checks are added to ``definitions``, and all other keys to ``keys``.
+    A later source wins. The files in the image's directory, ``mounted``, come first, unless a setting
+    names them too. Services and checks are added to ``definitions``, and all other keys to ``keys``.
     """
     found: dict[str, Value] = {}
 
@@ -178,7 +209,8 @@ def _read_files(
     for path in where.config_file:
         with findings.collecting():
             files += find_files(Path(path), findings.notices)
-    for file in files:
+    named = {os.path.realpath(file) for file in files}
+    for file in [*(file for file in mounted if os.path.realpath(file) not in named), *files]:
         with findings.collecting():
             read(read_document(file, where.config_format, findings.notices), str(file))
     texts += [("-hcl", text) for text in where.hcl]
@@ -234,6 +266,29 @@ def _with_implied_defaults(given: Mapping[str, Any]) -> Config:
         # An operator who tolerates long silences does not expect services to leave within seconds.
         values.setdefault("node_unreachable_s", values["node_failure_s"])
     return Config(**values)
+
+
+def _stands_in_for_consul(
+    invocation: Invocation, argv: Sequence[str], environ: Mapping[str, str], mounted: list[Path]
+) -> bool:
+    """Whether the node was started in place of a Consul agent.
+
+    The chart and the manifests pass ``--node-name``, which Consul rejects. A Consul flag or variable that
+    an operator adds to them must not turn new servers into agents.
+    """
+    if not invocation.by_entry_point:
+        return invocation.as_consul
+    if any(argument.partition("=")[0] == "--node-name" for argument in argv):
+        return False
+    return has_consul_flags(argv) or has_consul_sources(environ, mounted)
+
+
+def _with_consul_defaults(config: Config, given: Mapping[str, Value]) -> Config:
+    """Apply the defaults in which a node that stands in for Consul differs from ``kvnode agent``."""
+    config = replace(config, stands_in_for_consul=True, datacenter=config.datacenter.lower())
+    if config.bootstrap_expect or config.dev or given.keys() & {"server", "read_replica"}:
+        return config
+    return replace(config, read_replica=True, is_implied_agent=True)
 
 
 def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:

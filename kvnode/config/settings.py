@@ -25,6 +25,7 @@ _node = partial(setting, section="Node")
 _network = partial(setting, section="Network")
 _dns = partial(setting, section="DNS")
 _cluster = partial(setting, section="Cluster")
+_autopilot = partial(setting, section="Autopilot")
 _kubernetes = partial(setting, section="Kubernetes")
 _security = partial(setting, section="Security")
 _logs = partial(setting, section="Logs")
@@ -44,10 +45,16 @@ class Config:
         consul_flags=("node",),
         consul_json=("node_name",),
     )
+    reuse_node_name: bool = _node(
+        False,
+        "Without --node-name, use the name that is stored in the data directory instead of the host "
+        "name. The node does not start while that member responds elsewhere. The container image "
+        "turns this on.",
+    )
     data_dir: str = _node(
         "",
         "Directory for this node's Raft log, state and identity. Only one process can use it at a "
-        "time. Required, except with --dev.",
+        "time. Required, except with --dev. In the container image, it defaults to /consul/data.",
         form="path",
         consul_json=("data_dir",),
     )
@@ -67,7 +74,8 @@ class Config:
     )
     datacenter: str = _node(
         "dc1",
-        "Datacenter name that the API reports. Requests for any other datacenter are rejected.",
+        "Datacenter name that the API reports. Requests for any other datacenter are rejected. "
+        "Names are compared without regard to case.",
         consul_json=("datacenter",),
     )
     config_file: tuple[str, ...] = _node(
@@ -303,7 +311,9 @@ class Config:
     server: bool = _cluster(
         True,
         "If off, join as a read replica, the counterpart of a Consul client agent. A node that "
-        "bootstraps a cluster is always a server.",
+        "bootstraps a cluster is always a server. Under the name consul, or in the container image "
+        "with Consul's flags or files, a new node without this setting is an agent, unless it has "
+        "the name of a voter.",
         consul_json=("server",),
     )
     read_replica_grace_s: float = _cluster(
@@ -338,6 +348,41 @@ class Config:
         "DNS server for discovering other nodes, as host or host:port; repeatable. Defaults to "
         "the servers in /etc/resolv.conf.",
         form="address",
+    )
+
+    autopilot_cleanup_dead_servers: bool = _autopilot(
+        True,
+        "Remove members after --dead-server-grace-s. The autopilot settings are initial values, as "
+        "in Consul: the first leader that has any stores them for the cluster. Afterwards, change "
+        "them with `kvnode operator autopilot set-config`.",
+        consul_json=("autopilot.cleanup_dead_servers",),
+    )
+    autopilot_min_quorum: int = _autopilot(
+        0,
+        "Minimum number of voters that remain when dead members are removed.",
+        bounds=(0, 2**32),
+        consul_json=("autopilot.min_quorum",),
+    )
+    autopilot_last_contact_threshold_s: float = _autopilot(
+        0.0,
+        "Time without contact with the leader after which a member is unhealthy. 0 means 200 ms, or "
+        "two heartbeats if that is longer.",
+        unit="s",
+        bounds=(0, 1_000_000_000),
+        consul_json=("autopilot.last_contact_threshold",),
+    )
+    autopilot_max_trailing_logs: int = _autopilot(
+        250,
+        "Number of log entries by which a healthy member may lag.",
+        bounds=(0, 2**53),
+        consul_json=("autopilot.max_trailing_logs",),
+    )
+    autopilot_server_stabilization_s: float = _autopilot(
+        0.0,
+        "How long a new server must keep up with the leader before it becomes a voter. 0 means 1 s.",
+        unit="s",
+        bounds=(0, 1_000_000_000),
+        consul_json=("autopilot.server_stabilization_time",),
     )
 
     kubernetes_statefulset: str = _kubernetes(
@@ -882,6 +927,10 @@ class Config:
     stands_in_for_consul: bool = False
     """Whether the node was started in place of a Consul agent, and therefore follows Consul's defaults:
     under the name ``consul``, or by the image's entry point with Consul's flags or files.
+    """
+    is_implied_agent: bool = False
+    """Whether ``read_replica`` is on only because that is Consul's default. Such a node is a server if it
+    has joined as one, or replaces one.
     """
 
     @classmethod

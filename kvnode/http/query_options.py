@@ -74,7 +74,7 @@ class QueryOptions(NamedTuple):
         Raises:
             ApiError: It names a datacenter other than ``datacenter``.
         """
-        if (self.first("dc") or datacenter) != datacenter:
+        if (self.first("dc") or datacenter).lower() != datacenter.lower():
             raise ApiError(500, "No path to datacenter")
 
 

@@ -71,6 +71,8 @@ def _role_mismatch_warning(node: NodeContext) -> str:
     """Return a warning if ``read_replica`` differs from the role with which the node joined."""
     membership, own = node.raft.membership, node.raft.id
     wanted = node.settings.read_replica
+    if node.settings.is_implied_agent:
+        return ""
     if membership.member(own) is None or wanted == (own in membership.read_replicas):
         return ""
     mismatch = "not a read replica, but is configured as one"

@@ -31,7 +31,8 @@ async def test_token_or_role_gets_the_permissions_of_its_template(acl_client: Ac
     await acl_client.make("role", Name="api", TemplatedPolicies=[API])
     by_role = await acl_client.make("token", Roles=[{"Name": "api"}])
     elsewhere = await acl_client.make("token", TemplatedPolicies=[API | {"Datacenters": ["dc9"]}])
-    for made, status in ((token, 200), (by_role, 200), (elsewhere, 403)):
+    here = await acl_client.make("token", TemplatedPolicies=[API | {"Datacenters": ["DC1"]}])
+    for made, status in ((token, 200), (by_role, 200), (elsewhere, 403), (here, 200)):
         assert await register(acl_client, "api", made["SecretID"]) == status
         assert await register(acl_client, "web", made["SecretID"]) == 403
 

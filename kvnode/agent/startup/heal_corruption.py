@@ -14,31 +14,22 @@ quarantined their data, they wait instead of starting an empty cluster.
 from __future__ import annotations
 
 import asyncio
-import uuid
-from functools import partial
 from typing import NamedTuple
 
 import structlog
 
-from kvnode.agent.settings import discovery, peer_address, resolver
-from kvnode.agent.tasks.security import Security
+from kvnode.agent.startup.visitor import discovered_addresses, query_all, visitor_transport
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.quarantine import check_quarantine_is_free, known_cluster
-from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
-from kvnode.ports import Hello
+from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.raft.types import NodeId
-from kvnode.replica.futures import wait_for
-from kvnode.transport.handshake import PROTOCOL
-from kvnode.transport.tcp import TcpTransport
 
 _LOG = structlog.get_logger("kvnode.agent")
 
 LEADER_WAIT_S = 30.0
 """How long to search for a leader. The other nodes may be in an election."""
-QUERY_TIMEOUT_S = 2.0
-ADDRESSES_MAX = 64
 
 
 class ConfirmedLeader(NamedTuple):
@@ -80,31 +71,13 @@ async def _confirmed_leader(config: Config, cluster_id: str) -> ConfirmedLeader 
 
 async def _find_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str:
     """Query every discovered address for its leadership."""
-    seeds = discovery(config)
-    hello = Hello(
-        protocol=PROTOCOL,
-        cluster_id="",
-        node_id=NodeId(str(uuid.uuid4())),  # unknown to every peer, this node included
-        name=config.node_name,
-        boot=1,
-        address=str(peer_address(config)),
-        http_address="",
-        expect=0,
-    )
-    security = Security(config)
-    transport = TcpTransport(
-        hello, resolve=resolver(config), tls=security.peers, secrets=security.secrets
-    )
-    try:
-        addresses = (await seeds.lookup())[:ADDRESSES_MAX]
-        responses = await asyncio.gather(
-            *(_query_leadership(transport, address) for address in addresses)
-        )
-    finally:
-        await seeds.close()
-        await transport.close()
+    addresses = await discovered_addresses(config)
+    async with visitor_transport(config) as transport:
+        responses = await query_all(transport, addresses, "lead")
     leaders = [
-        leader for leader in responses if leader is not None and leader.name != config.node_name
+        ConfirmedLeader(hello.cluster_id, hello.node_id, hello.name, term)
+        for hello, term in responses
+        if type(term) is int and hello.cluster_id and hello.name != config.node_name
     ]
     if not addresses:
         return "no other node is known; set --retry-join or --join-srv"
@@ -117,16 +90,3 @@ async def _find_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str
     if len({leader.cluster_id for leader in ours}) > 1:
         return "leaders of several clusters responded, and this node's cluster ID is unreadable"
     return max(ours, key=lambda leader: leader.term)
-
-
-async def _query_leadership(transport: TcpTransport, address: str) -> ConfirmedLeader | None:
-    """Query one node. Return None if it is not a confirmed leader or does not respond."""
-    lead = partial(transport.request_address, address, "lead", None, QUERY_TIMEOUT_S)
-    try:
-        async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
-            hello, term = await wait_for(lead)
-    except (KvnodeError, TimeoutError):
-        return None
-    if type(term) is int and hello.cluster_id:
-        return ConfirmedLeader(hello.cluster_id, hello.node_id, hello.name, term)
-    return None

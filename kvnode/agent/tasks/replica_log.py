@@ -22,17 +22,24 @@ WARNINGS: Final = frozenset({
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
     "state_discarded", "old_data_not_removed", "space_not_reclaimed",
+    "autopilot_settings_overridden",
 })  # fmt: skip
 _RETRIED: Final = frozenset({
-    "became_candidate", "became_pre_candidate", "cluster_awaited", "snapshot_needed",
-    "snapshot_send_failed", "snapshot_sending",
+    "became_candidate", "became_pre_candidate", "cluster_awaited", "joining_as_agent",
+    "joining_as_server", "snapshot_needed", "snapshot_send_failed", "snapshot_sending",
 })  # fmt: skip
 """Events that repeat until one of ``_PROGRESS`` occurs."""
 _PROGRESS: Final = frozenset({"cluster_joined", "leader_known", "snapshot_sent"})
 _DETAILS: Final = {
+    "autopilot_settings_overridden": "the cluster's stored autopilot configuration differs from this "
+    "node's settings, and takes precedence; change it with kvnode operator autopilot set-config",
     "became_pre_candidate": "no leader is known, so this node asks the voters for an election",
     "cluster_superseded": "this node has stopped serving in favor of a second cluster, and keeps its "
     "data; see Two clusters in docs/operations/disaster-recovery.md",
+    "joining_as_agent": "server is not set, so this node does not vote, like a Consul client agent; set "
+    "server = true to make it a voter",
+    "joining_as_server": "server is not set, but this node has the name of a voter, or the cluster runs "
+    "a version before 0.5.0",
     "second_cluster_found": "kvnode status shows which cluster serves, and what to do",
     "lost_quorum": "this leader cannot reach a majority of the voters, so it steps down",
 }

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import gc
+import json
 import os
 import sys
 from collections.abc import Sequence
 
+from kvnode.cli.streams import write
 from kvnode.config import LoadedConfig, SettingError, load
 from kvnode.config.documentation import flags_help
 from kvnode.config.invocation import Invocation
@@ -27,7 +29,7 @@ Examples:
 """
 
 
-def run(argv: Sequence[str], *, as_consul: bool = False) -> int:
+def run(argv: Sequence[str], program: str = "kvnode") -> int:
     """Run a node with the settings from ``argv``, the environment and files. Return the exit code."""
     if any(word in ("-h", "--help", "-help") for word in argv):
         sys.stdout.write(_HELP + flags_help())
@@ -38,7 +40,7 @@ def run(argv: Sequence[str], *, as_consul: bool = False) -> int:
         return 2
 
     def read() -> LoadedConfig:
-        return load(argv, os.environ, Invocation(as_consul))
+        return load(argv, os.environ, Invocation.of(program))
 
     try:
         loaded = read()
@@ -51,4 +53,12 @@ def run(argv: Sequence[str], *, as_consul: bool = False) -> int:
     from kvnode.agent import run_agent
 
     gc.enable()
-    return run_agent(loaded, read)
+
+    async def announce(*_: object) -> None:
+        """Print the line for which Testcontainers and other test suites wait when they start Consul."""
+        line = "==> Consul agent running!"
+        if loaded.config.log_format == "json":
+            line = json.dumps({"event": "consul_agent_running", "level": "info", "detail": line})
+        write(f"{line}\n".encode())
+
+    return run_agent(loaded, read, announce if loaded.config.stands_in_for_consul else None)

@@ -51,6 +51,11 @@ def run(words: Sequence[str]) -> int | None:
         return int(error.exit_code)
 
 
+def is_consul_command(word: str) -> bool:
+    """Whether one of Consul's commands begins with a word, even an unsupported one."""
+    return word in {*COMMAND_MODULES, *_SHARED, *UNSUPPORTED}
+
+
 def commands_of(word: str) -> dict[str, Command]:
     """Import and return the commands in the module for a first word."""
     return dict(import_module(f"{__package__}.{COMMAND_MODULES[word]}").COMMANDS)

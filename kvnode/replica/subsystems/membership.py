@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from kvnode.ports import (
@@ -18,6 +19,7 @@ from kvnode.replica.membership.joining.admission import Admission
 from kvnode.replica.membership.joining.bootstrap import FIRST_TERM
 from kvnode.replica.membership.joining.formation import Formation
 from kvnode.replica.membership.joining.manual_joins import ManualJoins
+from kvnode.replica.membership.joining.namesake import NAMESAKE, serve_namesake
 from kvnode.replica.membership.joining.peers import PeerFinder
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.membership.joining.second_cluster_search import SecondClusterSearch
@@ -76,7 +78,9 @@ class Members:
         self.commits = CommitWaiters(node)
         manager = self.manager = MembershipManager(node, leadership, self.commits)
         self.scaling = Scaling(node, manager, scale)
-        self.autopilot = Autopilot(node, book, leadership, manager, self.scaling)
+        self.autopilot = Autopilot(
+            node, book, leadership, manager, self.scaling, requests.intake.write
+        )
         self.lag = LagMonitor(node, requests.intake.read, is_receiving_snapshot)
         self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
         self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
@@ -85,6 +89,7 @@ class Members:
         )
         self.upgrade = Upgrade(node, book, leadership, requests.intake.write)
         self.admission = Admission(node, book, leadership, manager, self.upgrade)
+        node.serve(NAMESAKE, partial(serve_namesake, node, book))
         self.cluster_search = SecondClusterSearch(
             node, book, self.lag, self.yield_decision, discover
         )

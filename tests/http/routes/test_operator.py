@@ -202,6 +202,15 @@ async def test_another_datacenter_is_unknown(node: Node, path: str) -> None:
     assert (response.status, response.text) == (500, "No path to datacenter")
 
 
+@pytest.mark.parametrize("name", ["home-lab", "Home-Lab"])
+async def test_datacenter_matches_in_any_case(start: Start, name: str) -> None:
+    node = await start(datacenter="Home-Lab")
+    assert (await node.wire("GET", f"{CONFIGURATION}?dc={name}")).status == 200
+    assert (await node.wire("PUT", f"/v1/kv/a?dc={name}", b"1")).status == 200
+    registration = json.dumps({"Datacenter": name, "Node": "db", "Address": "10.0.0.1"}).encode()
+    assert (await node.wire("PUT", "/v1/catalog/register", registration)).status == 200
+
+
 # -- force-leave and join
 
 

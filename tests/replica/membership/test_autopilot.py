@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
+from kvnode.config import load
 from kvnode.errors import (
     BadRequest,
     PeerUnreachable,
@@ -309,3 +312,39 @@ def test_number_of_manual_join_addresses_is_limited() -> None:
     new.replica.members.manual_joins.add("x" * 1000)
     assert len(new.replica.members.manual_joins.addresses) == MANUAL_JOINS_MAX
     assert "host-99:1" in new.replica.members.manual_joins.addresses
+
+
+def test_settings_become_the_configuration_of_every_node() -> None:
+    text = (
+        "autopilot { cleanup_dead_servers = false, min_quorum = 3, max_trailing_logs = 9, "
+        'last_contact_threshold = "2s", server_stabilization_time = "10s" }'
+    )
+    loaded = load(["--data-dir=/d", f"--hcl={text}"], {})
+    assert not loaded.notices
+    cluster = Cluster(3)
+    own = {
+        name: getattr(loaded.config, name) for name in loaded.given if name.startswith("autopilot")
+    }
+    cluster.machines[0].settings = replace(cluster.settings, **own)
+    leader = cluster.found().led_by(0)
+    cluster.run(2.0)
+    for machine in cluster.machines:
+        assert machine.replica.autopilot_configuration()[:5] == (False, 2 * NS, 9, 3, 10 * NS)
+    assert not leader.events("autopilot_settings_overridden")
+
+
+def test_stored_configuration_takes_precedence_over_the_settings() -> None:
+    cluster, leader = start(1, autopilot_min_quorum=3)
+    cluster.run(2.0)
+    apply(cluster, leader, min_quorum=5)
+    leader.kill()
+    leader.start()
+    cluster.run(10.0)
+    assert leader.replica.autopilot_configuration().min_quorum == 5
+    assert len(leader.events("autopilot_settings_overridden")) == 1
+
+
+def test_default_settings_are_not_stored() -> None:
+    cluster, leader = start(1)
+    cluster.run(2.0)
+    assert leader.replica.store.autopilot() is None

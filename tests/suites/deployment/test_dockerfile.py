@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
+from kvnode.config.invocation import ENTRY_POINT
 from tests.suites.deployment.charts import ROOT
 
 DOCKERFILE = ROOT / "Dockerfile"
@@ -46,7 +47,9 @@ def test_hadolint_passes() -> None:
 def test_the_node_is_process_1() -> None:
     """An intermediate shell would not forward SIGTERM."""
     last = {line.split()[0]: line.partition(" ")[2] for line in instructions()}
-    assert json.loads(last["ENTRYPOINT"]) == ["kvnode"]
+    (link,) = json.loads(last["ENTRYPOINT"])
+    assert Path(link).name == ENTRY_POINT
+    assert f"ln -s /opt/kvnode/bin/kvnode {link}" in DOCKERFILE.read_text()
     assert json.loads(last["CMD"])[0] == "agent"
     assert json.loads(last["HEALTHCHECK"].partition("CMD ")[2])[0] == "python3"
 

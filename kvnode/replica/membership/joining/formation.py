@@ -35,6 +35,7 @@ from kvnode.replica.membership.joining.bootstrap import (
 )
 from kvnode.replica.membership.joining.join_graph import JoinGraph
 from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S, ManualJoins
+from kvnode.replica.membership.joining.namesake import choose_role
 from kvnode.replica.membership.joining.peers import PeerFinder, join_request, own_pledge
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod
@@ -321,10 +322,15 @@ class Formation:
             else:
                 self._wait()
 
-        timeout = node.settings.leader_wait_s + QUERY_TIMEOUT_S
-        node.transport.request_address(
-            hello.address, "join", join_request(node), timeout, on_response
-        )
+        def request(read_replica: bool | None) -> None:
+            if read_replica is None:
+                on_response(None, None)
+                return
+            payload = join_request(node, read_replica=read_replica)
+            timeout = node.settings.leader_wait_s + QUERY_TIMEOUT_S
+            node.transport.request_address(hello.address, "join", payload, timeout, on_response)
+
+        choose_role(node, hello, request)
 
     def on_hello(self, hello: Hello) -> None:
         """Adopt the pledged cluster if a peer's ``Hello`` shows that it exists.

@@ -77,7 +77,7 @@ class PeerFinder:
         if node.raft.membership.members or node.raft.leader_id is not None:
             return
         address = node.rng.choice(addresses)
-        payload = join_request(node)
+        payload = join_request(node, read_replica=node.settings.read_replica)
         timeout = node.settings.leader_wait_s
         node.transport.request_address(
             address, "join", payload, timeout, lambda _value, _error: None
@@ -138,10 +138,10 @@ def own_pledge(node: NodeContext) -> Pledge | None:
     return Pledge.decode(text) if text else None
 
 
-def join_request(node: NodeContext) -> list[Any]:
+def join_request(node: NodeContext, *, read_replica: bool) -> list[Any]:
     """Return the payload of this node's join request; see ``admission``."""
     member: list[Any] = list(node.own_member())
-    return [*member, True] if node.settings.read_replica else member
+    return [*member, True] if read_replica else member
 
 
 def _learn_addresses(book: AddressBook, queried: list[NodeId], response: Any) -> bool:

@@ -82,7 +82,7 @@ class SecondClusterSearch:
         self._first_address = node.identity.record.first_address
         self._caller = _Caller("", float("-inf"))
         self._queried_at: dict[str, float] = {}
-        self._election_from = node.scheduler.time() if node.settings.read_replica else None
+        self._election_from = node.scheduler.time() if node.is_read_replica else None
         """Since when this node's cluster has had the chance to elect a leader. None on a server that has had
         no leader since it started, because that must decide before it takes part in an election.
         """

@@ -1,7 +1,8 @@
 """Autopilot: the leader tracks the health of the members and removes dead servers (RC-48).
 
-The configuration is replicated, so every leader uses the same one. Observations are local, so a new
-leader starts from scratch. These Consul parameters have an effect:
+The configuration is replicated, so every leader uses the same one. The first leader that has autopilot
+settings stores them. Observations are local, so a new leader starts from scratch. These Consul parameters
+have an effect:
 
 - ``LastContactThreshold`` and ``MaxTrailingLogs``: a member that exceeds either is unhealthy.
 - ``ServerStabilizationTime``: how long a learner must keep up before it is promoted (``manager``).
@@ -17,6 +18,7 @@ data itself: the removed minority could not serve requests anyway, and it rejoin
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
@@ -27,11 +29,18 @@ from kvnode.replica.facade import ClusterHealth, ServerHealth
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.leadership import Leadership
 from kvnode.replica.membership.operation.manager import MembershipManager
-from kvnode.replica.membership.operation.parameters import NS, autopilot_configuration
+from kvnode.replica.membership.operation.parameters import (
+    NS,
+    autopilot_configuration,
+    configured_autopilot,
+    has_autopilot_settings,
+)
 from kvnode.replica.membership.operation.scaling import Scaling
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.store.commands.cluster import AutopilotConfiguration
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import AutopilotConfiguration, AutopilotSet
+from kvnode.store.results import Result
 
 HEALTH: Final = PeerMethod("health", Audience.MEMBERS_OF_LEADER)
 
@@ -46,12 +55,16 @@ class Autopilot:
         leadership: Leadership,
         manager: MembershipManager,
         scaling: Scaling,
+        write: Callable[[Command, Done[Result]], None],
     ) -> None:
         self._node = node
         self._book = book
         self._leadership = leadership
         self._manager = manager
         self._scaling = scaling
+        self._write = write
+        self._has_pending_settings = has_autopilot_settings(node.settings)
+        """Whether this node's settings have yet to be stored, or compared with the stored ones."""
         self._since: dict[NodeId, tuple[bool, float]] = {}
         """For each member, whether it is healthy and the monotonic time when that last changed."""
         self._silent: dict[NodeId, float] = {}
@@ -69,6 +82,8 @@ class Autopilot:
             self._since.clear()
             self._silent.clear()
             return
+        if self._has_pending_settings:
+            self._store_settings()
         parameters = autopilot_configuration(self._node)
         reachable = raft.reachable()
         since, silent = self._since, self._silent
@@ -81,6 +96,20 @@ class Autopilot:
                 self._silent[node_id] = silent.get(node_id, now)
         if parameters.cleanup_dead_servers and not self._scaling.is_on:
             self._clean_up(parameters, now)
+
+    def _store_settings(self) -> None:
+        """Store this node's settings unless the cluster has a configuration, and report a difference."""
+        node = self._node
+        wanted, stored = configured_autopilot(node.settings), node.store.autopilot()
+        self._has_pending_settings = False
+
+        def written(_result: Result | None, _error: KvnodeError | None) -> None:
+            self._has_pending_settings = True  # the next run retries or compares
+
+        if stored is None:
+            self._write(AutopilotSet(*wanted[:8], cas=0), written)
+        elif stored[:5] != wanted[:5]:
+            node.trace("autopilot_settings_overridden", {})
 
     def _is_healthy(self, node_id: NodeId, parameters: AutopilotConfiguration) -> bool:
         raft, settings = self._node.raft, self._node.settings

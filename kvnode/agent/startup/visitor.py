@@ -1,0 +1,72 @@
+"""Queries other nodes during the startup, before this node may use its own identity."""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Any, Final
+
+from kvnode.agent.settings import discovery, peer_address, resolver
+from kvnode.agent.tasks.security import Security
+from kvnode.config import Config
+from kvnode.errors import KvnodeError
+from kvnode.ports import Hello
+from kvnode.raft.types import NodeId
+from kvnode.replica.futures import wait_for
+from kvnode.transport.handshake import PROTOCOL
+from kvnode.transport.tcp import TcpTransport
+
+QUERY_TIMEOUT_S: Final = 2.0
+ADDRESSES_MAX: Final = 64
+
+
+@asynccontextmanager
+async def visitor_transport(config: Config) -> AsyncIterator[TcpTransport]:
+    """Provide a transport with this node's name and credentials, but without a cluster or a known ID."""
+    hello = Hello(
+        protocol=PROTOCOL,
+        cluster_id="",
+        node_id=NodeId(str(uuid.uuid4())),
+        name=config.node_name,
+        boot=1,
+        address=str(peer_address(config)),
+        http_address="",
+        expect=0,
+    )
+    security = Security(config)
+    transport = TcpTransport(
+        hello, resolve=resolver(config), tls=security.peers, secrets=security.secrets
+    )
+    try:
+        yield transport
+    finally:
+        await transport.close()
+
+
+async def discovered_addresses(config: Config) -> list[str]:
+    """Look up ``--retry-join`` and ``--join-srv`` once."""
+    seeds = discovery(config)
+    try:
+        return (await seeds.lookup())[:ADDRESSES_MAX]
+    finally:
+        await seeds.close()
+
+
+async def query_all(
+    transport: TcpTransport, addresses: list[str], method: str
+) -> list[tuple[Hello, Any]]:
+    """Call a method without a payload at all addresses concurrently, and return the successful responses."""
+
+    async def query(address: str) -> tuple[Hello, Any] | None:
+        request = partial(transport.request_address, address, method, None, QUERY_TIMEOUT_S)
+        try:
+            async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
+                return await wait_for(request)
+        except (KvnodeError, TimeoutError):
+            return None
+
+    responses = await asyncio.gather(*map(query, dict.fromkeys(addresses)))
+    return [response for response in responses if response is not None]

@@ -1,0 +1,78 @@
+"""Tells a node without a cluster about the member that has its name, and chooses the role of such a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from kvnode.errors import KvnodeError, NotLeader
+from kvnode.features import Feature
+from kvnode.ports import Done, Hello
+from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S
+from kvnode.replica.membership.operation.addresses import AddressBook, current_address
+from kvnode.replica.methods import Audience, PeerMethod
+from kvnode.replica.node import NodeContext
+
+NAMESAKE: Final = PeerMethod("namesake", Audience.NEWCOMERS, feature=Feature.NAMESAKE_QUERY)
+
+
+class Namesake(NamedTuple):
+    """The member that has the caller's name. The defaults mean that there is none."""
+
+    is_server: bool = False
+    address: str = ""
+
+    @staticmethod
+    def parse(payload: Any) -> Namesake | None:
+        """Parse a response, or return None if it is malformed."""
+        match payload:
+            case (bool(is_server), str(address), *_):
+                return Namesake(is_server, address)
+            case _:
+                return None
+
+
+def serve_namesake(
+    node: NodeContext, book: AddressBook, sender: Hello, _payload: None, done: Done[Any]
+) -> None:
+    """Describe the member that has the sender's name, according to this node's log."""
+    membership = node.raft.membership
+    if not membership.members:
+        done(None, NotLeader(None))
+        return
+    namesakes = [
+        Namesake(each.node_id not in membership.read_replicas, current_address(node, book, each))
+        for each in membership.members
+        if each.name == sender.name
+    ]
+    done(list(max(namesakes, default=Namesake())), None)
+
+
+def choose_role(node: NodeContext, member: Hello, then: Callable[[bool | None], None]) -> None:
+    """Call ``then`` with whether this node joins as a read replica, or with None if the query fails.
+
+    An implied agent replaces the server of the same name, because otherwise each lost volume would cost
+    the cluster a voter. Earlier versions cannot be queried, and admit such a node as a server.
+    """
+    if not node.settings.is_implied_agent:
+        then(node.settings.read_replica)
+        return
+
+    def decide(is_agent: bool) -> None:
+        node.trace(
+            "joining_as_agent" if is_agent else "joining_as_server", {"through": member.name}
+        )
+        then(is_agent)
+
+    def on_response(value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
+        namesake = Namesake.parse(value[1]) if value is not None else None
+        if namesake is None or node.stopped:
+            then(None)
+        else:
+            decide(not namesake.is_server)
+
+    if NAMESAKE.is_known_to(member):
+        request = node.transport.request_address
+        request(member.address, NAMESAKE.name, None, QUERY_TIMEOUT_S, on_response)
+    else:
+        decide(is_agent=False)

@@ -1,0 +1,60 @@
+"""A node without a configured name takes the stored one, unless that member runs elsewhere."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.support.ports import free_ports
+from tests.support.processes import Node, cluster_nodes, running
+
+pytestmark = pytest.mark.slow
+
+
+def recreated(node: Node, directory: Path, *flags: str) -> Node:
+    """Return a node that has other ports, no name and no join addresses."""
+    http_port, peer_port = free_ports(2)
+    return replace(
+        node, directory=directory, http_port=http_port, peer_port=peer_port, process=None,
+        flags=["--node-name=", *flags],
+    )  # fmt: skip
+
+
+def boot_of(node: Node) -> int:
+    return int(json.loads((node.data / "identity.json").read_text())["identity"]["boot"])
+
+
+async def test_stored_name_is_taken_once_its_member_has_stopped(tmp_path: Path) -> None:
+    async with running(cluster_nodes(tmp_path, 2)) as cluster:
+        original = cluster.nodes[1]
+        await cluster.ready()
+        await cluster.write(original, "k", "v")
+        original.kill()
+        moved = recreated(original, original.directory, "--reuse-node-name")
+        copy = recreated(original, tmp_path / "copy", "--reuse-node-name")
+        shutil.copytree(original.data, copy.data)
+        cluster.nodes += [moved, copy]
+
+        moved.start()
+        await cluster.until(lambda: cluster.is_ready(moved), "the recreated node")
+        assert await cluster.get(moved, "k") == "v"
+        assert original.name in str(await cluster.read(moved, "/v1/agent/self"))
+
+        # Only the first node knows the new address.
+        boot = boot_of(copy)
+        copy.start()
+        assert await copy.exited() == 1
+        (event,) = copy.events("node_cannot_start")
+        assert f"is running at 127.0.0.1:{moved.peer_port}" in event["error"]
+        assert boot_of(copy) == boot
+        await cluster.write(moved, "k", "w")
+
+        moved.kill()
+        moved.flags.remove("--reuse-node-name")
+        moved.start()
+        assert await moved.exited() == 1
+        assert "belongs to the node named" in moved.events("node_cannot_start")[-1]["error"]
