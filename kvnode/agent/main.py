@@ -23,7 +23,7 @@ from kvnode.agent.agent import Agent, Observer
 from kvnode.agent.failure.advice import advice
 from kvnode.agent.process import Process
 from kvnode.agent.startup.stored_name import check_not_running_elsewhere, stored_record
-from kvnode.config import Config, LoadedConfig, SettingError
+from kvnode.config import SETTINGS, Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
 from kvnode.process.allocator import tuned_allocator
 from kvnode.process.event_loop import loop_factory
@@ -82,6 +82,8 @@ def run_agent(
                 except CorruptLog as error:
                     if not config.heal_corruption or not runner.run(agent.heal(error)):
                         raise
+                    if stored:  # the name was quarantined, but the node must replace its old member
+                        os.environ[SETTINGS["node_name"].variable] = stored.name
                     process.start_over()
         except (BadRequest, SettingError) as error:
             _LOG.error("settings_refused", error=str(error))

@@ -58,3 +58,20 @@ async def test_stored_name_is_taken_once_its_member_has_stopped(tmp_path: Path) 
         moved.start()
         assert await moved.exited() == 1
         assert "belongs to the node named" in moved.events("node_cannot_start")[-1]["error"]
+
+
+async def test_healed_node_keeps_the_stored_name(tmp_path: Path) -> None:
+    """Healing quarantines the identity. Under its host name, the node would not replace its old member."""
+    async with running(cluster_nodes(tmp_path, flags=["--heal-corruption"])) as cluster:
+        await cluster.ready()
+        node = cluster.nodes[2]
+        node.kill()
+        shutil.rmtree(node.data / "raft")
+        node.flags.append("--reuse-node-name")
+        without_name = 'python=$1; shift 6; exec "$python" -m kvnode agent "$@"'
+        node.wrapper = ["sh", "-c", without_name, "sh"]
+        node.start()
+        await cluster.until(lambda: cluster.is_ready(node), "the healed node")
+        assert node.events("damaged_data_set_aside")
+        stored = json.loads((node.data / "identity.json").read_text())
+        assert stored["identity"]["name"] == node.name
