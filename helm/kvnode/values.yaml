@@ -318,7 +318,9 @@ ports:
 # `service.ipFamilyPolicy` or `service.ipFamilies` requests IPv6.
 listenAddress: 0.0.0.0
 
-# The client Service routes to ready pods. Any pod can serve any request.
+# The client Service routes to ready pods. Services and sessions that are registered through it belong to the cluster, so
+# any pod can serve their requests, like those for keys. This requires image 0.5.0 and a finalized upgrade. Node
+# maintenance, checks without a service, and services without an address stay with the receiving pod.
 service:
   # -- Type of the client Service.
   type: ClusterIP

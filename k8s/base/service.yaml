@@ -1,4 +1,5 @@
-# The client Service routes to ready pods. Any pod can serve any request.
+# The client Service routes to ready pods. Services and sessions that are registered through it belong to the cluster
+# (KVNODE_CLUSTER_HOSTS in statefulset.yaml), so any pod can serve their requests, like those for keys.
 apiVersion: v1
 kind: Service
 metadata:

@@ -96,6 +96,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # Services and sessions that are registered through these names or their IP addresses belong to the
+            # cluster, not to the receiving pod. Add the host of any Ingress or load balancer.
+            - name: KVNODE_CLUSTER_HOSTS
+              value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
           # If the node cannot start, its last log line gives the cause and the fix. This shows it in `kubectl describe
           # pod`.
           terminationMessagePolicy: FallbackToLogsOnError

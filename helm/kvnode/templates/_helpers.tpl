@@ -154,6 +154,36 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- end -}}
 {{- end -}}
 
+{{/*
+The setting cluster_hosts: each address that leads to an arbitrary pod. The nodes derive the shorter names and the cluster IPs
+from a Service's full name. `*` is added only if clients can also use an address that the chart does not know.
+*/}}
+{{- define "kvnode.clusterHosts" -}}
+{{- $services := list (include "kvnode.fullname" .) (include "kvnode.headless" .) -}}
+{{- $types := list .Values.service.type -}}
+{{- if .Values.leaderService.enabled -}}
+{{- $services = append $services (include "kvnode.named" (list . "leader" "Service")) -}}
+{{- $types = append $types .Values.leaderService.type -}}
+{{- end -}}
+{{- if .Values.readReplicas.enabled -}}
+{{- $services = concat $services (list (include "kvnode.readName" .) (include "kvnode.readHeadless" .)) -}}
+{{- $types = append $types .Values.readReplicas.service.type -}}
+{{- end -}}
+{{- $hosts := list -}}
+{{- range $services }}{{ $hosts = append $hosts (printf "%s.$(POD_NAMESPACE).svc.%s" . $.Values.clusterDomain) }}{{ end -}}
+{{- $outside := without $types "ClusterIP" | empty | ternary list (list "*") -}}
+{{- if .Values.ingress.enabled -}}
+{{- range .Values.ingress.hosts }}{{ $outside = append $outside .host }}{{ end -}}
+{{- end -}}
+{{- if .Values.httpRoute.enabled }}{{ $outside = concat $outside (.Values.httpRoute.hostnames | default (list "*")) }}{{ end -}}
+{{- if .Values.openshift.route.enabled }}{{ $outside = append $outside .Values.openshift.route.host }}{{ end -}}
+{{- range $outside -}}
+{{- $host := tpl (. | default "*") $ | default "*" -}}
+{{- $hosts = append $hosts (contains "*" $host | ternary "*" $host) -}}
+{{- end -}}
+{{- uniq $hosts | join "," -}}
+{{- end -}}
+
 {{/* Name of the Secret that holds the peer secret, or empty if there is none. */}}
 {{- define "kvnode.peerSecretName" -}}
 {{- if .Values.peerSecret.existingSecret -}}

@@ -139,7 +139,13 @@ containers:
       {{- include "kvnode.evaluated" (dict "value" . "root" $.root) | nindent 6 }}
       {{- end }}
     env:
-      {{- include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podEnv" .) "more" .Values.extraEnv "key" "name") | nindent 6 }}
+      {{- $env := include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podEnv" .) "more" .Values.extraEnv "key" "name") }}
+      {{- $env | nindent 6 }}
+      {{- /* A variable, because images before 0.5.0 would reject the flag. It must follow POD_NAMESPACE, which `extraEnv` can move. */}}
+      {{- if not (or (hasKey .Values.settings "cluster_hosts") (regexMatch "(?m)name: KVNODE_CLUSTER_HOSTS$" $env)) }}
+      - name: KVNODE_CLUSTER_HOSTS
+        value: {{ include "kvnode.clusterHosts" . | quote }}
+      {{- end }}
     {{- with .Values.extraEnvFrom }}
     envFrom:
       {{- include "kvnode.evaluated" (dict "value" . "root" $.root) | nindent 6 }}

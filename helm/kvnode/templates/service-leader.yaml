@@ -9,6 +9,6 @@ spec:
   selector:
     {{- include "kvnode.selectorLabels" . | nindent 4 }}
     # The pods maintain this label themselves. It can briefly point to the old leader, which costs only an extra hop
-    # because any pod can serve any request.
+    # because any pod forwards requests to the leader.
     kvnode/leader: "true"
 {{- end }}

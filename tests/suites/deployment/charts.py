@@ -150,12 +150,19 @@ def labels_of(o: Object) -> Object:
     return dict(o["metadata"].get("labels") or {})
 
 
-def expanded(container: Object, **known: str) -> list[str]:
-    """Return a container's arguments with ``$(NAME)`` expanded, as the kubelet does."""
+def environment(container: Object, **known: str) -> dict[str, str]:
+    """Return ``known`` and a container's literal variables, with references to earlier ones expanded."""
     values = dict(known)
     for variable in container.get("env", []):
         if "value" in variable:
-            values.setdefault(variable["name"], variable["value"])
+            value = re.sub(r"\$\((\w+)\)", lambda m: values.get(m[1], m[0]), variable["value"])
+            values.setdefault(variable["name"], value)
+    return values
+
+
+def expanded(container: Object, **known: str) -> list[str]:
+    """Return a container's arguments with ``$(NAME)`` expanded, as the kubelet does."""
+    values = environment(container, **known)
     return [
         re.sub(r"\$\((\w+)\)", lambda found: values[found[1]], argument)
         for argument in container.get("args", [])

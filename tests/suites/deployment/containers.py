@@ -25,7 +25,7 @@ from typing import Any
 import pytest
 
 from tests.suites.chaos.machines import tool
-from tests.suites.deployment.charts import ROOT, Object, expanded, the, voters
+from tests.suites.deployment.charts import ROOT, Object, environment, expanded, the, voters
 from tests.support.waiting import HANG_S, block_until
 
 STORE = ROOT / ".cache" / "podman"
@@ -408,10 +408,9 @@ def container_of(
     if own.get("allowPrivilegeEscalation") is False:
         flags += ["--security-opt", "no-new-privileges"]
     known = {"POD_NAME": pod, "PODNAME": pod, "POD_NAMESPACE": "default", "NAMESPACE": "default"}
-    given = {v["name"]: v["value"] for v in container.get("env", []) if "value" in v}
     # Use the pod name for other ``valueFrom`` variables, such as the pod's UID.
     other = {v["name"]: pod for v in container.get("env", []) if "value" not in v}
-    for name, value in (other | given | known).items():
+    for name, value in (other | environment(container, **known)).items():
         flags += ["--env", f"{name}={value}"]
     volumes = {v["name"]: v for v in spec.get("volumes", [])}
     for number, mount in enumerate(container.get("volumeMounts", [])):

@@ -15,6 +15,7 @@ import yaml
 
 from kvnode import __version__
 from kvnode.config.settings import SETTINGS
+from kvnode.net.cluster_hosts import ClusterHosts
 from tests.suites.deployment.charts import (
     CHART,
     CRDS,
@@ -38,6 +39,8 @@ pytestmark = pytest.mark.integration
 
 FOREIGN_SECURITY = {"extras"}
 """Value sets that clear the security context."""
+OUTSIDE = ["kvnode.example", "kvnode-leader.default", "kvnode-read", "192.0.2.1"]
+"""Hosts that name the cluster only with some values."""
 
 
 def test_value_sets_are_found() -> None:
@@ -240,6 +243,41 @@ def test_disruption_budget_never_blocks_all_drains(name: str) -> None:
 
 
 # -- upgrades ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("values", "more"),
+    [
+        ("replicas: 3", []),
+        ("extraEnv: [{name: POD_NAMESPACE, value: default}]", []),
+        ("leaderService: {enabled: true}", ["kvnode-leader.default"]),
+        ("readReplicas: {enabled: true}", ["kvnode-read"]),
+        ("ingress: {enabled: true, hosts: ['{{ .Release.Name }}.example']}", ["kvnode.example"]),
+        ("ingress: {enabled: true, hosts: ['*.example']}", OUTSIDE),
+        ("httpRoute: {enabled: true, parentRefs: [{name: a}], hostnames: [kvnode.example]}", OUTSIDE[:1]),
+        ("httpRoute: {enabled: true, parentRefs: [{name: a}]}", OUTSIDE),
+        ("openshift: {route: {enabled: true}}", OUTSIDE),
+        ("service: {type: NodePort}", OUTSIDE),
+    ],
+)  # fmt: skip
+def test_addresses_that_lead_to_any_pod_name_the_cluster(
+    values: str, more: list[str], tmp_path: Path
+) -> None:
+    objects = render("helm-4", values)
+    config = agent_config(objects, voters(objects), "kvnode-0", tmp_path)
+    hosts = ClusterHosts(config.cluster_hosts, [config.node_name])
+    services = ["kvnode", "kvnode.default.svc", "kvnode-headless.default.svc.cluster.local"]
+    for host in (*services, *OUTSIDE, "kvnode-0.kvnode-headless", "localhost", "127.0.0.1"):
+        assert hosts.includes(f"{host}:8500") == (host in services + more), host
+
+
+@pytest.mark.parametrize("hosts", [[], ["kv.example"]])
+def test_users_cluster_hosts_replace_the_charts(hosts: list[str], tmp_path: Path) -> None:
+    variable = {"name": "KVNODE_CLUSTER_HOSTS", "value": ",".join(hosts)}
+    for values in ({"settings": {"cluster_hosts": hosts}}, {"extraEnv": [variable]}):
+        objects = render("helm-4", values)
+        config = agent_config(objects, voters(objects), "kvnode-0", tmp_path)
+        assert config.cluster_hosts == tuple(hosts)
 
 
 def test_scaling_up_restarts_no_pods() -> None:

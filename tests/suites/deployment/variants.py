@@ -10,6 +10,7 @@ from tests.suites.deployment.charts import (
     CRDS,
     HERE,
     Object,
+    environment,
     expanded,
     render,
     the,
@@ -42,8 +43,7 @@ def agent_config(objects: list[Object], stateful: Object, pod: str, folder: Path
             (place / key).write_text(text)
         words = [word.replace(mount["mountPath"], str(place)) for word in words]
     assert words[0] == "agent"
-    environ = {v["name"]: v["value"] for v in container["env"] if "value" in v}
-    loaded = load(words[1:], environ)
+    loaded = load(words[1:], environment(container, POD_NAMESPACE="default"))
     ignored = [
         n
         for n in loaded.notices

@@ -1293,6 +1293,8 @@ spec:
             secretKeyRef:
               key: management
               name: kvnode-acl
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

@@ -713,6 +713,8 @@ spec:
               fieldPath: metadata.namespace
         - name: KVNODE_AWAIT_RESTORE
           value: 'true'
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

@@ -849,6 +849,8 @@ spec:
               name: kvnode-acl
         - name: CONSUL_HTTP_ADDR
           value: http://localhost:8080
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

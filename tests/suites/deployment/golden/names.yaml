@@ -417,6 +417,8 @@ spec:
               fieldPath: metadata.namespace
         - name: CONSUL_HTTP_ADDR
           value: http://localhost:9500
+        - name: KVNODE_CLUSTER_HOSTS
+          value: store.$(POD_NAMESPACE).svc.cluster.test,store-headless.$(POD_NAMESPACE).svc.cluster.test
         image: registry.example:5000/kv/kvnode@sha256:0000000000000000000000000000000000000000000000000000000000000000
         imagePullPolicy: Always
         lifecycle:

@@ -453,6 +453,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local,*,kv.default.example,other.example,kv.example
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

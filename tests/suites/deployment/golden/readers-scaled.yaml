@@ -930,6 +930,8 @@ spec:
           value: https://localhost:8500
         - name: CONSUL_CACERT
           value: /etc/kvnode/tls/ca.crt
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local,kvnode-read.$(POD_NAMESPACE).svc.cluster.local,kvnode-read-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:
@@ -1133,6 +1135,8 @@ spec:
           value: https://localhost:8500
         - name: CONSUL_CACERT
           value: /etc/kvnode/tls/ca.crt
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local,kvnode-read.$(POD_NAMESPACE).svc.cluster.local,kvnode-read-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

@@ -520,6 +520,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local,kvnode-leader.$(POD_NAMESPACE).svc.cluster.local,kvnode-read.$(POD_NAMESPACE).svc.cluster.local,kvnode-read-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:
@@ -703,6 +705,8 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local,kvnode-leader.$(POD_NAMESPACE).svc.cluster.local,kvnode-read.$(POD_NAMESPACE).svc.cluster.local,kvnode-read-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

@@ -396,6 +396,8 @@ spec:
               fieldPath: metadata.namespace
         - name: KVNODE_DATACENTER
           value: default
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
         envFrom:
         - secretRef:
             name: kvnode-env

@@ -733,6 +733,8 @@ spec:
           value: /etc/kvnode/tls/tls.crt
         - name: CONSUL_CLIENT_KEY
           value: /etc/kvnode/tls/tls.key
+        - name: KVNODE_CLUSTER_HOSTS
+          value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         lifecycle:

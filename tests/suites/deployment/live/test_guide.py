@@ -35,8 +35,11 @@ def test_tutorial(kv: Namespace) -> None:
     (commands,) = blocks(section(page, "Install"))
     kv.sh(re.sub(r"(?m)^(docker|kind) .*", "", commands))
     writer = Writer(kv)
-    for heading in ("Write a key", "Delete a pod"):
-        assert "hello" in kv.sh(blocks(section(page, heading))[0])
+    steps = ("Write a key", "Register a service", "Delete a pod")
+    written, registered, after = (kv.sh(blocks(section(page, step))[0]) for step in steps)
+    assert "hello" in written
+    assert all(text in registered for text in ("10.1.2.3", "_cluster"))
+    assert all(text in after for text in ("hello", "web"))
     assert f"{SET}-4" in kv.sh(blocks(section(page, "Scale up"))[0])
     kv.await_members(5)
 
@@ -46,6 +49,8 @@ def test_tutorial(kv: Namespace) -> None:
     kv.sh(f"kubectl scale statefulset {SET} --replicas 3")
     kv.await_members(3)
     writer.stop()
+    address = kv.get(f"pod {SET}-2")["status"]["podIP"]
+    assert kv.sh(f"dig +short -p 8600 @{address} web.service.consul") == "10.1.2.3\n"
 
 
 def test_everyday_operations(kv: Namespace) -> None:

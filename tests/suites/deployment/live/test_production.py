@@ -126,7 +126,7 @@ def test_acl_values_logins_and_dns(kv: Namespace) -> None:
     run_notes(kv)
 
     kv.sh(f"kubectl expose pod {SET}-0 --name web --port 8080")
-    kv.sh(guide("Service discovery")[1])
+    kv.sh(guide("DNS and synced Services")[1])
     dig = f"dig +short @{kv.get(f'service {SET}-dns')['spec']['clusterIP']} web.service.consul"
     address = kv.get(f"pod {SET}-0")["status"]["podIP"]
     until(lambda: kv.sh(dig, check=False).strip() == address, "the synced Service in DNS")

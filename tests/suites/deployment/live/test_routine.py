@@ -78,7 +78,7 @@ def test_pod_resolves_a_service_whose_address_is_a_host_name(kv: Namespace) -> N
     kv.sh(f"{INSTALL} --set replicas=1,dnsService.enabled=true")
     address = kv.get(f"service {SET}-dns")["spec"]["clusterIP"]
     with (STATE / "Corefile").open("a") as corefile:
-        corefile.write(guide("Service discovery")[0].replace("10.96.0.53", address))
+        corefile.write(guide("DNS and synced Services")[0].replace("10.96.0.53", address))
     kv.kvnode(f"services register --name short --address {SET}-dns.{kv.name}")
     for name, ip in (("consul", kv.get(f"pod {SET}-0")["status"]["podIP"]), ("short", address)):
         getent = f"kubectl exec {SET}-0 -- getent hosts {name}.service.consul"
