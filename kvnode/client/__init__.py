@@ -29,8 +29,9 @@ resumes from its position at the next address, without gaps or duplicates.
 
 The logic exists once, as coroutines that wait only through ``runtime`` and a ``transport``. Under asyncio
 they use aiohttp (``connections``). ``SyncKvnodeClient`` runs them in the calling thread (``scope``), where
-they use ``blocking`` and never suspend. Both clients run renewals (``holding``) and heartbeats
-(``registration``) in that way, in threads of their own (``background``). ``handles`` starts and ends them.
+they use ``plain`` and never suspend. Both clients run renewals (``holding``) and heartbeats
+(``registration``) with ``plain`` too, on one event loop per process (``background``). ``handles`` starts and
+ends them.
 
 The client does not cache; ``live_config`` keeps a local copy. It does not depend on the
 server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff,
@@ -113,33 +114,21 @@ __all__ = [
 ]
 
 _MODULES = {
-    "AclKind": "acl",
-    "CatalogNode": "catalog_results",
-    "ChangeFeed": "feed",
-    "ClientTls": "tls",
-    "HealthCheck": "catalog_results",
-    "KvnodeClient": "client",
-    "LiveConfig": "live_config",
-    "LiveConfigHandle": "handles",
-    "Lock": "holding",
-    "LockHandle": "handles",
-    "Registration": "registration",
-    "Reply": "routes",
-    "ServiceHandle": "handles",
-    "ServiceInstance": "catalog_results",
-    "Session": "holding",
-    "SessionHandle": "handles",
-    "SessionInfo": "catalog_results",
-    "SyncChangeFeed": "sync",
-    "SyncIterator": "sync",
-    "SyncKvnodeClient": "sync",
-    "SyncLiveConfigHandle": "sync_handles",
-    "SyncLockHandle": "sync_handles",
-    "SyncServiceHandle": "sync_handles",
-    "SyncSessionHandle": "sync_handles",
-    "Transaction": "transactions",
+    "acl": "AclKind",
+    "catalog_results": "CatalogNode HealthCheck ServiceInstance SessionInfo",
+    "client": "KvnodeClient",
+    "feed": "ChangeFeed",
+    "handles": "LiveConfigHandle LockHandle ServiceHandle SessionHandle",
+    "holding": "Lock Session",
+    "live_config": "LiveConfig",
+    "registration": "Registration",
+    "routes": "Reply",
+    "sync": "SyncChangeFeed SyncIterator SyncKvnodeClient",
+    "sync_handles": "SyncLiveConfigHandle SyncLockHandle SyncServiceHandle SyncSessionHandle",
+    "tls": "ClientTls",
+    "transactions": "Transaction",
 }
-"""The module of each public name that is not in ``results``. Modules are imported on first use."""
+"""The public names of each module but ``results``. Modules are imported on first use."""
 
 _SUBMODULES = {"client", "events", "failures", "feed", "locks", "results", "snapshots", "tls"}
 """Submodules that ``import kvnode.client`` made available in 0.1.0, and still must."""
@@ -151,8 +140,10 @@ if not TYPE_CHECKING:  # a type checker would otherwise accept any attribute
             return import_module(f"{__name__}.{name}")
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        found = getattr(import_module(f"{__name__}.{_MODULES.get(name, 'results')}"), name)
-        globals()[name] = found
+        module = next(
+            (each for each, names in _MODULES.items() if name in names.split()), "results"
+        )
+        found = globals()[name] = getattr(import_module(f"{__name__}.{module}"), name)
         return found
 
     def __dir__() -> list[str]:

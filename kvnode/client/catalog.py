@@ -8,11 +8,12 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any, Literal
 
 from kvnode.client import catalog_results
+from kvnode.client.background import Cleanups
 from kvnode.client.catalog_results import CatalogNode, CheckStatus, HealthCheck, ServiceInstance
 from kvnode.client.durations import Duration
-from kvnode.client.handles import Cleanups, ServiceHandle
+from kvnode.client.handles import ServiceHandle
 from kvnode.client.origin import with_metadata
-from kvnode.client.registration import keep_registered, service_definition
+from kvnode.client.registration import Heartbeats, service_definition
 from kvnode.client.requester import Requester
 from kvnode.client.results import Answer
 from kvnode.client.routes import (
@@ -32,6 +33,7 @@ class Catalog:
 
     requester: Requester
     _cleanups: Cleanups
+    _frozen_after_s: float | None
 
     async def services(self, *, consistency: Consistency = "default") -> dict[str, tuple[str, ...]]:
         """Return the name of each service with the tags of its instances."""
@@ -138,6 +140,7 @@ class Catalog:
         meta: Mapping[str, str] | None = None,
         ttl: Duration = "10s",
         deregister_after: Duration = "10m",
+        start_disconnected: bool = False,
     ) -> ServiceHandle:
         """Register a service instance and send its heartbeats, in a block or from ``start`` to ``close``.
 
@@ -157,15 +160,17 @@ class Catalog:
             meta: The instance's metadata.
             ttl: The time without a heartbeat after which the instance is critical.
             deregister_after: The time after which a critical instance is removed; at least one minute.
+            start_disconnected: If the cluster is unavailable, start within 3 s anyway, and register later.
         """
         service_id = service_id or f"{name}-{socket.gethostname()}-{port}"
         definition = service_definition(name, service_id, address, port, tags, meta)
         return ServiceHandle(service_id)._bind(
             self._cleanups,
-            lambda handle: keep_registered(
-                handle, self.requester, definition, ttl, deregister_after
-            ),
-        )
+            lambda handle: Heartbeats(
+                handle, self.requester, definition, ttl, deregister_after, start_disconnected,
+                self._frozen_after_s,
+            ).begin(),
+        )  # fmt: skip
 
     async def register_service(
         self,

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import json as json_module
+import math
+import os
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
-from types import TracebackType
 from typing import IO, Any, Self
 from urllib.parse import parse_qsl, quote
 
-from kvnode.client import results
+from kvnode.client import results, snapshots
 from kvnode.client.acl import Acl
+from kvnode.client.callbacks import CallbackThread
 from kvnode.client.catalog import Catalog
 from kvnode.client.catalog_results import SessionInfo, parse_sessions
 from kvnode.client.destination import Credentials, DefaultDestination
-from kvnode.client.durations import Duration, limit_seconds, seconds
+from kvnode.client.durations import Duration, limit_seconds, positive_seconds, seconds
 from kvnode.client.environment import Environment
 from kvnode.client.handles import LiveConfigHandle, LockHandle, SessionHandle
 from kvnode.client.holding import (
@@ -26,7 +28,7 @@ from kvnode.client.holding import (
     make_lease,
 )
 from kvnode.client.keys import Keys
-from kvnode.client.live_config import LiveConfig, follow_config
+from kvnode.client.live_config import Follower, LiveConfig
 from kvnode.client.requester import Requester
 from kvnode.client.results import KVPair, Member, RaftPeer, RestoreReport
 from kvnode.client.routes import (
@@ -73,6 +75,9 @@ class KvnodeClient(Keys, Catalog, Acl):
             Defaults to ``KVNODE_AUTH_METHOD``.
         auth_token_file: The file with the bearer token for the login. Defaults to
             ``KVNODE_AUTH_TOKEN_FILE``, or else the pod's service account token.
+        frozen_after_s: Stop renewing the locks, sessions and registrations of an event loop that has been
+            blocked for this long. By default that only logs a warning after 30 s. They end with their loop,
+            unless this is ``math.inf``. It has no effect on ``SyncKvnodeClient``.
 
     In addition to the errors that it documents, every method can raise ``BadRequest`` (the request is
     invalid and had no effect), ``NotNow`` or a subclass (a temporary failure; check ``took_effect``),
@@ -91,6 +96,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         token: str | None = None,
         auth_method: str | None = None,
         auth_token_file: str | None = None,
+        frozen_after_s: Duration | None = None,
     ) -> None:
         """Create the client without connecting.
 
@@ -98,7 +104,10 @@ class KvnodeClient(Keys, Catalog, Acl):
             BadRequest: An address or the token is malformed, or a TLS file cannot be used.
         """
         credentials = Credentials(tls, token, auth_method, auth_token_file)
-        self._cleanups = {}
+        self._cleanups, self._callbacks = {}, CallbackThread()
+        self._frozen_after_s = None if frozen_after_s is None else math.inf
+        if frozen_after_s is not None and frozen_after_s != math.inf:
+            self._frozen_after_s = positive_seconds("frozen_after_s", frozen_after_s)
         addresses = address_list(addresses) if isinstance(addresses, str) else addresses
         super().__init__(
             Requester(
@@ -117,12 +126,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         await self.requester.load()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         """Close every connection."""
         await self.close()
 
@@ -137,6 +141,7 @@ class KvnodeClient(Keys, Catalog, Acl):
                 if (cleanup := self._cleanups.pop(key, None)) is not None:
                     await best_effort(cleanup(), deadline - time.monotonic())
         finally:
+            self._callbacks.close()
             await self.requester.close()
 
     async def request(
@@ -181,7 +186,13 @@ class KvnodeClient(Keys, Catalog, Acl):
         )
 
     def live_config(
-        self, prefix: str, *, on_change: Callable[[LiveConfig], object] | None = None
+        self,
+        prefix: str,
+        *,
+        on_change: Callable[[LiveConfig], object] | None = None,
+        cache_dir: str | os.PathLike[str] | None = None,
+        defaults: Mapping[str, str] | None = None,
+        follow_forks: bool = True,
     ) -> LiveConfigHandle:
         """Keep a local copy of the keys under a prefix, in a block or from ``start`` to ``close``.
 
@@ -194,9 +205,22 @@ class KvnodeClient(Keys, Catalog, Acl):
             prefix: The folder of the keys. A missing trailing slash is added.
             on_change: A function or coroutine function, called with the mapping after each later change.
                 Its exceptions are logged. Changes in quick succession may be combined.
+            cache_dir: A directory for a copy of the keys. If the cluster is unavailable, the mapping starts
+                from the copy within 3 s, and catches up later.
+            defaults: The values to start from in that case if there is no copy.
+            follow_forks: Whether a forked child also updates the mapping and calls ``on_change``.
         """
         return LiveConfigHandle(self.requester, prefix)._bind(
-            self._cleanups, lambda handle: follow_config(handle, self.requester, on_change)
+            self._cleanups,
+            lambda handle: Follower(
+                handle,
+                self.requester,
+                self._callbacks,
+                on_change,
+                cache_dir,
+                defaults,
+                follow_forks,
+            ).begin(),
         )
 
     # -- coordination ---------------------------------------------------------------------------------
@@ -211,6 +235,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         ttl_s: Duration = 15.0,
         lock_delay_s: Duration = 15.0,
         on_lost: Callable[[], None] | None = None,
+        start_disconnected: bool = False,
     ) -> LockHandle:
         """Hold a distributed lock, in a block or from ``acquire`` to ``release``.
 
@@ -222,31 +247,27 @@ class KvnodeClient(Keys, Catalog, Acl):
         Args:
             name: The prefix of the lock's keys.
             limit: The maximum number of concurrent holders. All holders must use the same limit.
-            wait_s: How long to wait for the lock. 0 does not wait, and None waits forever.
+            wait_s: How long to wait for the lock. 0 does not wait, and None waits forever. In an outage,
+                the call ends up to 3 s later.
             value: A value that identifies the holder to other clients.
             ttl_s: The session's TTL. The lock is lost if the session is not renewed within this time.
             lock_delay_s: How long the lock stays unavailable after its holder's session is invalidated.
             on_lost: Called when the lock is lost, to stop work that cannot be cancelled, such as
                 threads.
+            start_disconnected: Keep waiting even if no session can be created within the client's timeout.
 
         Entering the block raises ``Timeout`` after ``wait_s``, ``BadRequest`` if the keys are used for
-        something else, and ``NotNow`` if no session can be created within the client's timeout. A later
-        outage does not end the wait.
+        something else, and ``NotNow`` if no session can be created. A later outage does not end the wait.
         """
         content = raw_value(value)
         return LockHandle(
             self._cleanups,
             lambda limit_s: hold_lock(
-                self,
-                name,
-                value=content,
-                limit=limit,
-                wait_s=wait_s if limit_s is None else limit_s,
-                ttl_s=ttl_s,
-                lock_delay_s=lock_delay_s,
-                on_lost=on_lost,
+                self, name, value=content, limit=limit, wait_s=wait_s if limit_s is None else limit_s,
+                ttl_s=ttl_s, lock_delay_s=lock_delay_s, on_lost=on_lost,
+                start_disconnected=start_disconnected,
             ),
-        )
+        )  # fmt: skip
 
     def election(
         self,
@@ -257,6 +278,7 @@ class KvnodeClient(Keys, Catalog, Acl):
         ttl_s: Duration = 15.0,
         lock_delay_s: Duration = 15.0,
         on_lost: Callable[[], None] | None = None,
+        start_disconnected: bool = False,
     ) -> LockHandle:
         """Campaign in a leader election, and be the leader for the duration of a block.
 
@@ -266,13 +288,9 @@ class KvnodeClient(Keys, Catalog, Acl):
         This is a ``lock`` whose value is ``candidate``, with the same arguments and errors.
         """
         return self.lock(
-            name,
-            wait_s=wait_s,
-            value=candidate,
-            ttl_s=ttl_s,
-            lock_delay_s=lock_delay_s,
-            on_lost=on_lost,
-        )
+            name, wait_s=wait_s, value=candidate, ttl_s=ttl_s, lock_delay_s=lock_delay_s,
+            on_lost=on_lost, start_disconnected=start_disconnected,
+        )  # fmt: skip
 
     def watch_election(self, name: str) -> AsyncGenerator[str, None]:
         """Yield the current leader of an election, and then each new one. An empty string means no
@@ -389,16 +407,9 @@ class KvnodeClient(Keys, Catalog, Acl):
                 the archive is stored.
             timeout_s: The time limit of the whole download.
         """
-        connections = await self.requester.open()
-        from kvnode.client import snapshots
-
-        return await snapshots.save(
-            connections,
-            sink,
-            stale=stale,
-            unconfirmed=unconfirmed,
-            timeout_s=limit_seconds("timeout_s", timeout_s),
-        )
+        query = make_query(stale=stale, unconfirmed=unconfirmed)
+        limit_s = limit_seconds("timeout_s", timeout_s)
+        return await snapshots.save(await self.requester.open(), query, sink, limit_s)
 
     async def confirm_snapshot(self) -> None:
         """Report that an archive was stored, which sets ``kvnode_backup_last_success_timestamp_seconds``.
@@ -433,19 +444,11 @@ class KvnodeClient(Keys, Catalog, Acl):
                 that were issued after it was saved.
             on_report: Called with the server's report. By default skipped records are logged as warnings.
         """
-        connections = await self.requester.open()
-        from kvnode.client import snapshots
-
+        options = {"acls": "replace" if replace_acls else None, "bump-index": bump_index or None}
+        query = make_query(report=True, **options, once=once)
+        limit_s, transport = limit_seconds("timeout_s", timeout_s), await self.requester.open()
         return await snapshots.restore(
-            connections,
-            archive,
-            size,
-            progress,
-            once=once,
-            timeout_s=limit_seconds("timeout_s", timeout_s),
-            replace_acls=replace_acls,
-            bump_index=bump_index,
-            on_report=on_report,
+            transport, query, archive, size, progress, on_report, limit_s
         )
 
 

@@ -26,7 +26,7 @@ from kvnode.errors import (
     PeerUnreachable,
     Timeout,
 )
-from kvnode.net.keepalive import enable_keepalive
+from kvnode.net.keepalive import enable_keepalive, expect_body
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,8 +127,16 @@ def open_pool(token: str = "", login: Login | None = None) -> aiohttp.ClientSess
         else (partial(_add_token, login), _prevent_retry),
         trace_configs=[trace],
         skip_auto_headers=("Accept-Encoding",),  # on a LAN, gzip costs more time than it saves
+        request_class=_Request,
         headers={"X-Consul-Token": token} if token else None,
     )
+
+
+class _Request(aiohttp.ClientRequest):
+    async def send(self, conn: aiohttp.connector.Connection) -> aiohttp.ClientResponse:
+        if conn.transport is not None and (sock := conn.transport.get_extra_info("socket")):
+            expect_body(sock, int(self.headers.get("Content-Length", 0)))
+        return await super().send(conn)
 
 
 async def _add_token(

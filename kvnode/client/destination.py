@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import ClassVar, Final, NamedTuple
+from contextlib import suppress
+from typing import ClassVar, NamedTuple
 
 from kvnode.client.environment import Environment
 from kvnode.client.login import SERVICE_ACCOUNT
+from kvnode.client.runtime import LOG
 from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.text.decoding import trim
-
-_LOG: Final = logging.getLogger("kvnode.client")
 
 
 class Destination(NamedTuple):
@@ -88,7 +87,10 @@ class DefaultDestination:
             self._test, self._local = test, None
         if (local := self._local) is None:
             return
-        if not await is_kvnode(self.current, True):
+        is_consul = False
+        with suppress(BadRequest):  # a gateway that passes only some routes, or requires a token
+            is_consul = not await is_kvnode(self.current, True)
+        if is_consul:
             destination = self._credentials.destination(None, local)
             try:
                 is_running = await is_kvnode(destination, False)
@@ -101,7 +103,7 @@ class DefaultDestination:
 
 
 def _warn(addresses: Sequence[str]) -> None:
-    _LOG.warning(
+    LOG.warning(
         "kvnode: CONSUL_HTTP_ADDR does not name a kvnode server; using %s. Set KVNODE_HTTP_ADDR to choose "
         "the cluster",
         ", ".join(address.rpartition("@")[2] for address in addresses),  # without passwords

@@ -9,11 +9,9 @@ address. It therefore yields every change once, whatever happens to nodes and co
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, nullcontext
 from ssl import SSLContext
-from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 from urllib.parse import quote
 
@@ -38,7 +36,6 @@ from kvnode.net.backoff import Backoff
 if TYPE_CHECKING:  # slow to import
     import aiohttp
 
-_LOG: Final = logging.getLogger("kvnode.client")
 SILENCE_S: Final = 50.0
 """A node that sends nothing for three heartbeats is considered dead."""
 _PAUSE_S: Final = 0.1
@@ -165,12 +162,7 @@ class ChangeFeed:
         """Return the feed."""
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_error: object) -> None:
         """Close the feed."""
         await self.aclose()
 
@@ -233,7 +225,7 @@ class ChangeFeed:
         """Log an outage once, after every address has failed."""
         self._failures = 0 if error is None else self._failures + 1
         if self._failures == self._addresses + 1:
-            _LOG.warning("kvnode: %s; the change feed keeps reconnecting", error)
+            runtime.LOG.warning("kvnode: %s; the change feed keeps reconnecting", error)
 
     def _take(self, event: Event) -> Change | None:
         """Advance the position, and return the event's change if it has one."""

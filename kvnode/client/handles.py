@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
 from kvnode.client import runtime
-from kvnode.client.background import ThreadJob, Work
+from kvnode.client.background import Cleanups, ThreadJob, Work
 from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.holding import Holding, Lock, LockBusy, Session
 from kvnode.client.live_config import LiveConfig
@@ -23,9 +23,6 @@ from kvnode.client.registration import Registration
 from kvnode.errors import BadRequest, LockLost
 
 S = TypeVar("S", bound=Session)
-
-Cleanups = dict[object, Work]
-"""The functions that a client calls when it is closed, in the order in which their objects started."""
 
 
 class Startable:

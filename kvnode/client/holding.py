@@ -1,15 +1,15 @@
 """Acquires, keeps and releases sessions and locks.
 
-While one is held, a thread renews its session and another watches it, so that the application's code cannot
-delay either. The threads may still be late, as in a paused process, so whether it is held follows from the
-lease's deadline. A waiter needs no thread: it renews between its attempts, and replaces an expired session.
+While one is held, background jobs renew and watch its session, so that the application's code cannot delay
+either. The jobs may still be late, as in a paused process, so whether it is held follows from the lease's
+deadline. A waiter needs no job: it renews between its attempts, and replaces an expired session.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
+import operator
 import os
 import socket
 import time
@@ -32,12 +32,16 @@ from kvnode.client.locks import (
     lock_key,
     make_lock,
 )
+from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.client.results import Answer
-from kvnode.client.watching import watch
+from kvnode.client.runtime import LOG
+from kvnode.client.scope import Expired
+from kvnode.client.watching import ATTEMPT_S, RETRY_S, watch
 from kvnode.errors import (
     BadRequest,
     KvnodeError,
     LockLost,
+    NodeFailed,
     NotNow,
     RemoteProtocolError,
     Timeout,
@@ -45,8 +49,7 @@ from kvnode.errors import (
 )
 
 CLEAN_UP_S: Final = 5.0
-"""The timeout for releasing a lock or destroying a session. After it, the session's TTL cleans up."""
-_LOG: Final = logging.getLogger("kvnode.client")
+"""How long a caller waits for the release of a lock or session, which then continues in the background."""
 
 
 class LockBusy(Timeout):
@@ -115,7 +118,7 @@ class Holding(Generic[S]):
     def __init__(
         self, value: S, lease: Lease, held: Held | None, on_lost: Callable[[], None] | None
     ) -> None:
-        """Start renewing and watching. ``held`` is None for a session without a lock."""
+        """Start renewing and watching, or raise ``NotNow``. ``held`` is None for a plain session."""
         self.value = value
         self.block: asyncio.Timeout | None = None
         """Cancels the ``async with`` block after a loss."""
@@ -125,23 +128,29 @@ class Holding(Generic[S]):
         self._on_lost = [] if on_lost is None else [on_lost]
         """Emptied by the thread that calls it."""
         self._loop, self._context = runtime.running_loop(), copy_context()
-        self._is_ended = False
+        self._is_ended = self._is_loss_logged = False
+        self._releaser: object = None
+        """The task or thread that is in ``end``."""
+        self._monitor = LoopMonitor(_describe(lease, held), lease.client._frozen_after_s)
         value._valid_until = lease.valid_until
-        lease.on_renewed = self._extend
+        lease.on_renewed, lease.may_renew = self._extend, self._monitor.may_renew
         self._jobs: list[background.Job] = []
         try:
             for loss in (lease.lost, lease.ended if held is None else held.lost):
                 self._jobs.append(background.start_isolated(partial(self._watch, loss)))
-        except RuntimeError as error:  # as at interpreter exit, where one TTL may be enough
+        except (RuntimeError, OSError) as error:
             self._cancel_jobs()
-            _LOG.warning("kvnode: the session will not be renewed: %s", error)
+            message = f"{_describe(lease, held)} cannot be renewed: {error}"
+            if "interpreter shutdown" not in message:  # at exit, one TTL may be enough
+                raise NotNow(message, took_effect="no") from error
+            LOG.warning("kvnode: %s", message)
 
     @property
     def is_inherited(self) -> bool:
         """Whether it belongs to the parent of a fork."""
         return self.value._process != os.getpid()
 
-    async def end(self, cause: str = "it was released") -> str:
+    async def end(self, *, is_abandoned: bool = False) -> str:
         """Release the lock and destroy the session. Return the reason if it was lost before."""
         if self.finalizer is not None:
             self.finalizer.detach()
@@ -149,17 +158,27 @@ class Holding(Generic[S]):
             return ""
         reason = self.value.lost
         if not self._is_ended:
-            self._is_ended = True
+            self._is_ended, self._releaser = True, runtime.caller()
+            cause = "the client was closed while it was held" if is_abandoned else "it was released"
             self.value.lost = reason or cause
             self._cancel_jobs()
             if reason:
+                self._log_loss()
                 self._call_on_lost()
-            await _clean_up(self._lease, None if reason else self._held)
+            # The owner of an abandoned lock may still be working, so a loss must cause the lock-delay.
+            held = None if reason and is_abandoned else self._held
+            is_lost = bool(reason) and not is_abandoned
+            try:
+                await _clean_up(self._lease, held, persist=not is_abandoned, is_lost=is_lost)
+            finally:
+                self._releaser = None
         return reason
 
     async def abandon(self) -> None:
         """End it on behalf of an owner that has not released it."""
-        await self.end("the client was closed while it was held")
+        await self.end(is_abandoned=True)
+        if not self.is_inherited:  # the process must not exit during its owner's release
+            await runtime.poll(lambda: self._releaser in (None, runtime.caller()))
 
     def _extend(self, valid_until: float) -> None:
         if self.value.lost:  # a late renewal does not undo a loss
@@ -180,11 +199,24 @@ class Holding(Generic[S]):
     def _lose(self, reason: str) -> None:
         self._cancel_jobs()
         self.value.lost = self.value._lost or reason
+        if self._is_ended:
+            return
+        self._log_loss()
         if self._loop is not None:
             with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._notify, context=self._context)
+                self._loop.call_soon_threadsafe(self._notify)
                 return
-        self._context.copy().run(self._notify)
+        # In a thread of its own, on_lost delays no renewal, and waits for no other callback.
+        self._call_on_lost(background.call_in_thread)
+        if self._monitor.is_closed:  # nothing else will end it
+            background.start_isolated(self.abandon)
+
+    def _log_loss(self) -> None:
+        if not self._is_loss_logged:
+            self._is_loss_logged = True
+            LOG.warning(
+                "kvnode: %s is lost: %s", _describe(self._lease, self._held), self.value.lost
+            )
 
     def _notify(self) -> None:
         if not self._is_ended:
@@ -193,13 +225,16 @@ class Holding(Generic[S]):
                     self.block.reschedule(0)
             self._call_on_lost()
 
-    def _call_on_lost(self) -> None:
-        with suppress(IndexError), runtime.application_code():
-            callback = self._on_lost.pop()
+    def _call_on_lost(self, run: Callable[[Callable[[], None]], object] = operator.call) -> None:
+        def call(callback: Callable[[], None]) -> None:
             try:
-                callback()
+                with runtime.application_code():
+                    callback()
             except Exception:  # noqa: BLE001 - logged
-                _LOG.exception("on_lost of the session %s failed", self.value.session_id)
+                LOG.exception("on_lost of the session %s failed", self.value.session_id)
+
+        with suppress(IndexError):
+            run(partial(self._context.copy().run, call, self._on_lost.pop()))
 
 
 def make_lease(
@@ -218,7 +253,11 @@ def make_lease(
 async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> Holding[Session]:
     """Create a session, and start renewing it."""
     await lease.begin()
-    return Holding(Session(lease.session_id), lease, None, on_lost)
+    try:
+        return Holding(Session(lease.session_id), lease, None, on_lost)
+    except NotNow:
+        await _clean_up(lease, None)
+        raise
 
 
 async def hold_lock(
@@ -231,36 +270,41 @@ async def hold_lock(
     ttl_s: Duration,
     lock_delay_s: Duration,
     on_lost: Callable[[], None] | None,
+    start_disconnected: bool,
 ) -> Holding[Lock]:
     """Acquire a lock, and start renewing its session. See ``KvnodeClient.lock``."""
     wait_s = max(0.0, limit_seconds("wait_s", wait_s))
     label = f"lock {name} at {socket.gethostname()}"
     lease = make_lease(client, label, ttl_s, lock_delay_s, delete=limit > 1)
     held = make_lock(name, lease, limit, value)
-    await lease.begin()
     deadline = time.monotonic() + wait_s
     try:
-        async with runtime.timeout(wait_s + max(lease.ttl_s, CLEAN_UP_S)):
+        async with runtime.timeout(wait_s + ATTEMPT_S):
+            if not start_disconnected:
+                await lease.begin(deadline + ATTEMPT_S)
             is_acquired = await _wait_for_lock(lease, held, deadline)
+        if is_acquired:
+            return Holding(Lock(lease.session_id, held.key, held.index), lease, held, on_lost)
     except GeneratorExit:  # the task was destroyed, and cannot send requests
         raise
     except BaseException as error:
-        is_late = isinstance(error, TimeoutError) and time.monotonic() > deadline
         # The lock may have just been acquired. Without a release, its lock-delay would apply.
-        await _clean_up(lease, None if isinstance(error, BadRequest) else held)
-        if is_late:
+        await _clean_up(
+            lease, None if isinstance(error, BadRequest) else held, deadline + ATTEMPT_S
+        )
+        if isinstance(error, Expired):
             raise Timeout(f"the lock {name} was not acquired: the cluster is unavailable") from None
         raise
-    if not is_acquired:
-        await _clean_up(lease, None)
-        raise LockBusy(f"the lock {name} is held by another session")
-    return Holding(Lock(lease.session_id, held.key, held.index), lease, held, on_lost)
+    await _clean_up(lease, None, deadline + ATTEMPT_S)
+    raise LockBusy(f"the lock {name} is held by another session")
 
 
 async def _wait_for_lock(lease: Lease, held: Held, deadline: float) -> bool:
     """Try to acquire a lock until the deadline, through outages and with new sessions if necessary."""
     while True:
         try:
+            if not lease.session_id:
+                await lease.begin(deadline + ATTEMPT_S)
             try:
                 is_acquired = await held.acquire(min(lease.ttl_s / 3, deadline - time.monotonic()))
             except (BadRequest, RemoteProtocolError):  # also the result of a session that has ended
@@ -278,10 +322,53 @@ async def _wait_for_lock(lease: Lease, held: Held, deadline: float) -> bool:
             await runtime.sleep(min(LOCK_DELAY_PAUSE_S, deadline - time.monotonic()))
 
 
-async def _clean_up(lease: Lease, held: Held | None) -> None:
-    if held is not None:
-        await best_effort(held.release())
-    await best_effort(lease.end())
+async def _clean_up(
+    lease: Lease,
+    held: Held | None,
+    deadline: float = math.inf,
+    *,
+    persist: bool = True,
+    is_lost: bool = False,
+) -> None:
+    """Release a lock and destroy its session. With ``persist``, continue until the client is closed.
+
+    A session outlives an outage, so without that the next holder would wait for its TTL and lock-delay.
+    """
+    cleanups, give_up_at = lease.client._cleanups, time.monotonic() + CLEAN_UP_S
+    steps = [lease.end, *([held.release] if held else [])] if lease.session_id else []
+
+    async def release(*, is_recovery: bool) -> None:
+        while steps:
+            with suppress(BadRequest, RemoteProtocolError, NodeFailed):  # a retry would not help
+                await steps[-1]()
+            steps.pop()
+        if is_recovery:
+            LOG.warning("kvnode: %s is released", _describe(lease, held))
+
+    async def keep_releasing() -> None:
+        while steps:
+            await best_effort(release(is_recovery=True), math.inf)
+            await runtime.sleep(RETRY_S if steps else 0)
+
+    async def finish() -> None:
+        try:
+            await best_effort(job.wait(), give_up_at - time.monotonic())
+        finally:
+            job.cancel()
+
+    try:
+        if (limit_s := min(give_up_at, deadline) - time.monotonic()) > 0:
+            await best_effort(release(is_recovery=is_lost), limit_s)
+    finally:
+        if steps and persist:
+            with suppress(RuntimeError, OSError):  # no thread can start, so the session expires
+                job = background.start_isolated(keep_releasing)
+                cleanups[job] = finish
+                job.done.add_done_callback(lambda _: cleanups.pop(job, None))
+
+
+def _describe(lease: Lease, held: Held | None) -> str:
+    return f"the session {lease.session_id}" if held is None else f"the lock {held.key}"
 
 
 def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
@@ -298,6 +385,6 @@ def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
 
 async def best_effort(cleanup: Coroutine[Any, Any, None], limit_s: float = CLEAN_UP_S) -> None:
     """Run a cleanup for at most ``limit_s``, and ignore its failure."""
-    with suppress(KvnodeError, TimeoutError):
+    with suppress(KvnodeError, Expired):
         async with runtime.timeout(limit_s):
             await cleanup

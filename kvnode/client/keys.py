@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote_to_bytes
 
 from kvnode.client import results
+from kvnode.client.background import Cleanups
 from kvnode.client.durations import Duration
 from kvnode.client.origin import number_in, with_metadata
 from kvnode.client.requester import Requester
@@ -35,6 +36,9 @@ _BASE64_PREFIX = b"\0base64:"
 
 class Keys:
     """The base class of ``KvnodeClient`` with its key-value methods."""
+
+    _cleanups: Cleanups
+    _frozen_after_s: float | None
 
     def __init__(self, requester: Requester) -> None:
         """Use ``requester`` for all requests."""

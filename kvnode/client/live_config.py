@@ -8,37 +8,36 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import logging
+import math
 import os
-from collections.abc import (
-    Callable,
-    ItemsView,
-    Iterator,
-    Mapping,
-    ValuesView,
-)
+import threading
+import time
+from collections.abc import Awaitable, Callable, ItemsView, Iterator, Mapping, ValuesView
+from concurrent.futures import Future
+from contextlib import contextmanager
 from contextvars import copy_context
+from functools import partial
 from types import MappingProxyType
-from typing import Final
+from typing import Final, Literal
 
-from kvnode.client import runtime
+from kvnode.client import background, runtime
 from kvnode.client.background import Job, TaskJob, ThreadJob, Work
+from kvnode.client.callbacks import CallbackThread
+from kvnode.client.config_copy import ConfigCopy, State
 from kvnode.client.holding import best_effort
 from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import blocking_query, kv_path
-from kvnode.client.watching import RETRY_S, WAIT_S
-from kvnode.errors import BadRequest, KvnodeError
+from kvnode.client.runtime import LOG
+from kvnode.client.watching import ATTEMPT_S, RETRY_S, WAIT_S
+from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied
 
-_LOG: Final = logging.getLogger("kvnode.client")
 _RESPONSE_S: Final = 10.0
 """The time after the end of a blocking query's wait at which the node counts as unreachable."""
 _AFTER_FORK_S: Final = 0.1
 """A forked child opens no connection for this long, because it may first close all descriptors, or exec."""
-_THREADED: Final[set[_Follower]] = set()
-
-OnChange = Callable[["LiveConfig"], object]
+_THREADED: Final[set[Follower]] = set()
 
 
 class LiveConfig(Mapping[str, str]):
@@ -52,22 +51,23 @@ class LiveConfig(Mapping[str, str]):
         """Create an empty mapping. Only ``KvnodeClient.live_config`` calls this."""
         self._requester = requester
         self._prefix = prefix.rstrip("/") + "/" if prefix else ""
-        self._state: tuple[dict[str, str], dict[str, int]] | None = None
+        self._state: State | None = None
         """The values and their flags. Replaced as a whole and never modified, so readers need no lock."""
-        self._follower: _Follower | None = None
+        self._follower: Follower | None = None
         self._process: int | None = None
         """The ID of the process in which the mapping is being updated."""
         self.error: KvnodeError | None = None
         """The reason why the mapping cannot be updated at the moment, or None."""
+        self.source: Literal["cluster", "disk", "defaults"] = "cluster"
+        """Where the values come from. It is ``cluster`` from the first response on."""
 
-    def _read(self) -> tuple[dict[str, str], dict[str, int]]:
-        if self._state is None:
-            raise BadRequest(
-                "the configuration is not loaded; call start(), or use it in a with block"
-            )
+    def _read(self) -> State:
         if (follower := self._follower) is not None:
             follower.resume_after_fork()  # uWSGI forks without running Python's fork handlers
-        return self._state
+        if (state := self._state) is None:
+            reason = self.error or "call start(), or use it in a with block"
+            raise BadRequest(f"the configuration is not loaded; {reason}")
+        return state
 
     @property
     def _values(self) -> dict[str, str]:
@@ -99,108 +99,186 @@ class LiveConfig(Mapping[str, str]):
         """False during an outage, after it is closed, and in a forked child until that has caught up."""
         return self.error is None and self._process == os.getpid()
 
-    async def _update(self, index: int | None) -> int:
-        query, wait_s = blocking_query(index, WAIT_S)
-        reply = await self._requester.request(
-            "GET", kv_path(self._prefix), [("recurse", ""), *query],
-            safe=True, wait_s=wait_s, allow_missing=True, try_s=wait_s + _RESPONSE_S,
-            retry=index is None,  # a retry would block again, and hide the outage
-        )  # fmt: skip
-        pairs = parse_pairs(reply.items)
-        values = {
-            pair.key.removeprefix(self._prefix): pair.value.decode(errors="surrogateescape")
-            for pair in pairs
-            if pair.value or not pair.key.endswith("/")  # skip the markers of folders
-        }
-        flags = {pair.key.removeprefix(self._prefix): pair.flags for pair in pairs if pair.flags}
-        self._state, self._process, self.error = (values, flags), os.getpid(), None
-        return max(1, number_in(reply.headers, "X-Consul-Index"))
 
-    def _failed(self, error: KvnodeError) -> None:
-        if self.error is None:
-            _LOG.warning("the configuration under %r may be out of date: %s", self._prefix, error)
-        self.error = error
+class Follower:
+    """Updates a mapping and calls ``on_change``. The arguments are those of ``KvnodeClient.live_config``."""
 
-
-class _Follower:
-    """Updates a mapping and calls ``on_change``, on the caller's event loop or else in a thread."""
-
-    def __init__(self, config: LiveConfig, on_change: OnChange | None, index: int) -> None:
-        self._config, self._on_change = config, on_change
-        self._context = copy_context()
-        self._is_blocking = runtime.is_blocking()
-        self._reported = config._values
+    def __init__(
+        self,
+        config: LiveConfig,
+        requester: Requester,
+        callbacks: CallbackThread,
+        on_change: Callable[[LiveConfig], object] | None,
+        cache_dir: str | os.PathLike[str] | None,
+        defaults: Mapping[str, str] | None,
+        follow_forks: bool,
+    ) -> None:
+        self._config, self._requester, self._prefix = config, requester, config._prefix
+        self._callbacks, self._on_change, self._follow_forks = callbacks, on_change, follow_forks
+        self._copy = None if cache_dir is None else ConfigCopy(cache_dir, self._prefix)
+        self._defaults: State | None = None if defaults is None else (dict(defaults), {})
+        self._context, self._is_blocking = copy_context(), runtime.is_blocking()
         self._claims: dict[int, object] = {os.getpid(): self}
         """Marks the processes in which a job was started."""
         self._jobs: dict[int, Job] = {}
-        config._follower = self
-        start = ThreadJob if self._is_blocking else TaskJob
+        self._calling: tuple[int, int, Future[None]] | None = None
+        """The process and the thread of the latest call of ``on_change``, and its completion."""
+
+    async def begin(self) -> Work:
+        """Load the mapping and keep it current. Return the function that stops the updates."""
+        config, copy, index = self._config, None, None
+        config.error = None
+        if self._copy is not None:
+            load = partial(self._copy.load, self._requester.bases)
+            copy = await runtime.result(background.call_in_thread(load))
+        fallback = copy or self._defaults
+        try:
+            index = await self._update(None, ATTEMPT_S if fallback else math.inf)
+        except NotNow as error:
+            if fallback is None:
+                raise
+            config._state, config.error = fallback, error
+            config.source = "disk" if copy else "defaults"
+            LOG.warning(
+                "the configuration under %r comes from %s until the cluster is available: %s",
+                self._prefix, "its copy on disk" if copy else "the defaults", error,
+            )  # fmt: skip
+        self._reported, config._follower = config._values, self
+        start = background.start_isolated if self._is_blocking else TaskJob
         self._jobs[os.getpid()] = start(lambda: self._follow(index))
         if self._is_blocking:
             _THREADED.add(self)
+        return self._end
 
     def resume_after_fork(self) -> None:
         """Start following in this process, unless that has been done."""
         process, claim = os.getpid(), object()
-        if self._claims.setdefault(process, claim) is not claim:
+        if not self._follow_forks or self._claims.setdefault(process, claim) is not claim:
             return
-        if self._is_blocking:
-            self._jobs[process] = ThreadJob(self._follow_in_child)
+        if self._is_blocking:  # no event loop, because gevent may be about to patch the child
+            self._jobs[process] = ThreadJob(lambda: self._follow(None, _AFTER_FORK_S))
         else:
-            _LOG.warning(
+            LOG.warning(
                 "the configuration under %r is not updated in a forked process; start it after the fork, "
-                "or use SyncKvnodeClient", self._config._prefix,
+                "or use SyncKvnodeClient", self._prefix,
             )  # fmt: skip
 
-    async def end(self) -> None:
+    async def _end(self) -> None:
         _THREADED.discard(self)
         self._config._follower = self._config._process = None
         if (job := self._jobs.get(os.getpid())) is not None:
-            await best_effort(job.stop())
+            job.cancel()
+            await best_effort(job.wait())
+        if (call := self._calling) and call[0] == os.getpid() and call[1] != threading.get_ident():
+            await best_effort(runtime.result(call[2]))
 
-    async def _follow_in_child(self) -> None:
-        await runtime.sleep(_AFTER_FORK_S)
-        await self._follow(None)
-
-    async def _follow(self, index: int | None) -> None:
+    async def _follow(self, index: int | None, delay_s: float = 0) -> None:
         config, process = self._config, os.getpid()
         try:
+            await runtime.sleep(delay_s)
             while config._follower is self:
                 try:
                     # After a failure, read without blocking to clear the error promptly.
-                    index = await config._update(None if config.error else index)
+                    index = await self._update(None if config.error else index)
                 except KvnodeError as error:
-                    config._failed(error)
+                    is_new_denial = isinstance(config.error, NotNow) and isinstance(
+                        error, BadRequest
+                    )
+                    if config.error is None or is_new_denial:
+                        LOG.warning(
+                            "the configuration under %r may be out of date: %s", self._prefix, error
+                        )
+                    config.error = error
                     await runtime.sleep(RETRY_S)
-                if self._on_change is not None and (values := config._values) != self._reported:
-                    await self._call(self._on_change)
-                    self._reported = values  # a child that is forked during the call repeats it
+                if self._on_change and (state := config._state) and state[0] != self._reported:
+                    await self._report(self._on_change)
+                    self._reported = state[0]  # a child that is forked during the call repeats it
         finally:
             if config._process == process and config._follower in (self, None):
                 config._process = None
 
-    async def _call(self, on_change: OnChange) -> None:
+    async def _update(self, index: int | None, limit_s: float = math.inf) -> int:
+        config, prefix = self._config, self._prefix
+        query, wait_s = blocking_query(index, WAIT_S)
         try:
-            if self._is_blocking:
-                self._context.copy().run(_call_in_thread, on_change, self._config)
-            elif inspect.isawaitable(result := on_change(self._config)):
+            reply = await self._requester.request(
+                "GET", kv_path(prefix), [("recurse", ""), *query], safe=True, wait_s=wait_s,
+                allow_missing=True, try_s=min(wait_s + _RESPONSE_S, limit_s / 2),
+                deadline=None if limit_s == math.inf else time.monotonic() + limit_s,
+                patient=limit_s == math.inf,
+                retry=index is None,  # a retry would block again, and hide the outage
+            )  # fmt: skip
+        except PermissionDenied:  # the copy must not outlast the permission to read it
+            if config.source == "disk":
+                config._state, config.source = self._defaults, "defaults"
+            await self._store(None)
+            raise
+        pairs = parse_pairs(reply.items)
+        values = {
+            pair.key.removeprefix(prefix): pair.value.decode(errors="surrogateescape")
+            for pair in pairs
+            if pair.value or not pair.key.endswith("/")  # skip the markers of folders
+        }
+        flags = {pair.key.removeprefix(prefix): pair.flags for pair in pairs if pair.flags}
+        if config.error is not None:
+            LOG.warning("the configuration under %r is current again", prefix)
+        config._state, config.source = (values, flags), "cluster"
+        config._process, config.error = os.getpid(), None
+        await self._store((values, flags))
+        return max(1, number_in(reply.headers, "X-Consul-Index"))
+
+    async def _store(self, state: State | None) -> None:
+        if self._copy is not None:
+            store = partial(self._copy.store, self._requester.bases, state)
+            await runtime.result(background.call_in_thread(store))
+
+    async def _report(self, on_change: Callable[[LiveConfig], object]) -> None:
+        done = runtime.running_future()
+
+        def call(loop: asyncio.AbstractEventLoop | None) -> None:
+            self._context.copy().run(self._call, on_change, done, loop)
+
+        if not self._is_blocking:
+            with self._logging_errors():
+                if inspect.isawaitable(result := on_change(self._config)):
+                    await result
+        elif background.has_green_threads():  # a lasting loop would be visible in every greenlet
+            call(None)
+        else:
+            with self._logging_errors():
+                self._callbacks.submit(call)
+                await runtime.result(done)
+
+    def _call(
+        self,
+        on_change: Callable[[LiveConfig], object],
+        done: Future[None],
+        loop: asyncio.AbstractEventLoop | None,
+    ) -> None:
+        """Call ``on_change`` for the synchronous client. Its awaitable becomes a task of the loop."""
+
+        async def finish(result: Awaitable[object]) -> None:
+            with self._logging_errors():
                 await result
-        except Exception:  # noqa: BLE001 - logged
-            _LOG.exception("on_change of the configuration under %r failed", self._config._prefix)
 
+        self._calling = os.getpid(), threading.get_ident(), done
+        with self._logging_errors(), runtime.application_code():
+            result = self._config._follower is self and on_change(self._config)
+            if inspect.isawaitable(result):
+                if loop is not None:
+                    self._task = loop.create_task(finish(result))
+                    return self._task.add_done_callback(lambda _: done.set_result(None))
+                asyncio.run(finish(result))
+        return done.set_result(None)
 
-def _call_in_thread(on_change: OnChange, config: LiveConfig) -> None:
-    with runtime.application_code():
-        if inspect.isawaitable(result := on_change(config)):
-            asyncio.run(asyncio.wait_for(result, None))
-
-
-async def follow_config(
-    config: LiveConfig, requester: Requester, on_change: OnChange | None
-) -> Work:
-    """Load a mapping and keep it current. Return the function that stops the updates."""
-    config._requester = requester
-    return _Follower(config, on_change, await config._update(None)).end
+    @contextmanager
+    def _logging_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (Exception, SystemExit) as error:  # sys.exit() must not end the shared thread
+            if isinstance(error, SystemExit) and not self._is_blocking:
+                raise
+            LOG.exception("on_change of the configuration under %r failed", self._prefix)
 
 
 def _resume_all() -> None:

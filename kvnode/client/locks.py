@@ -11,20 +11,21 @@ loss, so the protected resource should check a fencing token
 
 from __future__ import annotations
 
-import asyncio
 import json
 import math
+import os
 import re
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import Any, Final, Literal
 
 from kvnode.client import runtime
 from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
-from kvnode.client.routes import Query, Reply, kv_path
+from kvnode.client.routes import Query, Reply, blocking_query, kv_path
 from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError
 
 LOCK_FLAGS: Final = 3304740253564472344
@@ -36,6 +37,9 @@ SHORTEST_WAIT_S: Final = 0.01
 """A wait of 0 would mean the default to the server, and no limit to aiohttp."""
 LOCK_DELAY_PAUSE_S: Final = 1.0
 """The retry interval while a key is free but cannot be acquired because of its lock-delay."""
+_WATCHING: Final[set[Lease]] = set()
+"""The leases with a pending read, each of which uses a connection."""
+_Outcome = Literal["held", "taken", "written", "delayed"]
 _TTL_LIMITS: Final = re.compile(r"Invalid Session TTL .* between \[(.+)=(.+)\]")
 
 
@@ -67,17 +71,20 @@ class Lease:
         """Until this time of the monotonic clock, the session cannot have expired."""
         self.on_renewed: Callable[[float], None] | None = None
         """Called with ``valid_until`` after each renewal."""
+        self.may_renew: Callable[[], bool] = lambda: True
+        """Called before each periodic renewal. False skips it."""
         self.session_id = ""
 
-    async def begin(self) -> None:
-        """Create the session."""
-        began = time.monotonic()
-        body = json.dumps(self._document).encode()
+    async def begin(self, deadline: float = math.inf) -> None:
+        """Create the session, by the deadline and within the client's timeout."""
+        began, requester = time.monotonic(), self.client.requester
+        limit_s = min(deadline - began, requester.timeout_s)
         try:
             # A retry may create a second session, which holds nothing and expires.
-            reply = await self.client.requester.request(
-                "PUT", "/v1/session/create", body=body, safe=True
-            )
+            reply = await requester.request(
+                "PUT", "/v1/session/create", body=json.dumps(self._document).encode(), safe=True,
+                deadline=began + limit_s, try_s=limit_s / 2,
+            )  # fmt: skip
         except BadRequest as error:
             if (limits := _TTL_LIMITS.search(str(error))) is None:
                 raise
@@ -122,7 +129,7 @@ class Lease:
             if time.monotonic() > self.valid_until - SHORTEST_WAIT_S:
                 return f"the session could not be renewed for {self.ttl_s:g} s"
             with suppress(KvnodeError):  # a failed request does not mean that the session has ended
-                if not await self._renew(self.valid_until):
+                if self.may_renew() and not await self._renew(self.valid_until):
                     return "the session has ended"
 
     async def ended(self) -> str:
@@ -139,16 +146,24 @@ class Lease:
         """Watch a route with blocking queries until ``why_lost`` returns a reason, and return it.
 
         Errors are retried, because they do not prove a loss. ``lost`` limits how long an outage can
-        last.
+        last. Blocking queries use at most half of the process's file descriptors, so that renewals can
+        still connect. Further leases poll.
         """
         index: int | None = None
         while True:
+            files_max = os.sysconf("SC_OPEN_MAX") if hasattr(os, "sysconf") else 0
+            if index and 0 < files_max <= 2 * len(_WATCHING):
+                await runtime.sleep(min(WAIT_S, self.ttl_s / 3))
+                index = None
+            _WATCHING.add(self)
             try:
                 reply = await self._watch(path, index, query)
                 reason = why_lost(reply)
             except KvnodeError:
                 await runtime.sleep(LOCK_DELAY_PAUSE_S)
                 continue
+            finally:
+                _WATCHING.discard(self)
             if reason:
                 return reason
             index = number_in(reply.headers, "X-Consul-Index")
@@ -159,11 +174,9 @@ class Lease:
         The deadline is short enough to fail over from a hung node and learn of a loss before another
         client can acquire the lock.
         """
-        wait_s = 0.0 if index is None else min(WAIT_S, self.ttl_s / 2)
-        if index is not None:
-            query = [*query, ("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
+        blocking, wait_s = blocking_query(index, min(WAIT_S, self.ttl_s / 2))
         return await self.client.requester.request(
-            "GET", path, query, safe=True, wait_s=wait_s, allow_missing=True,
+            "GET", path, [*query, *blocking], safe=True, wait_s=wait_s, allow_missing=True,
             deadline=time.monotonic() + wait_s * 17 / 16 + self.ttl_s / 4,
         )  # fmt: skip
 
@@ -175,16 +188,25 @@ class Lease:
             )
 
 
-class Held(Protocol):
-    """The interface of ``Mutex`` and ``Semaphore``."""
+def lock_key(name: str) -> str:
+    """Return the key of the mutex with this name: ``<name>/.lock``."""
+    return f"{name.strip('/')}/{LOCK_KEY}"
 
-    index: int
-    """The log index at which the session locked ``key``, or 0 before the lock is acquired."""
+
+class Held(ABC):
+    """A lock that a session can hold: a ``Mutex`` or a ``Semaphore``."""
+
+    def __init__(self, lease: Lease, value: bytes, watched: str, query: Query) -> None:
+        """``value`` identifies the holder to other clients. ``watched`` and ``query`` select the keys."""
+        self._client, self._lease, self._value = lease.client, lease, value
+        self._watched, self._query = watched, [*query, ("consistent", "")]
+        self.index = 0
+        """The log index at which the session locked ``key``, or 0 before the lock is acquired."""
 
     @property
     def key(self) -> str:
         """The key that the session locks."""
-        ...
+        return self._watched
 
     async def acquire(self, wait_s: float | None = None) -> bool:
         """Wait for the lock, for at most ``wait_s`` if given. Return whether it was acquired.
@@ -192,187 +214,133 @@ class Held(Protocol):
         Raises:
             BadRequest: The keys are used for something else.
         """
-        ...
+        deadline, index = math.inf if wait_s is None else time.monotonic() + wait_s, None
+        while True:
+            try:
+                pairs, found = await self._list(index, deadline - time.monotonic())
+                outcome = await self._step(pairs)
+            except NotNow:
+                if time.monotonic() >= deadline:
+                    raise
+                outcome, found = "delayed", 0
+            left_s = deadline - time.monotonic()
+            if outcome == "held" or (outcome != "written" and left_s <= 0):
+                return outcome == "held"
+            if outcome == "delayed":
+                await runtime.sleep(min(LOCK_DELAY_PAUSE_S, left_s))
+            index = found if outcome == "taken" else None
 
     async def lost(self) -> str:
         """Wait until the lock is lost, and return the reason."""
-        ...
+        return await self._lease.first_reason(
+            kv_path(self._watched),
+            lambda reply: self._why_lost(parse_pairs(reply.items)),
+            self._query,
+        )
 
+    @abstractmethod
     async def release(self) -> None:
         """Release the lock; the last holder removes its keys."""
-        ...
+
+    @abstractmethod
+    async def _step(self, pairs: Sequence[KVPair]) -> _Outcome:
+        """Send the next write towards holding the lock, if its current keys allow one."""
+
+    @abstractmethod
+    def _why_lost(self, pairs: Sequence[KVPair]) -> str:
+        """Return the reason why the session does not hold the lock, or an empty string."""
+
+    async def _list(
+        self, index: int | None = None, left_s: float = 0
+    ) -> tuple[Sequence[KVPair], int]:
+        blocking, wait_s = blocking_query(index, min(WAIT_S, max(left_s, SHORTEST_WAIT_S)))
+        reply = await self._client._read(self._watched, [*self._query, *blocking], wait_s)
+        return parse_pairs(reply.items), number_in(reply.headers, "X-Consul-Index")
+
+    async def _put(self, key: str, value: bytes, flags: int, **conditions: str) -> bool:
+        query = [("flags", str(flags)), *conditions.items()]
+        reply = await self._client.requester.request("PUT", kv_path(key), query, body=value)
+        return parse_boolean(reply.body)
 
 
-class _Deadline:
-    """The deadline for acquiring a lock."""
-
-    def __init__(self, wait_s: float | None) -> None:
-        """Start the clock. None means no deadline."""
-        self._end = math.inf if wait_s is None else time.monotonic() + wait_s
-
-    @property
-    def left_s(self) -> float:
-        return self._end - time.monotonic()
-
-    async def pause(self) -> bool:
-        """Sleep before a retry. Return False if the deadline has passed."""
-        left_s = self.left_s
-        if left_s <= 0:
-            return False
-        await runtime.sleep(min(LOCK_DELAY_PAUSE_S, left_s))
-        return True
-
-
-def lock_key(name: str) -> str:
-    """Return the key of the mutex with this name: ``<name>/.lock``."""
-    return f"{name.strip('/')}/{LOCK_KEY}"
-
-
-class Mutex:
-    """A lock with one holder at a time."""
+class Mutex(Held):
+    """A lock with one holder at a time, on the key ``<prefix>/.lock``."""
 
     def __init__(self, prefix: str, lease: Lease, value: bytes = b"") -> None:
-        """Use the key ``<prefix>/.lock``. ``value`` identifies the holder to other clients."""
-        self._client = lease.client
-        self.key = lock_key(prefix)
-        self.index = 0
-        self._lease = lease
-        self._value = value
+        super().__init__(lease, value, lock_key(prefix), ())
 
-    async def acquire(self, wait_s: float | None = None) -> bool:
-        """Wait until this session holds the key. See ``Held.acquire``."""
-        wait_limit = _Deadline(wait_s)
-        index: int | None = None
-        while True:
-            try:
-                response = await self._client.read(
-                    self.key,
-                    consistency="consistent",
-                    index=index,
-                    wait_s=min(WAIT_S, max(wait_limit.left_s, SHORTEST_WAIT_S)),
-                )
-                pair = response.value
-                index = None
-                if pair is not None and pair.flags != LOCK_FLAGS:
-                    raise BadRequest(f"{self.key} is not used as a lock")
-                if pair is not None and pair.session == self._lease.session_id:
-                    self.index = pair.modify_index
-                    return True
-                if pair is not None and pair.session:
-                    if wait_limit.left_s <= 0:
-                        return False
-                    index = response.index
-                    continue
-                if await _put(
-                    self._client, self.key, self._value, acquire=self._lease.session_id,
-                    flags=LOCK_FLAGS,
-                ):  # fmt: skip
-                    continue  # read the key again to learn the fencing token
-                if not await wait_limit.pause():
-                    return False
-            except NotNow:
-                index = None
-                if not await wait_limit.pause():
-                    raise
+    async def _step(self, pairs: Sequence[KVPair]) -> _Outcome:
+        if pairs and pairs[0].flags != LOCK_FLAGS:
+            raise BadRequest(f"{self.key} is not used as a lock")
+        if not self._why_lost(pairs):
+            self.index = pairs[0].modify_index
+            return "held"
+        if pairs and pairs[0].session:
+            return "taken"
+        is_written = await self._put(
+            self.key, self._value, LOCK_FLAGS, acquire=self._lease.session_id
+        )
+        return "written" if is_written else "delayed"  # the next read returns the fencing token
 
-    async def lost(self) -> str:
-        """Wait until this session no longer holds the key, and return the reason."""
-
-        def loss_reason(reply: Reply) -> str:
-            pair = next(iter(parse_pairs(reply.items)), None)
-            is_ours = pair is not None and pair.session == self._lease.session_id
-            return "" if is_ours else f"{self.key} is held by {_holder(pair)}"
-
-        return await self._lease.first_reason(kv_path(self.key), loss_reason, [("consistent", "")])
+    def _why_lost(self, pairs: Sequence[KVPair]) -> str:
+        session = pairs[0].session if pairs else None
+        holder = f"session {session}" if session else "no session"
+        return "" if session == self._lease.session_id else f"{self.key} is held by {holder}"
 
     async def release(self) -> None:
         """Unlock the key, and delete it unless another session has locked it."""
-        await _put(
-            self._client, self.key, self._value, release=self._lease.session_id, flags=LOCK_FLAGS
-        )
+        await self._put(self.key, self._value, LOCK_FLAGS, release=self._lease.session_id)
         pair = await self._client.get(self.key)
         if pair is not None and not pair.session and pair.flags == LOCK_FLAGS:
             await self._client.delete(self.key, cas=pair.modify_index)
 
 
-class Semaphore:
-    """A lock with at most ``limit`` holders at a time."""
+class Semaphore(Held):
+    """A lock with at most ``limit`` holders at a time. All holders must use the same ``limit``."""
 
     def __init__(self, prefix: str, lease: Lease, limit: int, value: bytes) -> None:
-        """Use the keys under ``prefix``. All holders must use the same ``limit``."""
-        self._client = lease.client
-        self._prefix = prefix.strip("/") + "/"
-        self._lease = lease
-        self._limit = limit
-        self._value = value
-        self.index = 0
+        self._prefix, self._limit = prefix.strip("/") + "/", limit
+        super().__init__(lease, value, self._prefix, [("recurse", "")])
 
     @property
     def key(self) -> str:
         """The contender key of this session, ``<prefix>/<session ID>``."""
         return self._prefix + self._lease.session_id
 
-    async def acquire(self, wait_s: float | None = None) -> bool:
-        """Wait until this session is listed as a holder. See ``Held.acquire``."""
-        wait_limit = _Deadline(wait_s)
-        index: int | None = None
-        while True:
-            try:
-                pairs, found = await self._list(index, wait_limit.left_s)
-                index = None
-                lock, holders = self._read(pairs)
-                if not any(pair.key == self.key and pair.session for pair in pairs):
-                    await self._contend()
-                    continue
-                if self._lease.session_id in holders:
-                    self.index = next(pair.modify_index for pair in pairs if pair.key == self.key)
-                    return True
-                if len(holders) >= self._limit:
-                    if wait_limit.left_s <= 0:
-                        return False
-                    index = found
-                    continue
-                await self._write(lock, [*holders, self._lease.session_id])
-            except NotNow:
-                index = None
-                if not await wait_limit.pause():
-                    raise
+    async def _step(self, pairs: Sequence[KVPair]) -> _Outcome:
+        (lock, holders), session_id = self._read(pairs), self._lease.session_id
+        own = next((pair for pair in pairs if pair.key == self.key and pair.session), None)
+        if own is None:
+            if not await self._put(self.key, self._value, SEMAPHORE_FLAGS, acquire=session_id):
+                raise RemoteProtocolError(
+                    f"{self.key} cannot be locked, although only this session uses it"
+                )
+        elif session_id in holders:
+            self.index = own.modify_index
+            return "held"
+        elif len(holders) >= self._limit:
+            return "taken"
+        else:
+            await self._write(lock, [*holders, session_id])
+        return "written"
 
-    async def _contend(self) -> None:
-        session_id = self._lease.session_id
-        if not await _put(
-            self._client, self.key, self._value, acquire=session_id, flags=SEMAPHORE_FLAGS
-        ):
-            raise RemoteProtocolError(
-                f"{self.key} cannot be locked, although only this session uses it"
-            )
-
-    async def lost(self) -> str:
-        """Wait until this session is no longer listed as a holder, and return the reason."""
-
-        def loss_reason(reply: Reply) -> str:
-            pairs = parse_pairs(reply.items)
-            try:
-                _, holders = self._read(pairs)
-            except BadRequest as error:  # another client has overwritten the key
-                return str(error)
-            if self._lease.session_id in holders:
-                return ""
-            return f"{self._prefix}{LOCK_KEY} no longer lists this holder"
-
-        query = [("recurse", ""), ("consistent", "")]
-        return await self._lease.first_reason(kv_path(self._prefix), loss_reason, query)
+    def _why_lost(self, pairs: Sequence[KVPair]) -> str:
+        try:
+            is_holder = self._lease.session_id in self._read(pairs)[1]
+        except BadRequest as error:  # another client has overwritten the key
+            return str(error)
+        return "" if is_holder else f"{self._prefix}{LOCK_KEY} no longer lists this holder"
 
     async def release(self) -> None:
         """Remove this session from the holders. The last one deletes the semaphore's key."""
         while True:
-            pairs, _ = await self._list(None)
+            pairs, _ = await self._list()
             lock, holders = self._read(pairs)
             rest = [holder for holder in holders if holder != self._lease.session_id]
             if len(rest) == len(holders) or await self._write(lock, rest):
                 break
         await self._client.delete(self.key)
-        pairs, _ = await self._list(None)
+        pairs, _ = await self._list()
         if len(pairs) == 1 and pairs[0].key == self._prefix + LOCK_KEY and not rest:
             await self._client.delete(pairs[0].key, cas=pairs[0].modify_index)
 
@@ -397,23 +365,7 @@ class Semaphore:
         document = {"Limit": self._limit, "Holders": dict.fromkeys(holders, True)}
         value = json.dumps(document, separators=(",", ":")).encode()
         cas = 0 if lock is None else lock.modify_index
-        return await _put(
-            self._client, self._prefix + LOCK_KEY, value, cas=str(cas), flags=SEMAPHORE_FLAGS
-        )
-
-    async def _list(
-        self, index: int | None, left_s: float = WAIT_S
-    ) -> tuple[tuple[KVPair, ...], int]:
-        query = [("recurse", ""), ("consistent", "")]
-        if index is not None:
-            wait_s = min(WAIT_S, max(left_s, SHORTEST_WAIT_S))
-            query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
-        reply = await self._client.requester.request(
-            "GET", kv_path(self._prefix), query, safe=True, wait_s=WAIT_S,
-            allow_missing=True,
-        )  # fmt: skip
-        pairs = parse_pairs(reply.items)
-        return pairs, int(reply.headers.get("X-Consul-Index", "0"))
+        return await self._put(self._prefix + LOCK_KEY, value, SEMAPHORE_FLAGS, cas=str(cas))
 
 
 def make_lock(name: str, lease: Lease, limit: int, value: bytes) -> Held:
@@ -429,35 +381,3 @@ def make_lock(name: str, lease: Lease, limit: int, value: bytes) -> Held:
     if limit == 1:
         return Mutex(name, lease, value)
     return Semaphore(name, lease, limit, value)
-
-
-async def first_loss(*losses: Callable[[], Coroutine[Any, Any, str]]) -> str:
-    """Run the watchers concurrently, and return the reason from the first one that finishes."""
-    tasks = [asyncio.create_task(loss()) for loss in losses]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        reasons = [_reason(task) for task in done]
-        return reasons[0]
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-
-def _reason(task: asyncio.Task[str]) -> str:
-    error = task.exception()
-    if error is None:
-        return task.result()
-    if isinstance(error, KvnodeError):
-        return str(error)
-    raise error
-
-
-async def _put(client: Keys, key: str, value: bytes, *, flags: int, **conditions: str) -> bool:
-    query = [("flags", str(flags)), *conditions.items()]
-    reply = await client.requester.request("PUT", kv_path(key), query, body=value)
-    return parse_boolean(reply.body)
-
-
-def _holder(pair: KVPair | None) -> str:
-    return "no session" if pair is None or not pair.session else f"session {pair.session}"

@@ -1,149 +1,271 @@
-"""Sends requests with only the standard library, each on a new connection.
+"""Sends requests over plain sockets, with or without an event loop.
 
-It is for short-lived programs that send a few requests, and would spend most of their time importing
-aiohttp.
+It serves the synchronous client, the background work of both clients, and the command line, which would spend
+most of its time importing aiohttp.
 """
 
 from __future__ import annotations
 
-import asyncio
-import socket
-from asyncio import StreamReader, StreamWriter
-from collections.abc import AsyncGenerator
-from ssl import SSLContext
-from typing import Final
+import errno
+import math
+import ssl
+import time
+import weakref
+from base64 import b64encode
+from collections import deque
+from collections.abc import AsyncIterable, AsyncIterator, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from types import SimpleNamespace
+from typing import Any, Final
 
 from multidict import CIMultiDict
 from yarl import URL
 
 from kvnode import __version__
-from kvnode.client.failures import not_connected
+from kvnode.client import runtime
+from kvnode.client.channel import Channel, connect
+from kvnode.client.failures import InvalidHttp, not_connected
+from kvnode.client.login import Login
+from kvnode.client.resolver import resolve
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout
-from kvnode.net.keepalive import enable_keepalive
+from kvnode.client.scope import Expired
+from kvnode.client.transport import UNKNOWN_TOKEN, Stream
+from kvnode.errors import PeerUnreachable, Timeout
 
-_HEAD_BYTES_MAX: Final = 1 << 20
+_IDLE_S: Final = 15.0
+"""An idle connection is not reused after this time, because a proxy may be about to close it."""
+_HEADERS_MAX: Final = 200
+_Idle = dict[str, deque[tuple[float, Channel]]]
+"""The idle connections to each origin with the time of their last use, oldest first."""
 
 
-class PlainSender:
-    """Sends requests under asyncio, and closes the connection after each."""
+class PlainPool:
+    """A ``Transport`` that threads and event loops can share. It behaves as ``Connections`` describes."""
 
     def __init__(
-        self, ssl: SSLContext | bool, server_name: str | None, connect_timeout_s: float, token: str
+        self,
+        bases: Sequence[URL],
+        context: ssl.SSLContext | bool,
+        server_name: str | None,
+        connect_timeout_s: float,
+        token: str = "",
+        login: Login | None = None,
+        *,
+        keep_alive: bool,
     ) -> None:
-        """Store the connection settings, which mean the same as in ``Connections`` and ``open_pool``."""
-        self._ssl = ssl
-        self._server_name = server_name
-        self._connect_timeout_s = connect_timeout_s
-        self._token = token
+        self.bases = bases
+        self._context, self._server_name = context, server_name
+        self._connect_timeout_s = connect_timeout_s or math.inf
+        self._token, self._login = token, login
+        self._keep_alive = keep_alive
+        self._idle: _Idle = {}
+        self._cookies: Any = None
+        """A ``CookieJar``, once a load balancer has set a cookie to keep this client on one node."""
+        weakref.finalize(self, _close_all, self._idle)
 
     async def send(self, request: Outgoing, timeout_s: float) -> Reply:
         """Send a request once, and return the response regardless of its status."""
-        where = str(request.url.origin())
-        writer = None
-        try:
-            async with asyncio.timeout(timeout_s):
-                reader, writer = await self._connect(request.url, where)
-                writer.write(serialize(request, self._token))
-                return await _read(reader)
-        except TimeoutError as error:
-            if writer is None:
-                raise Timeout(f"{where}: not connected in time", took_effect="no") from error
-            raise Timeout(f"{where}: no response in time", took_effect="unknown") from error
-        except (OSError, EOFError) as error:
-            why = "the server closed it" if isinstance(error, EOFError) else error
-            raise PeerUnreachable(
-                f"{where}: the connection broke: {why}", took_effect="unknown"
-            ) from error
-        except (ValueError, asyncio.LimitOverrunError) as error:
-            raise RemoteProtocolError(f"{where}: invalid HTTP response: {error}") from error
-        finally:
-            if writer is not None:
-                writer.transport.abort()  # the response was read completely, or is no longer needed
+        async with self.stream(request, timeout_s) as response:
+            return Reply(response.status, response.headers, await response.read_all())
 
-    async def _connect(self, url: URL, where: str) -> tuple[StreamReader, StreamWriter]:
-        """Try each of the host's addresses."""
-        assert url.host is not None, "base_url requires a host"
-        loop = asyncio.get_running_loop()
-        failure = PeerUnreachable(f"{where}: the host name has no address", took_effect="no")
-        try:
-            found = await loop.getaddrinfo(url.host, url.port, type=socket.SOCK_STREAM)
-        except (OSError, ValueError) as error:  # UnicodeError for an invalid host name
-            raise not_connected(error, where) from error
-        for family, kind, protocol, _, address in found:
-            sock = socket.socket(family, kind, protocol)
+    @asynccontextmanager
+    async def stream(
+        self,
+        request: Outgoing,
+        timeout_s: float = math.inf,
+        *,
+        silence_s: float = math.inf,
+        upload: AsyncIterable[bytes] | None = None,
+    ) -> AsyncIterator[Stream]:
+        """See ``Transport.stream``."""
+        deadline, origin = time.monotonic() + timeout_s, str(request.url.origin())
+        for is_last in (upload is not None, True):  # a streamed body cannot be sent again
             try:
-                sock.setblocking(False)
-                enable_keepalive(sock)
-                async with asyncio.timeout(self._connect_timeout_s):
-                    await loop.sock_connect(sock, address)
-                return await self._opened(sock, url)
-            except TimeoutError:
-                sock.close()
-                failure = PeerUnreachable(f"{where}: cannot connect in time", took_effect="no")
-            except OSError as error:
-                sock.close()
-                failure = not_connected(error, where)
-            except BaseException:
-                sock.close()
+                async with runtime.timeout(deadline - time.monotonic()):
+                    token = await self._login.token(request.url) if self._login else self._token
+                    headers = self._headers(request, token)
+                    channel = self._reuse(origin) or await self._connect(request.url, origin)
+            except Expired:
+                raise Timeout(f"{origin}: not connected in time", took_effect="no") from None
+            channel.deadline, channel.silence_s = deadline, silence_s
+            exchange = _Exchange(channel, origin)
+            try:
+                response = await exchange.begin(request._replace(headers=headers), upload)
+                if "Set-Cookie" in response.headers:
+                    self._store_cookies(request.url, exchange.headers)
+                if self._login is not None and response.status == 403:
+                    exchange.unread = await response.read_all()
+                    if exchange.unread == UNKNOWN_TOKEN:
+                        self._login.forget(token)
+                        if not is_last:
+                            continue
+                yield response
+                return
+            finally:
+                if exchange.is_reusable and self._keep_alive:
+                    self._idle.setdefault(origin, deque()).append((time.monotonic(), channel))
+                else:
+                    channel.close()
+
+    async def close(self) -> None:
+        """Close the idle connections, and each of the others when its request ends."""
+        self._keep_alive = False
+        _close_all(self._idle)
+
+    def _headers(self, request: Outgoing, token: str) -> dict[str, str]:
+        url = request.url
+        headers = {
+            "Host": url.host_port_subcomponent or "",
+            "User-Agent": f"kvnode/{__version__}",
+            "Accept": "*/*",
+            "Connection": "keep-alive" if self._keep_alive else "close",
+        }
+        if request.body or request.method != "GET":
+            headers["Content-Length"] = str(memoryview(request.body or b"").nbytes)
+        if url.user or url.password:
+            basic = b64encode(f"{url.user or ''}:{url.password or ''}".encode("latin-1")).decode()
+            headers["Authorization"] = f"Basic {basic}"
+        if self._cookies is not None:
+            self._cookies.add_cookie_header(carrier := _cookie_request(url))
+            headers |= carrier.unredirected_hdrs
+        return {**headers, **request.headers, **({"X-Consul-Token": token} if token else {})}
+
+    def _store_cookies(self, url: URL, headers: CIMultiDict[str]) -> None:
+        from http.cookiejar import CookieJar  # slow to import
+
+        if self._cookies is None:
+            self._cookies = CookieJar()
+        response = SimpleNamespace(info=lambda: SimpleNamespace(get_all=headers.getall))
+        self._cookies.extract_cookies(response, _cookie_request(url))
+
+    def _reuse(self, origin: str) -> Channel | None:
+        with suppress(LookupError):  # none is left
+            idle = self._idle[origin]
+            while idle[0][0] < time.monotonic() - _IDLE_S:
+                idle.popleft()[1].close()
+            while not (channel := idle.pop()[1]).is_reusable():
+                channel.close()
+            return channel
+        return None
+
+    async def _connect(self, url: URL, origin: str) -> Channel:
+        context = self._context if url.scheme == "https" else None
+        assert not isinstance(context, bool), "https:// has a context"
+        name = self._server_name or (url.raw_host or "").rstrip(".")
+        try:
+            return await connect(await resolve(url), self._connect_timeout_s, context, name)
+        except Expired:
+            raise PeerUnreachable(f"{origin}: cannot connect in time", took_effect="no") from None
+        except (OSError, ValueError) as error:  # UnicodeError for an invalid host name
+            if _is_from_signal_handler(error):
                 raise
-        raise failure
-
-    async def _opened(self, sock: socket.socket, url: URL) -> tuple[StreamReader, StreamWriter]:
-        if url.scheme != "https":
-            return await asyncio.open_connection(sock=sock, limit=_HEAD_BYTES_MAX)
-        name = self._server_name or (url.host or "").rstrip(".")
-        return await asyncio.open_connection(
-            sock=sock, limit=_HEAD_BYTES_MAX, ssl=self._ssl, server_hostname=name
-        )
+            raise not_connected(error, origin) from error
 
 
-def serialize(request: Outgoing, token: str, *, keep_alive: bool = False) -> bytes:
-    """Return the bytes of an HTTP/1.1 request."""
-    method, url, body, headers = request
-    if not method.replace("-", "").isalpha():
-        raise ValueError(f"{method!r} is not an HTTP method")
-    body = bytes(body or b"")
-    lines = {
-        "Host": url.host_port_subcomponent or "",
-        "User-Agent": f"kvnode/{__version__}",
-        "Accept": "*/*",
-        "Connection": "keep-alive" if keep_alive else "close",
-        **headers,
-    }
-    if token:
-        lines["X-Consul-Token"] = token
-    if body or method != "GET":
-        lines.setdefault("Content-Length", str(len(body)))
-    text = "".join(f"{name}: {value}\r\n" for name, value in lines.items())
-    return f"{method} {url.raw_path_qs} HTTP/1.1\r\n{text}\r\n".encode() + body
+class _Exchange:
+    """One request and its response (RFC 9112)."""
+
+    def __init__(self, channel: Channel, origin: str) -> None:
+        self._channel, self._origin = channel, origin
+        self.headers: CIMultiDict[str] = CIMultiDict()
+        self._left: int | None = 0
+        """The unread bytes of the body or its current chunk. None if it ends with the connection."""
+        self._has_chunks = self._will_close = self.is_reusable = False
+        self.unread = b""
+        """Bytes of the body for the next read to return."""
+
+    async def begin(self, request: Outgoing, upload: AsyncIterable[bytes] | None) -> Stream:
+        method, url, body, headers = request
+        if not method.replace("-", "").isalpha():
+            raise ValueError(f"{method!r} is not an HTTP method")
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        head = f"{method} {url.raw_path_qs} HTTP/1.1\r\n{lines}\r\n".encode()
+        self._channel.expect_body(int(headers.get("Content-Length", 0)))
+        if await self._send(head + bytes(body or b"")) and upload is not None:
+            async for piece in upload:
+                if not await self._send(piece):
+                    break
+        with self._translating_errors():
+            while (status := await self._read_head()) < 200:  # interim, such as 103 Early Hints
+                self.headers.clear()
+            if method != "HEAD" and status not in (204, 304):
+                self._has_chunks = self.headers.get("Transfer-Encoding", "").lower() == "chunked"
+                length = "0" if self._has_chunks else self.headers.get("Content-Length")
+                self._left = None if length is None else _size(length, 10)
+        return Stream(status, self.headers, self._read)
+
+    async def _send(self, data: bytes) -> bool:
+        """Return False if the server has closed the connection. It may have sent its reason first."""
+        with self._translating_errors(), suppress(ConnectionError):
+            await self._channel.sendall(data)
+            return True
+        return False
+
+    async def _read_head(self) -> int:
+        version, _, status = (first := await self._channel.read_line()).partition(" ")
+        if not version.startswith("HTTP/1."):
+            raise ValueError(repr(first[:100]))
+        while line := await self._channel.read_line():
+            name, _, value = line.partition(":")
+            self.headers.add(name.strip(), value.strip())
+            if len(self.headers) > _HEADERS_MAX:
+                raise ValueError("too many headers")
+        default = "close" if version == "HTTP/1.0" else ""
+        self._will_close = "close" in self.headers.get("Connection", default).lower()
+        return int(status.lstrip()[:3])
+
+    async def _read(self) -> bytes:
+        data, self.unread, channel = self.unread, b"", self._channel
+        with self._translating_errors():
+            if self._has_chunks and not self._left:
+                line = await channel.read_line() or await channel.read_line()  # after a chunk's end
+                self._left = _size(line.partition(";")[0], 16)
+                self._has_chunks = self._left > 0
+                while not self._has_chunks and await channel.read_line():  # trailers
+                    pass
+            if self._left == 0:
+                self.is_reusable = not self._will_close
+            elif not data:
+                data = await channel.read(self._left)
+                self._left = self._left and self._left - len(data)
+        return data
+
+    @contextmanager
+    def _translating_errors(self) -> Iterator[None]:
+        origin = self._origin
+        try:
+            yield
+        except Expired:
+            raise Timeout(f"{origin}: no response in time", took_effect="unknown") from None
+        except OSError as error:
+            if _is_from_signal_handler(error):
+                raise
+            raise PeerUnreachable(
+                f"{origin}: the connection broke: {error}", took_effect="unknown"
+            ) from error
+        except ValueError as error:
+            raise InvalidHttp(f"{origin}: invalid HTTP response: {error!s:.200}") from error
 
 
-async def _read(reader: StreamReader) -> Reply:
-    """Read one response.
-
-    Raises:
-        EOFError: The response is incomplete.
-        ValueError: The response is not valid HTTP.
-    """
-    first, *lines = (await reader.readuntil(b"\r\n\r\n")).decode(errors="replace").split("\r\n")
-    version, _, rest = first.partition(" ")
-    if not version.startswith("HTTP/1."):
-        raise ValueError(repr(first[:100]))
-    status = int(rest[:3])
-    headers: CIMultiDict[str] = CIMultiDict()
-    for line in lines[:-2]:
-        name, _, value = line.partition(":")
-        headers.add(name.strip(), value.strip())
-    if headers.get("Transfer-Encoding", "").lower() == "chunked":
-        body = b"".join([piece async for piece in _chunks(reader)])
-    elif "Content-Length" in headers:
-        body = await reader.readexactly(int(headers["Content-Length"]))
-    else:
-        body = await reader.read() if status not in (204, 304) else b""
-    return Reply(status, headers, body)
+def _size(text: str, base: int) -> int:
+    if (size := int(text, base)) < 0:
+        raise ValueError(f"negative length {size}")
+    return size
 
 
-async def _chunks(reader: StreamReader) -> AsyncGenerator[bytes, None]:
-    while size := int((await reader.readuntil(b"\n")).partition(b";")[0], 16):
-        yield (await reader.readexactly(size + 2))[:-2]
+def _cookie_request(url: URL) -> Any:
+    from urllib.request import Request  # slow to import
+
+    return Request(str(url.with_user(None)))
+
+
+def _is_from_signal_handler(error: Exception) -> bool:
+    """Recognize an application's timeout between two waits. ``Scope`` handles those during a wait."""
+    return isinstance(error, TimeoutError) and error.errno in (None, errno.ETIME)
+
+
+def _close_all(idle: _Idle) -> None:
+    for channels in idle.copy().values():
+        with suppress(IndexError):
+            while True:
+                channels.pop()[1].close()

@@ -1,4 +1,4 @@
-"""The connection pools of one destination: one for each event loop, and one for blocking calls."""
+"""The connection pools of one destination: one for each event loop of the application, and a plain one."""
 
 from __future__ import annotations
 
@@ -14,12 +14,10 @@ from yarl import URL
 from kvnode.client import runtime
 from kvnode.client.destination import Destination
 from kvnode.client.login import Login
-from kvnode.client.plain import PlainSender
-from kvnode.client.routes import Outgoing, Reply
+from kvnode.client.plain import PlainPool
 from kvnode.client.transport import Transport
 
 if TYPE_CHECKING:  # slow to import
-    from kvnode.client.blocking import BlockingPool
     from kvnode.client.connections import Connections
 
 _CONNECTIONS: Final = "kvnode.client.connections"
@@ -45,19 +43,27 @@ class Pools:
         self._bases = bases
         self._settings = (ssl, server_name, connect_timeout_s)
         self._token = destination.token
-        self.login = Login(*destination.login, self.send_unpooled) if destination.login else None
-        self._blocking: BlockingPool | None = None
+        self.anonymous = PlainPool(bases, *self._settings, keep_alive=False)
+        """Sends each request on a connection of its own, without the client's token."""
+        self.login = Login(*destination.login, self.anonymous.send) if destination.login else None
+        self._plain: PlainPool | None = None
         self._by_loop: dict[
             asyncio.AbstractEventLoop, tuple[Connections, AsyncGenerator[None, None]]
         ] = {}
 
     async def current(self) -> Transport:
         """Return the pool that the running coroutine can use."""
-        if not runtime.is_blocking():
+        if not (runtime.is_blocking() or runtime.is_in_background()):
             return await self.of_loop()
-        if (pool := self._blocking) is None:
-            pool = self._blocking = self._blocking_pool(self._token, self.login)
+        if (pool := self._plain) is None:
+            pool = self._plain = self.new_plain(keep_alive=True)
         return pool
+
+    def new_plain(self, *, keep_alive: bool) -> PlainPool:
+        """Return a plain pool with the client's credentials."""
+        return PlainPool(
+            self._bases, *self._settings, self._token, self.login, keep_alive=keep_alive
+        )
 
     async def of_loop(self) -> Connections:
         """Return the pool of the running event loop."""
@@ -74,25 +80,15 @@ class Pools:
             return pool
         return self._by_loop[loop][0]
 
-    async def send_unpooled(self, request: Outgoing, timeout_s: float) -> Reply:
-        """Send a request on a connection of its own, without the client's token."""
-        if not runtime.is_blocking():
-            return await PlainSender(*self._settings, "").send(request, timeout_s)
-        pool = self._blocking_pool("", None)
-        try:
-            return await pool.send(request, timeout_s)
-        finally:
-            await pool.close()
-
     async def close(self) -> None:
         """Log out and close the pools. The pool of another event loop is closed when that loop ends."""
-        blocking, self._blocking = self._blocking, None
+        plain, self._plain = self._plain, None
         try:
             if self.login is not None:
                 await self.login.log_out()
         finally:
-            if blocking is not None:
-                await blocking.close()
+            if plain is not None:
+                await plain.close()
             await self._close_pools(runtime.running_loop())
 
     async def _close_pools(self, running: asyncio.AbstractEventLoop | None) -> None:
@@ -100,11 +96,6 @@ class Pools:
         for loop in self._by_loop.copy():
             if (loop is running or loop.is_closed()) and (entry := self._by_loop.pop(loop, None)):
                 await entry[1].aclose()
-
-    def _blocking_pool(self, token: str, login: Login | None) -> BlockingPool:
-        from kvnode.client.blocking import BlockingPool
-
-        return BlockingPool(self._bases, *self._settings, token, login)
 
 
 async def _close_with_loop(pool: Connections) -> AsyncGenerator[None, None]:

@@ -6,8 +6,8 @@ Folders are converted here, to the mappings and lists of the YAML, TOML or JSON 
 
 from __future__ import annotations
 
+import copy
 import json
-import logging
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 from datetime import timedelta
@@ -18,6 +18,7 @@ from types import NoneType
 from typing import Any, Literal, get_args, get_origin
 
 from kvnode.client.live_config import LiveConfig
+from kvnode.client.runtime import LOG
 from kvnode.client.sync import SyncKvnodeClient
 from kvnode.formats.items import Item
 from kvnode.formats.names import unescape
@@ -31,7 +32,7 @@ from kvnode.formats.trees import (
 )
 
 try:
-    from pydantic import PydanticUserError, TypeAdapter
+    from pydantic import PydanticUserError, TypeAdapter, create_model
     from pydantic.fields import FieldInfo
     from pydantic_settings import BaseSettings, EnvSettingsSource
 
@@ -115,7 +116,44 @@ class KvnodeSettingsSource(EnvSettingsSource):
                 continue
             if entries and expected.kinds:
                 result[name] = merge(variables.get(name), self._convert(entries, expected))
+        with suppress(ValueError):  # the keys cannot be read as variables
+            self._reconcile(result, settings)
         return result
+
+    def _reconcile(self, result: dict[str, Any], settings: Expected) -> None:
+        """Compare with version 0.3.0, which read all keys as variables with the delimiter ``/``.
+
+        Its value fills a field that has no valid one otherwise, as with the alias ``cache/url``.
+        """
+        flat, values = copy.copy(self), {item.key: _text(item) for item in self._items}
+        flat.env_prefix, flat.env_nested_delimiter = "", "/"
+        flat.env_vars = _SOURCES.parse_env_vars(
+            values, self.case_sensitive, False, self.env_parse_none_str
+        )
+        earlier = settings.with_lists(EnvSettingsSource.__call__(flat))
+        for own, field in self.settings_cls.model_fields.items():
+            names = {name for name, each in settings.fields() if each.field is field}
+            if all(earlier.get(name, ...) == result.get(name, ...) for name in names):
+                continue
+            old, new = (self._validate(own, field, each) for each in (earlier, result))
+            if old and not new:
+                result.update({name: earlier[name] for name in names & earlier.keys()})
+            elif old and old != new and self._typed is None and self._keep_case is None:
+                LOG.warning(
+                    "the field %s has another value than with kvnode 0.3.0; check it, and pass typed= to "
+                    "KvnodeSettingsSource to confirm", own,
+                )  # fmt: skip
+
+    def _validate(self, name: str, field: FieldInfo, values: dict[str, Any]) -> list[Any]:
+        """Return a list with a field's value, or an empty one if it is missing or invalid."""
+        with suppress(Exception):  # the application's validators can raise anything
+            definition: Any = {
+                "__config__": self.config | {"extra": "ignore"},
+                name: (field.annotation, field),
+            }
+            model = create_model("Field", **definition).model_validate(values)
+            return [getattr(model, name) for name in model.model_fields_set]
+        return []
 
     def _load_env_vars(self) -> Mapping[str, str | None]:
         variables = {i.key: _text(i) for i in self._items if _is_variable(i)}
@@ -135,7 +173,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
     def _key(self, name: str, *, is_read: bool) -> str:
         """Return the dictionary key for a name that is not a field."""
         if self._keep_case is None and is_read and name != self._fold(name):
-            logging.getLogger("kvnode.client").warning(
+            LOG.warning(
                 "the dictionary key %s is lowercased; pass keep_case= to KvnodeSettingsSource", name
             )
         return name if self._keep_case else self._fold(name)
@@ -210,7 +248,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
             return self._parse(text, scalar, expected)
         if isinstance(scalar, int | float) and (is_open or type(scalar) in kinds):
             if self._typed is None:
-                logging.getLogger("kvnode.client").warning(
+                LOG.warning(
                     "the key %s is read as a string, but could be a number or a boolean; narrow the field's "
                     "type, or pass typed= to KvnodeSettingsSource", item.key,
                 )  # fmt: skip

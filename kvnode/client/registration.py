@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import ipaddress
 import json
-import logging
+import math
 import os
 import socket
 import time
 import uuid
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any
 
 from yarl import URL
 
@@ -24,14 +24,15 @@ from kvnode.client import background, runtime
 from kvnode.client.catalog_results import CheckStatus
 from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.holding import best_effort
+from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.client.requester import Requester
 from kvnode.client.resolver import resolve
-from kvnode.client.routes import milliseconds, path_segment, string_list
+from kvnode.client.routes import Reply, milliseconds, path_segment, string_list
+from kvnode.client.runtime import LOG
+from kvnode.client.scope import Expired
 from kvnode.client.shared_instance import Heartbeat, SharedInstance
-from kvnode.errors import BadRequest, KvnodeError
-
-_LOG: Final = logging.getLogger("kvnode.client")
-_RETRY_S: Final = 1.0
+from kvnode.client.watching import ATTEMPT_S, RETRY_S
+from kvnode.errors import BadRequest, KvnodeError, NotNow, Timeout
 
 
 class Registration:
@@ -68,69 +69,65 @@ def service_definition(
     }
 
 
-async def keep_registered(
-    registration: Registration,
-    requester: Requester,
-    definition: dict[str, Any],
-    ttl: Duration,
-    deregister_after: Duration,
-) -> background.Work:
-    """Register an instance and start its heartbeats. Return the function that deregisters it."""
-    ttl_s = positive_seconds("ttl", ttl)
-    check = {
-        "TTL": milliseconds(ttl_s),
-        "DeregisterCriticalServiceAfter": milliseconds(
-            positive_seconds("deregister_after", deregister_after)
-        ),
-    }
-    heartbeats = _Heartbeats(registration, requester, definition | {"Check": check}, ttl_s)
-    try:
-        await heartbeats.begin()
-    except BaseException:
-        await heartbeats.end()
-        raise
-    return heartbeats.end
-
-
-class _Heartbeats:
-    """The requests of one registration."""
+class Heartbeats:
+    """The requests of one registration. The arguments are those of ``KvnodeClient.service``."""
 
     def __init__(
         self,
         registration: Registration,
         requester: Requester,
         definition: dict[str, Any],
-        ttl_s: float,
+        ttl: Duration,
+        deregister_after: Duration,
+        start_disconnected: bool,
+        frozen_after_s: float | None,
     ) -> None:
-        self._requester = requester
-        self._definition = definition
-        self._ttl_s = ttl_s
-        self._try_s = max(ttl_s / 4, _RETRY_S)
-        self.registration = registration
+        self.registration, self._requester = registration, requester
+        self._ttl_s = positive_seconds("ttl", ttl)
+        check = {
+            "TTL": milliseconds(self._ttl_s),
+            "DeregisterCriticalServiceAfter": milliseconds(
+                positive_seconds("deregister_after", deregister_after)
+            ),
+        }
+        self._definition = definition | {"Check": check}
+        self._start_disconnected = start_disconnected
+        self._monitor = LoopMonitor(f"the service {registration.service_id}", frozen_after_s)
         self._process, self._sender = os.getpid(), uuid.uuid4().hex
         self._shared = SharedInstance()
         self._job: background.Job | None = None
+        self._is_registered = self._is_ended = False
         self._id = path_segment(definition["ID"], "service ID")
         self._nodes: set[str] = set()
         """The names of the nodes that hold a registration. Consul's agents have an empty name here."""
 
-    async def begin(self) -> None:
-        """Register the instance, and start the heartbeats."""
-        await self._shared.join([self._id, *sorted(map(str, self._requester.bases))])
-        self._adopt(self._shared.latest())
-        sent_at = time.monotonic()
-        await self.register()
-        self._publish(sent_at)
-        self._job = background.start_isolated(self.run)
+    async def begin(self) -> background.Work:
+        """Register the instance and start its heartbeats. Return the function that deregisters it."""
+        try:
+            await self._shared.join([self._id, *sorted(map(str, self._requester.bases))])
+            self._adopt(self._shared.latest())
+            try:
+                async with runtime.timeout(ATTEMPT_S if self._start_disconnected else math.inf):
+                    await self._beat()
+            except (NotNow, Expired) as error:
+                if not self._start_disconnected:
+                    raise
+                self._fail(error if isinstance(error, NotNow) else Timeout("no response in time"))
+            self._job = background.start_isolated(self.run)
+        except BaseException:
+            await self.end()
+            raise
+        return self.end
 
     async def end(self) -> None:
         """Stop the heartbeats, and deregister the instance unless another process still serves it."""
-        if self._process != os.getpid():
+        if self._process != os.getpid() or self._is_ended:
             return
-        is_last = False
+        self._is_ended, is_last = True, False
         try:
             if self._job is not None:
-                await self._job.stop()
+                self._job.cancel()
+                await self._job.wait()
             if is_last := self._shared.leave():
                 self._adopt(self._shared.latest())
                 await best_effort(self.deregister())
@@ -141,10 +138,12 @@ class _Heartbeats:
         if latest is not None:
             self._nodes.update(latest.nodes)
 
-    def _publish(self, sent_at: float) -> None:
-        self._shared.record(
-            Heartbeat(self._sender, sent_at, self.registration.status, list(self._nodes))
-        )
+    def _fail(self, error: KvnodeError) -> None:
+        if self.registration.error is None:
+            LOG.warning(
+                "heartbeat of the service %s failed: %s", self.registration.service_id, error
+            )
+        self.registration.error = error
 
     async def _stand_by(self) -> None:
         """Wait for as long as another process sends the same status on time."""
@@ -163,38 +162,48 @@ class _Heartbeats:
         definition = self._definition
         if definition["Address"] is None:
             # Wait for the cluster first, because its name may not resolve yet.
-            await self._requester.request("GET", "/v1/status/leader", safe=True, try_s=self._try_s)
+            await self._request("GET", "/v1/status/leader")
             address = await _local_address(self._requester.bases)
             definition = definition | {"Address": address}
         check = definition["Check"] | {"Status": self.registration.status}
         node = await self._put("/v1/agent/service/register", definition | {"Check": check})
         self._nodes.add(node)
+        self._is_registered = True
         # An existing check keeps its status, which is critical after a crash of the application.
         with suppress(BadRequest):  # a load balancer chose another node
             await self._report()
         await self._remove_except(node)
 
     async def run(self) -> None:
-        """Send three heartbeats per TTL, until the job is cancelled."""
+        """Send three heartbeats per TTL, until the job is cancelled or the application's loop ends."""
         registration, interval_s = self.registration, self._ttl_s / 3
         while True:
-            await runtime.sleep(min(interval_s, _RETRY_S) if registration.error else interval_s)
+            await runtime.sleep(min(interval_s, RETRY_S) if registration.error else interval_s)
             await self._stand_by()
-            sent_at = time.monotonic()
-            try:
+            if self._monitor.may_renew():
                 try:
-                    await self._remove_except(await self._report())
-                except BadRequest:  # this node does not have the check
-                    await self.register()
-            except KvnodeError as error:
-                if registration.error is None:
-                    _LOG.warning(
-                        "heartbeat of the service %s failed: %s", registration.service_id, error
-                    )
-                registration.error = error
-            else:
-                registration.error = None
-                self._publish(sent_at)
+                    await self._beat()
+                except KvnodeError as error:
+                    self._fail(error)
+            elif self._monitor.is_closed:
+                self._job = None
+                return await self.end()
+
+    async def _beat(self) -> None:
+        registration, sent_at = self.registration, time.monotonic()
+        try:
+            if self._is_registered:
+                await self._remove_except(await self._report())
+        except BadRequest:  # this node does not have the check
+            self._is_registered = False
+        if not self._is_registered:
+            await self.register()
+        if registration.error is not None:
+            LOG.warning("heartbeats of the service %s succeed again", registration.service_id)
+        registration.error = None
+        self._shared.record(
+            Heartbeat(self._sender, sent_at, registration.status, list(self._nodes))
+        )
 
     async def deregister(self) -> None:
         """Remove the instance from every node that holds it."""
@@ -219,8 +228,13 @@ class _Heartbeats:
     async def _put(self, path: str, document: object = None) -> str:
         """Send a write, and return the name of the node that served it."""
         body = None if document is None else json.dumps(document).encode()
-        reply = await self._requester.request("PUT", path, body=body, safe=True, try_s=self._try_s)
-        return reply.headers.get("X-Kvnode-Node", "")
+        return (await self._request("PUT", path, body)).headers.get("X-Kvnode-Node", "")
+
+    async def _request(self, method: str, path: str, body: bytes | None = None) -> Reply:
+        return await self._requester.request(
+            method, path, body=body, safe=True, try_s=max(self._ttl_s / 4, RETRY_S),
+            patient=self._is_registered or not self._start_disconnected,
+        )  # fmt: skip
 
 
 async def _local_address(bases: Sequence[URL]) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 import uuid
@@ -16,7 +15,7 @@ from kvnode.client import runtime
 from kvnode.client.destination import DefaultDestination, Destination
 from kvnode.client.failures import OutcomeUnknown, error_from_response
 from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
-from kvnode.client.plain import PlainSender
+from kvnode.client.plain import PlainPool
 from kvnode.client.pools import Pools, load_aiohttp
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
 from kvnode.client.stalls import StallDetector
@@ -36,7 +35,6 @@ from kvnode.net.backoff import Backoff
 if TYPE_CHECKING:  # aiohttp is slow to import
     import aiohttp
 
-_LOG = logging.getLogger("kvnode.client")
 _LOG_AFTER_S = 1.0
 """Retries are logged only after this time, because a failover normally takes less."""
 _PAUSE_S = 0.1
@@ -62,7 +60,7 @@ class Requester:
         Raises:
             BadRequest: An address is malformed, or a TLS file cannot be used.
         """
-        self._timeout_s = timeout_s
+        self.timeout_s = timeout_s
         self.connect_timeout_s = connect_timeout_s
         self._patient = patient
         self.node_failure: Callable[[], str] = lambda: ""
@@ -78,6 +76,13 @@ class Requester:
         if isinstance(destination, DefaultDestination):
             self._default, destination = destination, destination.current
         self._use(destination)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the settings without the connections."""
+        return partial(
+            Requester, timeout_s=self.timeout_s, connect_timeout_s=self.connect_timeout_s,
+            patient=self._patient, idempotent=self._idempotent,
+        ), (self._default or self._destination,)  # fmt: skip
 
     def _use(self, destination: Destination) -> None:
         self._destination = destination
@@ -101,7 +106,7 @@ class Requester:
         self._pools = Pools(
             destination, self.bases, self.ssl, self.server_name, self.connect_timeout_s
         )
-        self._plain: PlainSender | None = None
+        self._plain: PlainPool | None = None
 
     async def _update_destination(self, deadline: float | None = None) -> None:
         if self._default is None:
@@ -120,7 +125,7 @@ class Requester:
         """Return whether a destination is kvnode, without sending it a token."""
         probe = Requester(
             Destination(destination.addresses, destination.tls),
-            timeout_s=self._timeout_s,
+            timeout_s=self.timeout_s,
             connect_timeout_s=self.connect_timeout_s,
             patient=self._patient,
             idempotent=False,
@@ -140,10 +145,7 @@ class Requester:
         This suits the command line, which sends few requests and reports failures itself.
         """
         self._logs_retries = False
-        if self._pools.login is None and not any(base.user for base in self.bases):
-            self._plain = PlainSender(
-                self.ssl, self.server_name, self.connect_timeout_s, self._destination.token
-            )
+        self._plain = self._pools.new_plain(keep_alive=False)
 
     def use_pool(self) -> None:
         """Switch to pooled connections, which undoes ``use_plain_sender``."""
@@ -184,6 +186,7 @@ class Requester:
         deadline: float | None = None,
         try_s: float = math.inf,
         retry: bool = True,
+        patient: bool = True,
     ) -> Reply:
         """Send a request and return its response, retrying where that is safe.
 
@@ -200,9 +203,10 @@ class Requester:
             deadline: The monotonic time at which to give up. Defaults to the client's timeout.
             try_s: The timeout of one attempt if there are several addresses.
             retry: If False, raise the first failure. The next request still goes to the next address.
+            patient: If False, give up once every address was unreachable, even in a patient client.
         """
         if deadline is None:
-            deadline = time.monotonic() + self._timeout_s + wait_s * 17 / 16
+            deadline = time.monotonic() + self.timeout_s + wait_s * 17 / 16
         await self._update_destination(deadline)
         once = once and self._idempotent
         headers = {"Idempotency-Key": uuid.uuid4().hex} if once else {}
@@ -233,7 +237,9 @@ class Requester:
                 if method == "GET":
                     error.took_effect = "no"
                 reason = _carry_reason(error, reason)
-                if not retry or (not self._patient and unreachable >= len(self.bases)):
+                if not retry or (
+                    not (patient and self._patient) and unreachable >= len(self.bases)
+                ):
                     raise
                 pause_s = backoff.next()
                 outcome_unknown = outcome_unknown or error.took_effect == "unknown"
@@ -268,7 +274,7 @@ class Requester:
         """Log why requests are waiting, once until one of them succeeds."""
         if waited_s >= _LOG_AFTER_S and self._logs_retries and not self._is_outage_logged:
             self._is_outage_logged = True
-            _LOG.warning("kvnode: %s; retrying for up to %.0f s", error, left_s)
+            runtime.LOG.warning("kvnode: %s; retrying for up to %.0f s", error, left_s)
 
     def _fail_over(self, number: int) -> None:
         """Prefer the next address, unless another request has already switched."""
@@ -313,10 +319,10 @@ class Requester:
         if self._pools.login is None:
             await self._once(request, timeout_s)
         else:  # the pool would wait for the login, which may be the slow request
-            await self._pools.send_unpooled(request, timeout_s)
+            await self._pools.anonymous.send(request, timeout_s)
 
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
-        sender = await self.open() if self._plain is None or runtime.is_blocking() else self._plain
+        sender = await self.open() if self._plain is None else self._plain
         reply = await sender.send(request, timeout_s)
         if "X-Kvnode-Node" in reply.headers:
             self._is_kvnode = True

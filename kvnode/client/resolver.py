@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
+import os
 import socket
 from collections.abc import Sequence
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from yarl import URL
 
-from kvnode.client import runtime
-from kvnode.client.background import ThreadJob
+from kvnode.client import background, runtime
 
 Addresses = Sequence[tuple[Any, ...]]
+_LOOKUPS: Final[dict[object, Future[Addresses]]] = {}
+"""The running lookups. Concurrent connections share one, so that they do not need a thread each."""
 
 
 async def resolve(url: URL, kind: int = socket.SOCK_STREAM) -> Addresses:
@@ -24,21 +26,8 @@ async def resolve(url: URL, kind: int = socket.SOCK_STREAM) -> Addresses:
     with suppress(ValueError):
         ipaddress.ip_address(url.raw_host or "")
         return lookup()
-    if not runtime.is_blocking():
-        return await asyncio.to_thread(lookup)
-    results: list[Addresses | Exception] = []
-
-    async def look_up() -> None:
-        try:
-            results.append(lookup())
-        except Exception as error:  # noqa: BLE001 - raised below
-            results.append(error)
-
-    try:
-        ThreadJob(look_up)
-    except RuntimeError:  # locks are released at interpreter exit, when no thread can start
-        return lookup()
-    await runtime.poll(lambda: bool(results))
-    if isinstance(result := results.pop(), Exception):
-        raise result
-    return result
+    key = os.getpid(), url.raw_host, url.port, kind
+    if (future := _LOOKUPS.get(key)) is None:
+        future = _LOOKUPS[key] = background.call_in_thread(lookup)
+        future.add_done_callback(lambda _: _LOOKUPS.pop(key, None))
+    return await runtime.result(future)

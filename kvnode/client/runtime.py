@@ -3,13 +3,53 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import os
+import selectors
+import socket
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from typing import Any, Final, TypeVar
 
-from kvnode.client.scope import CURRENT
+from kvnode.client.scope import CURRENT, Expired, first_ready
+
+T = TypeVar("T")
+LOG: Final = logging.getLogger("kvnode.client")
+
+
+class _Selector(selectors.DefaultSelector):
+    """Ignores a forked child that finalizes its copy, because both processes share the state of epoll."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._process = os.getpid()
+
+    def unregister(self, fileobj: Any) -> selectors.SelectorKey:
+        return (
+            super().unregister(fileobj) if self._process == os.getpid() else self.get_key(fileobj)
+        )
+
+
+class ThreadLoop(asyncio.SelectorEventLoop):
+    """The event loop of one of the client's threads."""
+
+    time = staticmethod(time.monotonic)  # a test that freezes the clock must not stop the timers
+
+    def __init__(self) -> None:
+        super().__init__(_Selector())
+
+
+class BackgroundLoop(ThreadLoop):
+    """The loop of the background work, which needs neither aiohttp nor a thread pool."""
+
+
+def is_in_background() -> bool:
+    """Whether this is the thread of the ``BackgroundLoop``."""
+    return isinstance(asyncio._get_running_loop(), BackgroundLoop)
 
 
 def is_blocking() -> bool:
@@ -38,15 +78,68 @@ async def sleep(duration_s: float) -> None:
         scope.sleep(duration_s)
 
 
+def check_cancelled() -> None:
+    """Raise ``CancelledError`` if a blocking call was cancelled since its last wait."""
+    if (scope := CURRENT.get()) is not None:
+        scope.check()
+
+
 @asynccontextmanager
 async def timeout(limit_s: float) -> AsyncIterator[None]:
-    """Raise ``TimeoutError`` if the block takes longer than ``limit_s``, which can be infinite."""
-    if (scope := CURRENT.get()) is None:
-        async with asyncio.timeout(None if limit_s == math.inf else limit_s):
-            yield
-    else:
+    """Raise ``Expired`` if the block takes longer than ``limit_s``, which can be infinite."""
+    if (scope := CURRENT.get()) is not None:
         with scope.timeout(limit_s):
             yield
+        return
+    limit = asyncio.timeout(None if limit_s == math.inf else limit_s)
+    try:
+        async with limit:
+            yield
+    except TimeoutError:
+        if limit.expired():
+            raise Expired from None
+        raise
+
+
+def running_future() -> Future[Any]:
+    """Return a future that any thread can complete, and that a cancelled waiter does not cancel."""
+    future: Future[Any] = Future()
+    future.set_running_or_notify_cancel()
+    return future
+
+
+async def result(future: Future[T]) -> T:
+    """Wait for a ``running_future``."""
+    if (scope := CURRENT.get()) is None:
+        return await asyncio.wrap_future(future)
+    scope.sleep(math.inf, future)
+    return future.result()
+
+
+async def wait_for(
+    sockets: Sequence[socket.socket], limit_s: float, *, write: bool
+) -> socket.socket | None:
+    """Return the first socket that is readable, or with ``write`` writable. None after ``limit_s``."""
+    if (scope := CURRENT.get()) is not None:
+        return scope.wait_for(sockets, limit_s, write)
+    loop = asyncio.get_running_loop()
+    ready: asyncio.Future[socket.socket | None] = loop.create_future()
+
+    def finish(sock: socket.socket | None) -> None:
+        if not ready.done():
+            ready.set_result(sock)
+
+    add = loop.add_writer if write else loop.add_reader
+    with ExitStack() as cleanup:
+        cleanup.callback(loop.call_later(min(limit_s, 1e9), finish, None).cancel)
+        try:
+            for sock in sockets:
+                add(sock.fileno(), finish, sock)
+                cleanup.callback(loop.remove_writer if write else loop.remove_reader, sock.fileno())
+        except NotImplementedError:  # Windows' default loop
+            await poll(lambda: ready.done() or bool(first_ready(sockets, write, 0)))
+            return first_ready(sockets, write, 0)
+        return await ready
 
 
 async def poll(condition: Callable[[], bool]) -> None:
@@ -58,8 +151,8 @@ async def poll(condition: Callable[[], bool]) -> None:
 
 
 async def read_file(read: Callable[[], bytes]) -> bytes:
-    """Call a function that reads a file, without blocking an event loop."""
-    return read() if is_blocking() else await asyncio.to_thread(read)
+    """Call a function that reads a file, without blocking the application's event loop."""
+    return read() if is_blocking() or is_in_background() else await asyncio.to_thread(read)
 
 
 @contextmanager

@@ -14,9 +14,11 @@ import socket
 import sys
 import time
 from asyncio import CancelledError
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
@@ -27,11 +29,11 @@ _WAIT_MAX_S: Final = 3600.0
 
 
 class Expired(TimeoutError):
-    """The limit of ``Scope.timeout`` has passed. A plain ``TimeoutError`` may be a signal handler's."""
+    """One of the client's time limits has passed. A plain ``TimeoutError`` may be a signal handler's."""
 
 
 class _Unwind(BaseException):
-    """Propagates to the timeout that raised it, past the error handling of the code in between."""
+    """Carries a timeout to its block, or a signal handler's error to the caller, past all error handling."""
 
 
 class Scope:
@@ -41,25 +43,40 @@ class Scope:
         self._process = os.getpid()
         self._alarms: dict[Callable[[], float], float] = {}
         self._is_cancelled = False
+        self._hooks: tuple[Any, Any] | None = None
         self._wake: Callable[[], None] | None = None
         # Reentrant, because a signal handler may cancel the call that it has interrupted.
         self._waking = _thread.RLock()
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine to its end."""
-        token, hooks = CURRENT.set(self), sys.get_asyncgen_hooks()
-        if any(hooks):  # otherwise this thread's event loop would close our generators when it ends
-            sys.set_asyncgen_hooks(None, None)
+        token = CURRENT.set(self)
+        self._hide_hooks()
         try:
             work.send(None)
         except StopIteration as stop:
             result: T = stop.value
             return result
+        except _Unwind as unwind:
+            if token.old_value is self or not isinstance(error := unwind.args[0], Exception):
+                raise
+            raise error from error.__cause__
         finally:
             CURRENT.reset(token)
-            if any(hooks):
-                sys.set_asyncgen_hooks(*hooks)
+            if token.old_value is not self:
+                self._restore_hooks()
         raise AssertionError("the client's coroutines must wait through kvnode.client.runtime")
+
+    def _hide_hooks(self) -> None:
+        """Hide our generators from an event loop of this thread, which would close them when it ends."""
+        if any(hooks := sys.get_asyncgen_hooks()):
+            self._hooks = hooks
+            sys.set_asyncgen_hooks(None, None)
+
+    def _restore_hooks(self) -> None:
+        if self._hooks is not None:
+            sys.set_asyncgen_hooks(*self._hooks)
+        self._hooks = None
 
     def cancel(self) -> None:
         """Make the current or next wait raise ``CancelledError``. Does nothing in a forked child."""
@@ -105,31 +122,45 @@ class Scope:
                 raise
             raise Expired from None
 
-    def sleep(self, duration_s: float) -> None:
-        """Block for a duration."""
+    def sleep(self, duration_s: float, until: Future[Any] | None = None) -> None:
+        """Block for a duration, or until a future is done."""
         lock = _thread.allocate_lock()
         lock.acquire()
-        with suppress(Expired), self.timeout(duration_s):
-            self._wait(lambda limit_s: lock.acquire(True, limit_s), lock.release)
 
-    def wait_for(self, sock: socket.socket, *, write: bool = False) -> None:
-        """Block until a socket is readable, or with ``write`` writable. Cancellation shuts it down."""
-        self._wait(
-            lambda limit_s: _is_ready(sock, write, limit_s), lambda: sock.shutdown(socket.SHUT_RDWR)
-        )
+        def wake(*_future: object) -> None:
+            with suppress(RuntimeError):  # already released
+                lock.release()
 
-    def _wait(self, block: Callable[[float], bool], wake: Callable[[], None]) -> None:
-        is_ready = False
-        while not is_ready:
-            limit_s = self._run_alarms()
+        if until is not None:
+            until.add_done_callback(wake)
+        self._wait(lambda step_s: lock.acquire(True, step_s), wake, duration_s)
+
+    def wait_for(
+        self, sockets: Sequence[socket.socket], limit_s: float, write: bool
+    ) -> socket.socket | None:
+        """See ``runtime.wait_for``. Cancellation shuts one of the sockets down."""
+        wake = partial(sockets[0].shutdown, socket.SHUT_RDWR)
+        return self._wait(partial(first_ready, sockets, write), wake, limit_s)
+
+    def _wait(self, block: Callable[[float], T], wake: Callable[[], None], left_s: float) -> T:
+        """Call ``block`` until its result is true. The limit holds even if a test has frozen the clock."""
+        end = time.monotonic() + left_s
+        while True:
+            step_s = max(0.0, min(self._run_alarms(), left_s, end - time.monotonic()))
             try:
                 self._wake = wake
                 self.check()
-                is_ready = block(limit_s)
+                self._restore_hooks()  # another greenlet may run such a loop meanwhile
+                result = block(step_s)
+            except Exception as error:  # noqa: BLE001 - only a signal handler raises one here
+                raise _Unwind(error) from None
             finally:
+                self._hide_hooks()
                 with self._waking:
                     self._wake = None
             self.check()
+            if result or (left_s := min(left_s - step_s, end - time.monotonic())) <= 0:
+                return result
 
     def _run_alarms(self) -> float:
         """Call the alarms that are due, and return the time until the next one."""
@@ -137,20 +168,18 @@ class Scope:
             if due <= time.monotonic():
                 self._alarms[callback] = math.inf  # the callback may wait too
                 self._alarms[callback] = callback() + time.monotonic()
-        left_s = min(self._alarms.values(), default=math.inf) - time.monotonic()
-        return min(max(left_s, 0.0), _WAIT_MAX_S)
+        return min(min(self._alarms.values(), default=math.inf) - time.monotonic(), _WAIT_MAX_S)
 
 
-def current_scope() -> Scope:
-    """Return the scope of code that never runs under asyncio."""
-    scope = CURRENT.get()
-    assert scope is not None, "blocking I/O requires a scope"
-    return scope
-
-
-def _is_ready(sock: socket.socket, write: bool, limit_s: float) -> bool:
+def first_ready(
+    sockets: Sequence[socket.socket], write: bool, limit_s: float
+) -> socket.socket | None:
+    """Block until one of the sockets is ready, and return it. Return None after ``limit_s``."""
     if not hasattr(select, "poll"):  # Windows and eventlet
-        return any(select.select([] if write else [sock], [sock] if write else [], [sock], limit_s))
-    poller = select.poll()
-    poller.register(sock, select.POLLOUT if write else select.POLLIN)
-    return bool(poller.poll(math.ceil(limit_s * 1000)))
+        ready = select.select([] if write else sockets, sockets if write else [], sockets, limit_s)
+        return next((each[0] for each in ready if each), None)
+    poller, by_number = select.poll(), {sock.fileno(): sock for sock in sockets}
+    for number in by_number:
+        poller.register(number, select.POLLOUT if write else select.POLLIN)
+    events = poller.poll(math.ceil(limit_s * 1000))
+    return by_number[events[0][0]] if events else None

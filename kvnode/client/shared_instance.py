@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import logging
 import os
 import sys
 import tempfile
@@ -55,7 +54,7 @@ class SharedInstance:
                 await runtime.poll(self._try_to_join)
         except OSError as error:
             self.close()
-            logging.getLogger("kvnode.client").warning(
+            runtime.LOG.warning(
                 "kvnode: cannot lock %s (%r), so the first worker to exit deregisters the service; set "
                 "TMPDIR to a writable directory", self._path, error,
             )  # fmt: skip

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import IO, Any, Final
@@ -12,7 +11,7 @@ from kvnode.client import runtime
 from kvnode.client.failures import error_from_response
 from kvnode.client.origin import is_success, number_in
 from kvnode.client.results import RestoreReport, Skipped
-from kvnode.client.routes import Outgoing, route_url
+from kvnode.client.routes import Outgoing, Query, route_url
 from kvnode.client.transport import PIECE_BYTES, Stream, Transport
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
 
@@ -20,17 +19,9 @@ PATH: Final = "/v1/snapshot"
 
 
 async def save(
-    connections: Transport,
-    sink: Callable[[bytes], None],
-    *,
-    stale: bool,
-    unconfirmed: bool,
-    timeout_s: float,
+    connections: Transport, query: Query, sink: Callable[[bytes], None], timeout_s: float
 ) -> int:
     """Download an archive, and return its index. See ``KvnodeClient.save_snapshot``."""
-    query = {
-        name: "" for name, is_set in (("stale", stale), ("unconfirmed", unconfirmed)) if is_set
-    }
 
     async def receive(response: Stream) -> int:
         while piece := await response.read():
@@ -42,20 +33,15 @@ async def save(
 
 async def restore(
     connections: Transport,
+    query: Query,
     archive: IO[bytes],
     size: int,
     progress: Callable[[int], None],
-    *,
-    once: str | None,
+    on_report: Callable[[RestoreReport], None] | None,
     timeout_s: float,
-    replace_acls: bool = False,
-    bump_index: int = 0,
-    on_report: Callable[[RestoreReport], None] | None = None,
 ) -> int:
     """Upload an archive, and return the index of the restore. See ``KvnodeClient.restore_snapshot``."""
-    options = {"acls": "replace"} if replace_acls else {}
-    if bump_index:
-        options["bump-index"] = str(bump_index)
+    options = tuple(name for name, _ in query if name in ("acls", "bump-index"))
 
     async def pieces() -> AsyncGenerator[bytes, None]:
         archive.seek(0)
@@ -66,12 +52,11 @@ async def restore(
     async def receive(response: Stream) -> int:
         body = await response.read_all()
         index = number_in(response.headers, "X-Kvnode-Index")
-        report = _read_report(body) if body else _without_report(index, tuple(options))
+        report = _read_report(body) if body else _without_report(index, options)
         (on_report or _warn_if_incomplete)(report)
         return index
 
     length = {"Content-Length": str(size)}
-    query = {"report": "", **options} | ({} if once is None else {"once": once})
     return await _send_to_any(connections, "PUT", query, pieces, receive, timeout_s, length)
 
 
@@ -101,13 +86,13 @@ def _without_report(index: int, options: tuple[str, ...]) -> RestoreReport:
 
 def _warn_if_incomplete(report: RestoreReport) -> None:
     for skipped in report.skipped:
-        logging.getLogger("kvnode.client").warning("the restore %s", skipped)
+        runtime.LOG.warning("the restore %s", skipped)
 
 
 async def _send_to_any(
     connections: Transport,
     method: str,
-    query: dict[str, str],
+    query: Query,
     body: Callable[[], Any],
     receive: Callable[[Stream], Awaitable[int]],
     timeout_s: float,
@@ -116,7 +101,7 @@ async def _send_to_any(
     """Send the request once, to the first node that accepts a connection."""
     failure: KvnodeError = PeerUnreachable("no address given", took_effect="no")
     for base in connections.bases:
-        request = Outgoing(method, route_url(base, PATH, list(query.items())), None, headers or {})
+        request = Outgoing(method, route_url(base, PATH, query), None, headers or {})
         is_sent = False
         try:
             async with connections.stream(

@@ -1,7 +1,7 @@
 """``SyncKvnodeClient``, the client for programs without an event loop.
 
 It has no logic of its own. Every method runs the ``KvnodeClient`` method of the same name in the calling
-thread, where it uses the blocking transport.
+thread, where it uses the plain transport.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from types import TracebackType
 from typing import (
     Any,
     Concatenate,
@@ -22,13 +21,11 @@ from typing import (
     TypeVar,
 )
 
-import kvnode.client.blocking  # noqa: F401  (a fork must not interrupt its import in another thread)
-from kvnode.client import runtime
-from kvnode.client.background import Work
+from kvnode.client import background, runtime
+from kvnode.client.background import Cleanups, Work
 from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
 from kvnode.client.feed import ChangeFeed
-from kvnode.client.handles import Cleanups
 from kvnode.client.holding import best_effort
 from kvnode.client.results import Change, KVPair
 from kvnode.client.scope import Scope
@@ -80,6 +77,13 @@ def _close(client: KvnodeClient, processes: dict[int, Calls]) -> None:
         Scope().run(client.close())
     finally:
         processes.pop(os.getpid(), None)
+
+
+def _finalize(client: KvnodeClient, processes: dict[int, Calls]) -> None:
+    if runtime.is_in_background():  # a garbage collection must not delay renewals
+        background.call_in_thread(partial(_close, client, processes))
+    else:
+        _close(client, processes)
 
 
 class _Items(Protocol[T_co]):
@@ -135,12 +139,7 @@ class SyncIterator(Generic[T]):
         """Return the iterator."""
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         """Close the iterator."""
         self.close()
 
@@ -211,27 +210,31 @@ class SyncKvnodeClient:
     first use and again after a fork, so one client can serve a whole program. It is closed on exit.
 
     If a lock is lost, the ``with`` block is not interrupted, but raises ``LockLost`` when it ends. To
-    react sooner, call ``lock.check()`` or pass ``on_lost``. ``on_lost`` and ``on_change`` run in background
-    threads, and may call the client.
+    react sooner, call ``lock.check()`` or pass ``on_lost``. Callbacks may call the client. All
+    ``on_change`` callbacks run in one thread, and each ``on_lost`` in a thread of its own.
     """
 
     @_same_signature(KvnodeClient.__init__)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self._make = partial(KvnodeClient, *args, **kwargs)
+        self.__setstate__({"_make": partial(KvnodeClient, *args, **kwargs)})
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Pickle the arguments. The copy has its own connections, and holds nothing."""
+        return vars(self) | {"_client": None, "_processes": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        """Create the client from the arguments."""
+        vars(self).update(state)
+        self._make: Callable[[], KvnodeClient] = state["_make"]
         self._client = self._make()  # validates the arguments immediately
         self._processes: dict[int, Calls] = {}
-        weakref.finalize(self, _close, self._client, self._processes)  # also runs at exit
+        weakref.finalize(self, _finalize, self._client, self._processes)  # also runs at exit
 
     def __enter__(self) -> Self:
         """Return the client."""
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_error: object) -> None:
         """Close every connection."""
         self.close()
 

@@ -1,4 +1,4 @@
-"""The interface between the client's logic and its two transports, ``connections`` and ``blocking``."""
+"""The interface between the client's logic and its two transports, ``connections`` and ``plain``."""
 
 from __future__ import annotations
 

@@ -14,6 +14,8 @@ T = TypeVar("T")
 WAIT_S: Final = 30.0
 """The wait time of one blocking query."""
 RETRY_S: Final = 1.0
+ATTEMPT_S: Final = 3.0
+"""The time for one attempt of a call that must not wait for the end of an outage."""
 
 
 async def watch(read: Callable[[int | None], Awaitable[Answer[T]]]) -> AsyncGenerator[T, None]:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import socket
+from contextlib import suppress
 from typing import Final
 
 SILENCE_MAX_MS: Final = 8000
 """How long sent data may remain unacknowledged by the remote host. The remote process may take longer
 than this to respond.
 """
+_BUFFERED_BYTES: Final = 16 << 10
+"""A receiver's kernel accepts a body of this size even while its process does not read."""
 
 
 def enable_keepalive(sock: socket.socket) -> None:
@@ -29,3 +32,14 @@ def enable_keepalive(sock: socket.socket) -> None:
                 sock.setsockopt(level, option, value)
             except OSError:
                 return  # the socket is already closing, and its owner will be notified
+
+
+def expect_body(sock: socket.socket, size: int) -> None:
+    """Lift ``SILENCE_MAX_MS`` for a large request, or restore it for a small one.
+
+    Linux also applies the limit to a live receiver that has paused reading, which would abort an upload.
+    """
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        with suppress(OSError):  # the socket is already closing
+            limit_ms = SILENCE_MAX_MS if size <= _BUFFERED_BYTES else 0
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)

@@ -153,10 +153,12 @@ from kvnode.client import SyncKvnodeClient
 
 kv, changed = SyncKvnodeClient(sys.argv[1]), threading.Event()
 config = kv.live_config("app/", on_change=lambda _: changed.set()).start()
+own = kv.live_config("app/", follow_forks=False).start()
 kv.service("preloaded", ttl=600).start()
 if not (child := os.fork()):
     kv.put("app/a", "1")
     assert changed.wait(60) and config == {"a": "1"} and config.is_current
+    assert own == {} and not own.is_current
 else:
     assert os.waitpid(child, 0)[1] == 0
     assert changed.wait(60) and kv.instances("preloaded")

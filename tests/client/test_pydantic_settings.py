@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import functools
 import json
+import logging
+import runpy
+from typing import Any
+from unittest import mock
 
 import pytest
+from hypothesis import HealthCheck, example, given
+from hypothesis import settings as profile
+from hypothesis import strategies as st
 
 from kvnode.client import SyncKvnodeClient
 from kvnode.formats import read
+from tests.suites.upgrades import released
 
 
 @pytest.mark.slow  # pydantic is slow to import
@@ -58,3 +67,75 @@ def test_lists_and_nulls_of_an_imported_file_are_restored() -> None:
     }  # fmt: skip
     keys = {i.key: i.value.decode() for i in read(json.dumps(expected).encode(), "a.json")}
     assert shop(**KvnodeSettingsSource(shop, dict(sorted(keys.items())))()).model_dump() == expected
+
+
+@functools.cache
+def released_source(version: str) -> Any:
+    path = released.tree(version) / "kvnode/client/pydantic_settings.py"
+    return runpy.run_path(str(path))["KvnodeSettingsSource"]
+
+
+KINDS = [
+    str,
+    int,
+    bool,
+    str | None,
+    int | None,
+    Any,
+    list[int],
+    dict,
+    dict[str, Any],
+    dict[str, list[str]],
+]
+KEYS = [
+    "cache",
+    "cache/url",
+    "Cache/URL",
+    "cache/0",
+    "cache/0/url",
+    "cache/url/0",
+    "cache__url",
+    "app_cache",
+]
+CONFIGS = [{}, {"case_sensitive": True}, {"env_prefix": "app_"}, {"env_nested_max_split": 1}]
+
+
+@pytest.mark.slow
+@profile(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
+@given(
+    st.sampled_from(KINDS),
+    st.sampled_from([None, "cache/url", "CACHE/URL", "cache__url"]),
+    st.sampled_from(CONFIGS),
+    st.dictionaries(
+        st.sampled_from(KEYS),
+        st.sampled_from(["", "x", "1", "true", "[1]", "{}"]),
+        min_size=1,
+        max_size=2,
+    ),
+)
+@example(str, "cache/url", {}, {"cache/url": "x"})
+@example(dict[str, Any], None, {}, {"cache/0/url": "[1]"})
+def test_field_has_the_value_of_the_latest_release_that_filled_it(
+    kind: Any, alias: str | None, config: dict[str, Any], keys: dict[str, str]
+) -> None:
+    base = pytest.importorskip("pydantic_settings").BaseSettings
+    from pydantic import Field
+
+    from kvnode.client.pydantic_settings import KvnodeSettingsSource
+
+    members = {"__annotations__": {"cache": kind}, "model_config": config, "__module__": __name__}
+    model = type("Model", (base,), members | {"cache": Field(validation_alias=alias)})
+
+    def values(source: Any) -> list[Any]:
+        try:
+            return [model(**source(model, keys)()).cache]
+        except ValueError:
+            return []
+
+    old, new = values(released_source("0.3.0")), values(released_source("0.4.0"))
+    with mock.patch.object(logging.getLogger("kvnode.client"), "warning") as warning:
+        current = values(KvnodeSettingsSource)
+    if old or new:
+        assert current == (new or old)
+    if old:
+        assert ("0.3.0" in str(warning.mock_calls)) == (current != old)

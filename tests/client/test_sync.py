@@ -17,7 +17,6 @@ from wsgiref.types import StartResponse, WSGIEnvironment
 import pytest
 
 from kvnode.client import KvnodeClient, SyncKvnodeClient
-from kvnode.client.background import ThreadJob
 from kvnode.errors import BadRequest, LockLost, PeerUnreachable, Timeout, TransactionFailed
 from tests.support.waiting import HANG_S
 
@@ -152,19 +151,6 @@ def test_closed_client_releases_its_resources(kv: SyncKvnodeClient) -> None:
     calls = weakref.ref(kv._calls())
     kv.close()
     assert calls() is None
-
-
-def test_lock_works_when_no_thread_can_start(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """That is the case at interpreter exit, where a release may need a DNS lookup."""
-
-    def fail(*_arguments: object) -> None:
-        raise RuntimeError("can't create new thread at interpreter shutdown")
-
-    monkeypatch.setattr(ThreadJob, "__init__", fail)
-    with SyncKvnodeClient(address.replace("127.0.0.1", "localhost")) as kv:
-        with kv.lock("deploy", ttl_s=600):
-            pass
-        assert kv.keys() == ()
 
 
 FORKED = """

@@ -5,17 +5,17 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from kvnode.cli.children.child import KILL_GRACE_S
 from kvnode.cli.children.user_command import Program, command_line
 from kvnode.cli.streams import print_message
 from kvnode.client.client import KvnodeClient
 from kvnode.client.holding import CLEAN_UP_S
-from kvnode.client.locks import Held, Lease, Mutex, first_loss, make_lock
+from kvnode.client.locks import Held, Lease, Mutex, make_lock
 from kvnode.errors import KvnodeError
 
 NOT_HELD: Final = 1
@@ -151,7 +151,7 @@ class _Run:
             print_message(f"kvnode: {self.command[0]}: {error.strerror}")
             return self.exit_code(127)
         running = asyncio.create_task(program.ended())
-        lost = asyncio.create_task(first_loss(self.lease.lost, self.held.lost))
+        lost = asyncio.create_task(_first_loss(self.lease.lost, self.held.lost))
         try:
             await asyncio.wait((running, lost), return_when=asyncio.FIRST_COMPLETED)
             if lost.done() or program.has_expired:
@@ -192,6 +192,18 @@ class _Run:
     def _log(self, text: str) -> None:
         if self.verbose:
             print_message(text)
+
+
+async def _first_loss(*losses: Callable[[], Coroutine[Any, Any, str]]) -> str:
+    """Run the watchers concurrently, and return the reason from the first one that finishes."""
+    tasks = [asyncio.create_task(loss()) for loss in losses]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        return done.pop().result()
+    except KvnodeError as error:
+        return str(error)
+    finally:
+        await _cancel(*tasks)
 
 
 async def _cancel(*tasks: asyncio.Task[object]) -> None:
