@@ -19,9 +19,9 @@ HOST, PORT = "127.0.0.1", int(sys.argv[1])
 async def lifespan(_app: FastAPI) -> AsyncIterator[dict[str, LiveConfig]]:
     """Load the configuration, and stay registered until the last worker shuts down."""
     async with (
-        KvnodeClient() as kv,
-        kv.live_config("greeter/") as config,
-        kv.service("greeter", address=HOST, port=PORT, ttl="10s"),
+        KvnodeClient(frozen_after_s="30s") as kv,
+        kv.live_config("greeter/", defaults={}) as config,
+        kv.service("greeter", address=HOST, port=PORT, ttl="10s", start_disconnected=True),
     ):
         yield {"config": config}
 

@@ -1,18 +1,19 @@
 """The recipes of docs/reference/python-servers.md, from an installed wheel, under real servers.
 
-All servers share one cluster and one outage. The test installs them into an environment of its own.
+All servers share one cluster and its outages. The test installs them into an environment of its own.
 """
 
 from __future__ import annotations
 
 import os
+import random
 import re
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
@@ -23,14 +24,14 @@ import pytest
 from kvnode.client import SyncKvnodeClient
 from kvnode.testing import Cluster
 from tests.support.ports import free_ports
-from tests.support.waiting import block_until
+from tests.support.waiting import HANG_S, block_until, fetch
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(1800)
 ROOT = Path(__file__).parents[2]
-OUTAGE_S = 20
 GUNICORN = "gunicorn wsgi:app --workers 2 --bind 127.0.0.1:{port}"
 COMMANDS = {
     "sync": GUNICORN,
+    "recycled": f"{GUNICORN} --max-requests 20",
     "threads": f"{GUNICORN} --threads 4",
     "gevent": f"{GUNICORN} -k gevent",
     "preload": f"{GUNICORN} --preload",
@@ -41,70 +42,89 @@ COMMANDS = {
 }
 FILES = {
     "wsgi.py": """
-import shop
-from django.conf import settings
-from django.db.utils import ConnectionHandler
-
-settings.configure()
+import os, shop
 
 def app(environ, start_response):
-    shop.sell()
-    with shop.SyncKvnodeClient() as second:
-        second.leader()
-    # Django rejects this if the thread has a running event loop.
-    ConnectionHandler({"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}})[
-        "default"
-    ].cursor().execute("select 1")
+    if environ["PATH_INFO"] == "/sell":
+        with shop.suppress(shop.NotNow):
+            shop.sell()
+            with shop.SyncKvnodeClient() as second:
+                second.leader()
+    with shop.suppress(ModuleNotFoundError):
+        from django.utils.asyncio import async_unsafe
+
+        async_unsafe(len)("")  # like Django's ORM, this fails if the thread has a running event loop
     start_response("200 OK", [])
-    return []
+    return [f"{os.getpid()} {shop.config['price']}".encode()]
 """,
     "asgi.py": """
-import async_shop
+import async_shop, os
 from starlette.applications import Starlette
 from starlette.responses import Response
 from starlette.routing import Route
 
 async def view(request):
-    await async_shop.sell()
-    return Response()
+    if request.url.path == "/sell":
+        with async_shop.suppress(async_shop.NotNow):
+            await async_shop.sell()
+    return Response(f"{os.getpid()} {async_shop.config['price']}")
 
-app = Starlette(routes=[Route("/", view)], lifespan=async_shop.lifespan)
+app = Starlette(routes=[Route("/{page}", view)], lifespan=async_shop.lifespan)
 """,
     "patched.py": """
 import gevent.monkey, runpy
 gevent.monkey.patch_all()
 post_worker_init = runpy.run_path("gunicorn.conf.py")["post_worker_init"]
 """,
+    "audit.py": """
+import _thread, os, time
+from kvnode.client import KvnodeClient, Lock
+
+def record(lock):
+    now = time.monotonic()
+    if is_held := not lock.lost:
+        with open("holders", "a") as file:
+            file.write(f"{now} {lock.key} {lock.index}\\n")
+    return is_held
+
+def sample(lock):
+    while record(lock):
+        time.sleep(0.1)
+
+def create(lock, *arguments, original=Lock.__init__):
+    original(lock, *arguments)
+    record(lock)
+    _thread.start_new_thread(sample, (lock,))
+
+Lock.__init__ = create
+KvnodeClient.election.__kwdefaults__.update(dict.fromkeys(["ttl_s", "lock_delay_s"], os.environ["TTL"]))
+""",
 }
+PRICE_TASK = """
+@app.task(name="price")
+def price():
+    return f"{shop.os.getpid()} {shop.config['price']}"
+"""
 SEND_TASKS = """
-import celery
+import celery, sys
 app = celery.Celery()
-for result in [app.send_task("shop.sell") for _ in range(4)]:
-    result.get(timeout=120)  # otherwise a task could still be running when the outage begins
+for result in [app.send_task(name) for name in sys.argv[1:]]:
+    print(result.get(timeout=120))  # otherwise a task could still be running when the outage begins
 """
 
 
-@pytest.fixture
-def python(tmp_path: Path) -> Path:
-    """An interpreter with the client's wheel and the servers."""
+def install(folder: Path, *packages: str) -> Path:
+    """Return an interpreter with the client's wheel and the servers."""
 
     def run(*words: object) -> None:
         subprocess.run(
             [sys.executable, "-m", *map(str, words)], cwd=ROOT / "packages/client", check=True
         )
 
-    python = tmp_path / "env/bin/python"
-    run("hatchling", "build", "-t", "wheel", "-d", tmp_path)
-    run("venv", "--without-pip", tmp_path / "env")
-    packages = [
-        "gunicorn",
-        "gevent",
-        "packaging",
-        "django",
-        "celery[redis]",
-        "uvicorn",
-        "starlette",
-    ]
+    python = folder / "env/bin/python"
+    run("hatchling", "build", "-t", "wheel", "-d", folder)
+    run("venv", "--without-pip", folder / "env")
+    packages += ("gunicorn", "gevent", "packaging", "uvicorn", "starlette")
     run(
         "pip",
         "--python",
@@ -112,7 +132,7 @@ def python(tmp_path: Path) -> Path:
         "install",
         "-qq",
         "--no-compile",
-        *tmp_path.glob("*.whl"),
+        *folder.glob("*.whl"),
         *packages,
     )
     return python
@@ -132,11 +152,16 @@ def broker(port: int) -> Iterator[None]:
 class Server:
     """One server with two workers. Its keys and its service have its name instead of "shop"."""
 
-    def __init__(self, name: str, port: int, python: Path, folder: Path, cluster: Cluster) -> None:
+    def __init__(
+        self, name: str, port: int, python: Path, folder: Path, cluster: Cluster, ttl_s: int
+    ) -> None:
         self.name, self.port, self.python, self.kv = name, port, python, cluster.client
         folder.mkdir()
         page = (ROOT / "docs/reference/python-servers.md").read_text()
         recipes = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", page, re.DOTALL))
+        recipes["tasks.py"] += PRICE_TASK
+        for file in ("shop.py", "async_shop.py"):
+            recipes[file] = f"import audit\n{recipes[file]}"
         for file, text in (recipes | FILES).items():
             (folder / file).write_text(text.replace('"shop', f'"{name}'))
         variables = {
@@ -145,12 +170,17 @@ class Server:
             "CELERY_RESULT_BACKEND": f"redis://127.0.0.1:{port}",
             "HOME": str(folder),
             "TMPDIR": str(folder),
+            "TTL": str(ttl_s),
         }
         self.options, self.log = {"cwd": folder, "env": variables}, folder / "log"
-        self.kv.put(f"{name}/config/price", "0")
-        with self.log.open("w") as log:
+        self.price = "1"
+        self.kv.put(f"{name}/config/price", self.price)
+        self.start()
+
+    def start(self) -> None:
+        with self.log.open("a") as log:
             self.process = subprocess.Popen(
-                [python, "-m", *COMMANDS[name].format(port=port).split()],
+                [self.python, "-m", *COMMANDS[self.name].format(port=self.port).split()],
                 stdout=log, stderr=log, start_new_session=True, **self.options,
             )  # fmt: skip
 
@@ -164,6 +194,55 @@ class Server:
 
         block_until(is_done, describe, 120)
 
+    def get(self, page: str, count: int = 1) -> list[str]:
+        """Request a page, or run a task, several times concurrently."""
+        assert self.process.poll() is None, f"{self.name} has exited\n{self.log.read_text()}"
+        if self.name == "celery":
+            tasks = [page.replace("sell", "shop.sell")] * count * count
+            command = [self.python, "-c", SEND_TASKS, *tasks]
+            return subprocess.check_output(command, text=True, **self.options).splitlines()
+
+        def read(_number: int) -> str:
+            with urlopen(f"http://127.0.0.1:{self.port}/{page}", timeout=HANG_S) as response:
+                return response.read().decode()
+
+        with ThreadPoolExecutor() as pool:
+            return list(pool.map(read, range(count)))
+
+    def worker(self) -> int:
+        """Check the page that needs only the configuration, and return the process that served it."""
+        process, price = self.get("price")[0].split()
+        assert price == self.price, self.name
+        return int(process)
+
+    def browse(self, until: float) -> None:
+        while self.worker() and (left_s := until - time.monotonic()) > 0:
+            time.sleep(min(left_s, 20 if self.name == "celery" else 1))
+
+    def kill_worker(self) -> None:
+        if self.name == "recycled":  # its workers exit by themselves
+            for _ in range(45):
+                self.worker()
+            return
+        os.kill(worker := self.worker(), signal.SIGKILL)
+        self.wait("the worker is reaped", lambda: not Path(f"/proc/{worker}").exists())
+
+    def restart(self) -> None:
+        self.stop()
+        self.start()
+        if self.name != "celery":
+            self.wait("the server listens", lambda: fetch(f"http://127.0.0.1:{self.port}/price"))
+
+    def endure_outage(self, duration_s: float, rng: random.Random) -> None:
+        started, faults = time.monotonic(), [self.kill_worker, self.restart]
+        if duration_s and self.name != "celery":
+            faults.append(lambda: self.get("sell", 2))
+        times = sorted(started + rng.uniform(0, duration_s * 0.8) for _ in faults)
+        for at, fault in zip(times, rng.sample(faults, len(faults)), strict=True):
+            self.browse(at)
+            fault()
+        self.browse(started + duration_s)
+
     def sessions(self) -> int:
         return sum(each.name.startswith(f"lock {self.name}/") for each in self.kv.sessions())
 
@@ -174,18 +253,14 @@ class Server:
         self.wait("the job runs", lambda: self.kv.get(key))
         return int(self.kv.get(key).text)
 
-    def verify(self, price: str) -> None:
+    def verify(self) -> None:
         """Check that the job runs, the service is healthy, and both workers follow the configuration."""
 
         def both_sell() -> bool:
-            if self.name == "celery":
-                subprocess.run([self.python, "-c", SEND_TASKS], check=True, **self.options)
-            else:
-                with ThreadPoolExecutor() as pool:
-                    for response in pool.map(urlopen, [f"http://127.0.0.1:{self.port}"] * 2):
-                        response.close()
-            return [pair.text for pair in self.kv.list(f"{self.name}/sales/")].count(price) == 2
+            self.get("sell", 2)
+            return [pair.text for pair in self.kv.list(f"{self.name}/sales/")].count(price) >= 2
 
+        price = self.price = str(int(self.price) + 1)
         self.leader()
         self.wait("there are two candidates", lambda: self.sessions() == 2)
         self.kv.put(f"{self.name}/config/price", price)
@@ -203,15 +278,22 @@ class Server:
         before, leader = registered_at(), self.leader()
         os.kill(leader, signal.SIGTERM)
         self.wait("another worker leads", lambda: self.leader() != leader)
-        self.verify("2")
+        self.verify()
         assert registered_at() == before, f"{self.name} was deregistered"
 
-    def terminate(self) -> None:
+    def stop(self) -> None:
         os.killpg(self.process.pid, signal.SIGTERM)
         self.wait("the server exits", lambda: self.process.poll() is not None)
+
+    def terminate(self) -> None:
+        self.stop()
         log = f"{self.name}:\n{self.log.read_text()}"
         assert (self.statuses(), self.sessions()) == ([], 0), log
-        assert not re.search("Traceback|Exception ignored", log), log
+        assert not re.search("Traceback|Exception ignored|RuntimeError", log), log
+        lines = self.log.with_name("holders").read_text().splitlines()
+        samples = sorted((key, float(at), int(index)) for at, key, index in map(str.split, lines))
+        tokens = [(key, index) for key, _, index in samples]
+        assert tokens == sorted(tokens), f"{self.name}: two holders overlapped"
 
     def kill(self) -> None:
         with suppress(ProcessLookupError):
@@ -219,16 +301,35 @@ class Server:
         self.process.wait()
 
 
+@pytest.mark.soak
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
-def test_recipes_survive_a_worker_restart_an_outage_and_sigterm(
-    python: Path, tmp_path: Path
-) -> None:
-    with Cluster(tmp_path / "cluster") as cluster, ExitStack() as stack:
+def test_recipes_survive_a_random_sequence_of_faults(tmp_path: Path) -> None:
+    seed = int(os.environ.get("KVNODE_TEST_SEED", "0"))
+    faults = random.Random(seed).sample(["outage", "outage", "rolling restart", "new leader"], 4)
+    python = install(tmp_path, "django", "celery[redis]")
+    with Cluster(tmp_path / "cluster") as cluster:
+        endure(cluster, python, list(COMMANDS), faults, outage_s=120, ttl_s=15, seed=seed)
+
+
+@pytest.mark.integration
+def test_recipes_start_and_serve_during_an_outage(tmp_path: Path) -> None:
+    python, names = install(tmp_path), ["gevent-preload", "uvicorn"]
+    with Cluster(tmp_path / "cluster", size=1) as cluster:
+        endure(cluster, python, names, ["outage"], outage_s=0, ttl_s=4, seed=0)
+
+
+def endure(
+    cluster: Cluster, python: Path, names: Sequence[str], faults: Sequence[str], *,
+    outage_s: float, ttl_s: int, seed: int,
+) -> None:  # fmt: skip
+    with ExitStack() as stack:
         servers = []
-        for name, port in zip(COMMANDS, free_ports(len(COMMANDS)), strict=True):
+        for name, port in zip(names, free_ports(len(names)), strict=True):
             if name == "celery":
                 stack.enter_context(broker(port))
-            servers.append(server := Server(name, port, python, tmp_path / name, cluster))
+            servers.append(
+                server := Server(name, port, python, python.parents[2] / name, cluster, ttl_s)
+            )
             stack.callback(server.kill)
             server.leader()  # one at a time, because each has a time limit for starting its workers
 
@@ -238,17 +339,28 @@ def test_recipes_survive_a_worker_restart_an_outage_and_sigterm(
             if errors := [error for result in results if (error := result.exception())]:
                 raise ExceptionGroup("servers failed", errors)
 
-        on_all(lambda server: server.verify("1"))
-        on_all(Server.restart_leader)
-        for node in cluster.nodes:
-            node.kill()
-        time.sleep(OUTAGE_S)
-        for node in cluster.nodes:
-            node.start()
-        on_all(lambda server: server.verify("3"))
+        rngs = {name: random.Random(f"{seed} {name}") for name in names}
+        on_all(Server.verify)
+        for fault in faults:
+            if fault == "outage":
+                for node in cluster.nodes:
+                    node.kill()
+                on_all(lambda server: server.endure_outage(outage_s, rngs[server.name]))
+                for node in cluster.nodes:
+                    node.start()
+            elif fault == "rolling restart":
+                for node in cluster.nodes:
+                    node.stop()
+                    on_all(lambda server: server.browse(0))
+                    node.start()
+                    cluster.leader()
+            else:
+                on_all(Server.restart_leader)
+            on_all(Server.verify)
         on_all(Server.terminate)
 
 
+@pytest.mark.soak
 def test_workers_on_different_nodes_share_one_instance(tmp_path: Path) -> None:
     def nodes() -> list[str]:
         return [each.node for each in cluster.client.instances("web", passing=False)]
