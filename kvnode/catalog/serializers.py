@@ -8,7 +8,16 @@ from typing import Any, Final
 from kvnode.catalog.validation import effective_weights
 from kvnode.gocompat.go_text import format_duration
 from kvnode.store.catalog_reads import Instance
-from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Pairs, Service
+from kvnode.store.encoding.catalog import (
+    CRITICAL,
+    MEMBER_CHECK,
+    MEMBER_LOST,
+    Check,
+    CheckDefinition,
+    Node,
+    Pairs,
+    Service,
+)
 
 Json = dict[str, Any]
 
@@ -120,6 +129,16 @@ def instance_json(instance: Instance, datacenter: str) -> Json:
     }
 
 
+def as_reported(check: Check) -> Check:
+    """Return a check as health responses show it.
+
+    Clients such as Fabio know a dead host only by ``serfHealth``. The stored status stays passing for much
+    longer, because sessions depend on it.
+    """
+    is_lost = check.check_id == MEMBER_CHECK and check.is_local and check.output == MEMBER_LOST
+    return check._replace(status=CRITICAL) if is_lost else check
+
+
 def check_json(check: Check) -> Json:
     """Encode a check. As in Consul, only an agent's check has its schedule outside ``Definition``."""
     definition = check.definition
@@ -178,7 +197,7 @@ def health_json(instance: Instance, datacenter: str) -> Json:
     return {
         "Node": node_json(instance.node, datacenter),
         "Service": service_json(instance.service),
-        "Checks": [check_json(check) for check in instance.checks],
+        "Checks": [check_json(as_reported(check)) for check in instance.checks],
     }
 
 

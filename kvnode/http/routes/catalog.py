@@ -18,6 +18,7 @@ from kvnode.catalog.filter_fields import CHECK, HEALTH, INSTANCE, NODE, SERVICE,
 from kvnode.catalog.filters import Filter, parse_filter
 from kvnode.catalog.serializers import (
     Json,
+    as_reported,
     check_json,
     health_json,
     instance_json,
@@ -212,6 +213,7 @@ def _health_node(wanted: CatalogQuery) -> Selection:
 
 
 def _check_document(check: Check, wanted: CatalogQuery) -> Json | None:
+    check = as_reported(check)
     return check_json(check) if wanted.name in (_ANY_STATE, check.status) else None
 
 
@@ -226,7 +228,7 @@ def _health_state(wanted: CatalogQuery) -> Selection:
 
 
 def _health_state_by_meta(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
-    found = catalog.each_check()
+    found = (check and as_reported(check) for check in catalog.each_check())
     if wanted.name != _ANY_STATE:
         found = (check if check and check.status == wanted.name else None for check in found)
     return _checks(catalog, wanted, found)

@@ -9,7 +9,8 @@ A member that stops responding fails in two stages, both timed by the leader's c
 1. After ``node_unreachable_s`` it gets the critical check ``_node_unreachable``, which takes its services
    out of rotation. No session can be bound to that check, because it exists only while it is critical. A
    member that announced its shutdown gets more time, so a rolling restart changes no service's health. In a
-   StatefulSet it skips this stage, because its pod returns and its services run in other pods.
+   StatefulSet it skips this stage, because its pod returns and its services run in other pods. The output
+   of ``serfHealth`` changes too, which makes health responses show it as critical (``as_reported``).
 2. After ``node_failure_s``, ``serfHealth`` becomes critical. This timeout is long, and restarts with each
    new leader, because it invalidates the sessions created through that node. Their clients usually run
    elsewhere, and should not lose their locks when a node restarts or its pod moves.
@@ -41,6 +42,7 @@ from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     CRITICAL,
     MEMBER_CHECK,
+    MEMBER_LOST,
     PASSING,
     UNREACHABLE_CHECK,
     Check,
@@ -67,7 +69,6 @@ membership change.
 SWEEP_PAGE_SIZE: Final = 500
 """The number of catalog nodes scanned per round."""
 _ALIVE: Final = "Agent alive and reachable"
-_LOST: Final = "Agent not live or unreachable"
 
 
 class _Contact:
@@ -214,7 +215,12 @@ class Registrar:
             and self._node.store.level() >= Feature.UNREACHABLE_CHECK.level
         ):
             check = Check(
-                name, UNREACHABLE_CHECK, "Node Unreachable", CRITICAL, output=_LOST, is_local=True
+                name,
+                UNREACHABLE_CHECK,
+                "Node Unreachable",
+                CRITICAL,
+                output=MEMBER_LOST,
+                is_local=True,
             )
             self._propose(name, Register(name, checks=(check,)))
 
@@ -298,12 +304,20 @@ class Registrar:
             MEMBER_CHECK,
             "Serf Health Status",
             status,
-            output=_ALIVE if status == PASSING else _LOST,
+            output=_ALIVE
+            if status == PASSING and not self._is_suspected(name, catalog)
+            else MEMBER_LOST,
             is_local=True,
         )
         return Register(
             name, node, None if self._is_agent(members) else service, (check,), forced=True
         )
+
+    def _is_suspected(self, name: str, catalog: CatalogReader) -> bool:
+        """Whether a member is in the first stage of a failure, and has not recovered."""
+        contact = self._contacts.get(name)
+        is_silent = contact is not None and contact.heard_s < RECOVERY_S
+        return is_silent and catalog.check(name, UNREACHABLE_CHECK) is not None
 
     def _is_agent(self, members: list[Member]) -> bool:
         """Whether a name belongs to a read replica, which Consul's clients must not take for a server."""

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.catalog.serializers import as_reported
 from kvnode.feature_levels import LEVEL
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S, CheckTimers
 from kvnode.replica.clocks.deadlines import Deadlines
@@ -158,6 +159,12 @@ def test_new_leader_restarts_the_failure_timeout_of_a_member() -> None:
     cluster.until(lambda: status(new, "n4") == "critical", 10.0)
 
 
+def reported_status(machine: Machine, node: str) -> str:
+    check = machine.replica.store.catalog().check(node, "serfHealth")
+    assert check is not None
+    return as_reported(check).status
+
+
 def is_unreachable(machine: Machine, node: str) -> bool:
     return status(machine, node, UNREACHABLE_CHECK) == "critical"
 
@@ -177,8 +184,12 @@ def test_dead_member_is_unhealthy_within_seconds_and_keeps_its_sessions() -> Non
     assert not is_unreachable(leader, "n2")
     cluster.until(lambda: is_unreachable(leader, "n2"), 2.0)
     assert leader.replica.store.session(ONE) is not None
+    cluster.run(1.0)
+    assert (status(leader, "n2"), reported_status(leader, "n2")) == ("passing", "critical")
+    assert reported_status(leader, "n1") == "passing"
     assert submit(cluster, leader, session(TWO, "n2", "serfHealth")) is True
     cluster.machines[2].start()
+    cluster.until(lambda: reported_status(leader, "n2") == "passing", 3.0)
     cluster.until(lambda: not status(leader, "n2", UNREACHABLE_CHECK), 5.0)
     assert_consistent(cluster)
 
