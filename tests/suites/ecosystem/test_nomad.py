@@ -1,4 +1,4 @@
-"""A Nomad job that logs in to kvnode, renders a key, and registers a service with a gRPC check."""
+"""A Nomad job that logs in to kvnode, renders a key, and registers a service with two checks."""
 
 from __future__ import annotations
 
@@ -65,6 +65,14 @@ job "greeter" {
       port = "grpc"
       check {
         type     = "grpc"
+        interval = "1s"
+        timeout  = "5s"
+      }
+      check {
+        type     = "script"
+        task     = "server"
+        command  = "/bin/sh"
+        args     = ["-c", "echo scripted"]
         interval = "1s"
         timeout  = "5s"
       }
@@ -135,8 +143,9 @@ def test_nomad_deploys_and_scales_a_job_through_a_failover(testbed: Testbed) -> 
     nomad("POST", "jobs", {"Job": nomad("POST", "jobs/parse", {"JobHCL": job})})
     testbed.until(lambda: is_deployed(0))
     assert greetings() == ["hello"]
-    (check,) = testbed.api("GET", "/v1/health/checks/greeter")
-    assert (check["Type"], check["Status"]) == ("grpc", "passing")
+    checks = {one["Type"]: one for one in testbed.api("GET", "/v1/health/checks/greeter")}
+    assert [checks[kind]["Status"] for kind in ("grpc", "ttl")] == ["passing", "passing"]
+    assert checks["ttl"]["Output"] == "scripted\n"
     assert len(logins()) == 2, "the service and the task must each log in"
 
     testbed.kill_leader()
