@@ -57,6 +57,7 @@ from kvnode.agent.tasks.outage import OutageMonitor
 from kvnode.agent.tasks.recent_activity import RecentActivity
 from kvnode.agent.tasks.replica_log import ReplicaLog
 from kvnode.agent.tasks.report import report
+from kvnode.agent.tasks.saved_registrations import SavedRegistrations
 from kvnode.agent.tasks.security import Security
 from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
@@ -77,7 +78,7 @@ from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
 from kvnode.net.addresses import Address
 from kvnode.net.api_error import ApiError
-from kvnode.ports import Done, Hello, Recovered
+from kvnode.ports import Hello, Recovered
 from kvnode.process import systemd
 from kvnode.process.build_info import is_compiled
 from kvnode.process.logs import Logs
@@ -143,6 +144,7 @@ class Agent:
         self._stack = AsyncExitStack()
         """Stops the components in reverse order."""
         self._services: ConfiguredServices | None = None
+        self._registrations: SavedRegistrations | None = None
         self._process = process
         self._replica: Replica | None = None
         self._data_dir: DataDir | None = None
@@ -192,13 +194,15 @@ class Agent:
             await self._start_monitors(monitors)
             await self._keep_running(self._activity.run(replica, http.recorder), "activity")
             _start_scrubber(disk, replica)
-            await self._start_tasks(disk.data_dir, replica, api, ownership)
+            await self._start_registrations(disk.data_dir, replica, monitors.checks)
+            await self._start_tasks(replica, api, ownership)
             if self._observer is not None:
                 await self._keep_running(self._observer(replica, http.port), "observer")
             systemd.ready()
             self._started.set()
             await self._process.stop.wait()
             systemd.stopping()
+            await self._prepare_to_stop(replica)
             await self._shut_down(replica, http)
         _LOG.info("node_stopped")
         return 0
@@ -415,14 +419,25 @@ class Agent:
         self._stack.push_async_callback(monitors.checks.close)
         monitors.checks.start()
 
-    async def _start_tasks(
-        self, data_dir: DataDir, replica: Replica, api: ApiServer | None, ownership: Ownership
+    async def _start_registrations(
+        self, data_dir: DataDir, replica: Replica, checks: CheckRunner
     ) -> None:
-        config = self._config
-        self._services = services = ConfiguredServices(
-            replica, config.node_name, data_dir.path, self._definitions
-        )
+        config, name = self._config, self._config.node_name
+        scripts = checks.scripts if config.enable_local_script_checks else None
+        services = ConfiguredServices(replica, name, data_dir.path, self._definitions, scripts)
+        self._services = services
         await self._keep_running(services.run(), "configured services")
+        if (
+            not config.kubernetes_statefulset
+        ):  # a pod that returns after a scale-down has no clients
+            self._registrations = SavedRegistrations(replica, name, data_dir.path, services)
+            await self._keep_running(self._registrations.run(), "saved registrations")
+
+    async def _start_tasks(
+        self, replica: Replica, api: ApiServer | None, ownership: Ownership
+    ) -> None:
+        config, services = self._config, self._services
+        assert services is not None, "started before"
         if ownership.hosts:
             handover = Handover(replica, config.node_name, ownership, services.service_ids)
             await self._keep_running(handover.run(), "handover")
@@ -516,6 +531,18 @@ class Agent:
         else:
             _LOG.info("dns_served", port=dns.port, domain=config.dns_domain)
 
+    async def _prepare_to_stop(self, replica: Replica) -> None:
+        """Save the registrations, and apply ``leave_on_terminate``."""
+        if self._registrations is not None:
+            await self._registrations.save()
+        if not self._config.leave_on_terminate or not self._process.waits_for_majority:
+            return
+        if not replica.node.is_read_replica:
+            _LOG.warning("leave_on_terminate_ignored")
+            return
+        with suppress(KvnodeError):  # the leader then treats the node as failed
+            await self._leave(replica)
+
     async def _shut_down(self, replica: Replica, http: HttpServer) -> None:
         """Transfer leadership and complete the open requests, within the shutdown timeout."""
         _LOG.info("node_stopping", role=replica.status().role.value)
@@ -599,15 +626,13 @@ class Agent:
     async def _leave(self, replica: Replica) -> None:
         """Leave the cluster permanently, then stop, even if the client has disconnected meanwhile."""
 
-        def leave(done: Done[bool]) -> None:
-            def left(is_removed: bool | None, error: KvnodeError | None) -> None:
-                done(is_removed, error)
-                if error is None:
-                    self._process.stop.set()
+        async def leave() -> None:
+            if self._registrations is not None:
+                await self._registrations.save_latest()
+            await wait_for(replica.leave)
+            self._process.stop.set()
 
-            replica.leave(left)
-
-        await wait_for(leave)
+        await asyncio.shield(leave())
 
     def _on_corruption(self, error: CorruptLog) -> None:
         """Stop the node because the storage engine read corrupt data. Any thread may call this.

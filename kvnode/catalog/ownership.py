@@ -112,8 +112,9 @@ def reason_to_stay(service: Service | None, checks: Iterable[Check]) -> str:
     """Return why a registration depends on the node that receives it, or an empty string."""
     if service is not None and not service.address:
         return "it has no address"
-    if any(host in _LOCAL_HOSTS for check in checks for host in _probed_hosts(check)):
-        return "it probes localhost"
+    for check in checks:
+        if check.type == "script" or any(host in _LOCAL_HOSTS for host in _probed_hosts(check)):
+            return "it probes localhost"
     return ""
 
 

@@ -9,12 +9,11 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-SILENT_SWITCHES = frozenset({"disable-host-node-id", "rejoin", "enable-local-script-checks"})
+SILENT_SWITCHES = frozenset({"disable-host-node-id", "rejoin"})
 """Boolean flags that are ignored silently, because they make no difference in kvnode."""
 
 IGNORED_SWITCHES = frozenset(
     {
-        "enable-script-checks",
         "disable-keyring-file",
         "auto-reload-config",
         "syslog",
@@ -64,7 +63,6 @@ _SILENT_KEYS: Final[dict[str, Any]] = {
     "disable_update_check": _ANY,
     "disable_host_node_id": _ANY,
     "skip_leave_on_interrupt": True,
-    "leave_on_terminate": False,
     "rejoin_after_leave": _ANY,
     "enable_debug": False,
     "dns_config.use_cache": _ANY,  # every node has the full state

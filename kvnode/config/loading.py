@@ -259,6 +259,8 @@ def _with_implied_defaults(given: Mapping[str, Any]) -> Config:
         values["bootstrap_expect"] = 1
     if not values.get("server", True) and not values.get("bootstrap_expect"):
         values.setdefault("read_replica", True)
+    if values.get("enable_script_checks"):
+        values.setdefault("enable_local_script_checks", True)
     if values.get("tls_verify_clients"):
         # DNS has no client certificates, so it would expose the catalog to any client.
         values.setdefault("dns_port", -1)

@@ -118,6 +118,17 @@ class Config:
         form="path",
         consul_json=("pid_file",),
     )
+    enable_local_script_checks: bool = _node(
+        False,
+        "Run the script checks of this node's configuration files, as the node's user.",
+        consul_json=("enable_local_script_checks",),
+    )
+    enable_script_checks: bool = _node(
+        False,
+        "The default of --enable-local-script-checks. Unlike in Consul, the API still rejects "
+        "script checks.",
+        consul_json=("enable_script_checks",),
+    )
 
     bind: str = _network(
         "0.0.0.0",
@@ -315,6 +326,12 @@ class Config:
         "with Consul's flags or files, a new node without this setting is an agent, unless it has "
         "the name of a voter.",
         consul_json=("server",),
+    )
+    leave_on_terminate: bool = _cluster(
+        False,
+        "On SIGTERM, a read replica leaves the cluster, which releases its locks and removes its "
+        "services until it starts again. A server ignores this.",
+        consul_json=("leave_on_terminate",),
     )
     read_replica_grace_s: float = _cluster(
         3600.0,
@@ -821,7 +838,7 @@ class Config:
     )
     node_failure_s: float = _timing(
         60.0,
-        "Time without contact with the leader after which a member's serfHealth check becomes "
+        "Time without contact with the leader after which a member's stored serfHealth check becomes "
         "critical, which invalidates the sessions that depend on it. Set it longer than a restart "
         "takes.",
         unit="s",

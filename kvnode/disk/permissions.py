@@ -13,7 +13,7 @@ import stat
 from kvnode.disk.identity import DATA_NAMES
 from kvnode.disk.quarantine import QUARANTINE_PREFIX
 
-_NAMES = (*DATA_NAMES, "spool", "acl-tokens.json", "configured-services.json")
+_NAMES = (*DATA_NAMES, "spool", "acl-tokens.json", "configured-services.json", "registrations")
 
 
 def restrict_access(directory: str) -> list[str]:

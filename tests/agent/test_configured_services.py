@@ -199,7 +199,7 @@ EMBEDDED = 'service { name = "db" check { id = "c" status = "passing" %s } }'
 @pytest.mark.parametrize(
     ("text", "fields", "reason", "after_edit"),
     [
-        (SEPARATE, 'args = ["true"]', "script checks are not supported", "critical"),
+        (SEPARATE, 'args = ["true"]', "script checks are disabled", "critical"),
         (EMBEDDED, 'args = ["true"] docker_container_id = "a"', "Docker checks", "critical"),
         (SEPARATE, 'tcp = "127.0.0.1:9"', "Interval must be > 0", "passing"),
     ],

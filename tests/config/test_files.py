@@ -135,9 +135,9 @@ def test_keys_that_match_kvnodes_behaviour_are_ignored_silently(tmp_path: Path) 
         "tls_min_version": "tls12",
     }  # fmt: skip
     assert settings_of(members, tmp_path)[1] == {}
-    members |= {"leave_on_terminate": True, "ports": {"grpc": 53}}
+    members |= {"enable_debug": True, "ports": {"grpc": 53}}
     noted = settings_of(members, tmp_path)[1]
-    assert {"leave_on_terminate", "ports.grpc"} <= set(noted)
+    assert {"enable_debug", "ports.grpc"} <= set(noted)
 
 
 @pytest.mark.parametrize(

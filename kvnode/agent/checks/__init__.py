@@ -3,6 +3,7 @@
 - ``runner`` schedules the checks, and ``slots`` limits the number of concurrent probes.
 - ``assignment`` selects this node's share of the cluster's checks.
 - ``prober`` runs one probe. ``http`` and ``http2`` implement the protocols, on top of ``dialer``.
+- ``scripts`` runs the programs that this node's configuration files name.
 - ``alias`` evaluates checks that follow another service or node.
 - ``results`` applies a check's thresholds, and ``recorder`` writes the results to the catalog.
 """

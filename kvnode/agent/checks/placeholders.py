@@ -16,28 +16,24 @@ from kvnode.store.encoding.catalog import Check, CheckDefinition
 
 TYPE: Final = "invalid"
 """The type of a placeholder. It is neither probed nor updated through the API."""
+_OTHER_TYPE: Final = "use a script, HTTP, TCP or gRPC check"
 _UNSUPPORTED: Final = {
-    "dockercontainerid": "Docker",
-    "osservice": "OS service",
-    **dict.fromkeys(("script", "scriptargs", "args"), "script"),
+    "dockercontainerid": f"Docker checks are not supported; {_OTHER_TYPE}",
+    "osservice": f"OS service checks are not supported; {_OTHER_TYPE}",
+    "script": "the field script is not supported; give the program and its arguments in args",
+    **dict.fromkeys(
+        ("scriptargs", "args"), "script checks are disabled; set enable_local_script_checks"
+    ),
 }
 _MARK: Final = "\0placeholder:"
-"""Precedes the reason in the notes of a check, from ``_stub`` until ``_from_stub``."""
+"""Precedes the reason in the notes of a check, from ``stub`` until ``_from_stub``."""
 
 Build = Callable[[Definition], Register]
 
 
 def replace_unsupported(definition: Definition, build: Build) -> Register:
     """Build the command of a definition, with a placeholder for each check of an unsupported type."""
-    body = definition.body
-    if definition.kind == "check":
-        body = _stub_if_unsupported(body)
-    elif isinstance(body, dict):
-        body = {
-            name: _stub_if_unsupported(value) if name.lower() in ("check", "checks") else value
-            for name, value in body.items()
-        }
-    command = build(definition._replace(body=body))
+    command = build(map_checks(definition, _stub_if_unsupported))
     return command._replace(checks=tuple(map(_from_stub, command.checks)))
 
 
@@ -50,7 +46,7 @@ def replace_invalid(definition: Definition, reason: str) -> Definition | None:
     if definition.kind != "check" or not fields.get("serviceid"):
         return None
     name = fields.get("name") or f"Service '{fields['serviceid']}' check"
-    return definition._replace(body=_stub(fields | {"name": name}, reason))
+    return definition._replace(body=stub(fields | {"name": name}, reason))
 
 
 def placeholders_in(command: Register) -> tuple[Check, ...]:
@@ -62,18 +58,32 @@ def _fields(body: Any) -> dict[str, Any]:
     return {normalize_name(k): v for k, v in body.items()} if isinstance(body, dict) else {}
 
 
-def _stub_if_unsupported(body: Any) -> Any:
-    if isinstance(body, list):
-        return [_stub_if_unsupported(item) for item in body]
-    fields = _fields(body)
-    for field, kind in _UNSUPPORTED.items():
-        if fields.get(field):
-            advice = "use an HTTP, TCP or gRPC check, or update a TTL check from the script"
-            return _stub(fields, f"{kind} checks are not supported; {advice}")
-    return body
+def map_checks(
+    definition: Definition, change: Callable[[dict[str, Any]], dict[str, Any] | None]
+) -> Definition:
+    """Replace each check of a definition. ``change`` gets its normalized fields, and may return None."""
+
+    def replace(body: Any) -> Any:
+        if isinstance(body, list):
+            return [replace(item) for item in body]
+        return change(_fields(body)) or body
+
+    body = definition.body
+    if definition.kind == "check":
+        body = replace(body)
+    elif isinstance(body, dict):
+        body = {
+            name: replace(value) if name.lower() in ("check", "checks") else value
+            for name, value in body.items()
+        }
+    return definition._replace(body=body)
 
 
-def _stub(fields: dict[str, Any], reason: str) -> dict[str, Any]:
+def _stub_if_unsupported(fields: dict[str, Any]) -> dict[str, Any] | None:
+    return next((stub(fields, why) for name, why in _UNSUPPORTED.items() if fields.get(name)), None)
+
+
+def stub(fields: dict[str, Any], reason: str) -> dict[str, Any]:
     """Return a valid check, so that the parser gives it the ID and name that the original would have."""
     identity = {name: fields.get(name) for name in ("id", "checkid", "name", "serviceid")}
     return identity | {"ttl": "1s", "notes": _MARK + truncate_output(reason)}

@@ -1,4 +1,4 @@
-"""Runs one probe of an HTTP, TCP, UDP, gRPC or HTTP/2 ping check."""
+"""Runs one probe of an HTTP, TCP, UDP, gRPC, HTTP/2 ping or script check."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from typing import Final
 from kvnode.agent.checks import http
 from kvnode.agent.checks.dialer import Dialer, parse_target, pending_target, timeout_s
 from kvnode.agent.checks.results import ProbeResult
+from kvnode.agent.checks.scripts import Scripts
 from kvnode.catalog.definitions import OUTPUT_MAX
 from kvnode.catalog.local_health import probe_key
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
@@ -37,6 +38,8 @@ def describe(check: Check) -> str:
             return f"gRPC check {definition.grpc}"
         case "h2ping":
             return f"HTTP2 ping {definition.h2ping}"
+        case "script":
+            return "Script"
         case _:
             return f"TCP{'+TLS' if definition.tcp_use_tls else ''} connect {definition.tcp}"
 
@@ -70,6 +73,7 @@ class Prober:
     """Probes the targets of checks. Each probe uses a new connection."""
 
     def __init__(self) -> None:
+        self.scripts = Scripts()
         self._dialer = Dialer()
         self._http_probes: dict[str, http.HttpProbe] = {}
         self._has_http2 = False
@@ -81,6 +85,8 @@ class Prober:
 
     async def probe(self, check: Check) -> ProbeResult:
         """Run a check once, within its timeout. A failure is returned as a critical result."""
+        if check.type == "script":
+            return await self.scripts.run(check)
         if check.type in ("grpc", "h2ping") and not self._has_http2:
             # The import would block the event loop for tens of milliseconds.
             await asyncio.to_thread(importlib.import_module, "kvnode.agent.checks.http2")

@@ -72,6 +72,7 @@ class CheckRunner(Collector):
 
     Attributes:
         local: The results that are newer than the catalog.
+        scripts: The commands of the script checks.
     """
 
     def __init__(self, replica: ReplicaFacade, node: str, probes_max: int) -> None:
@@ -80,6 +81,7 @@ class CheckRunner(Collector):
         self._node = node
         self.local = LocalHealth()
         self._prober = Prober()
+        self.scripts = self._prober.scripts
         self._slots = slots.ProbeSlots(probes_max)
         self._recorder = ResultRecorder(replica, self.local)
         self._aliases = AliasEvaluator(node, self.local)
@@ -236,7 +238,7 @@ class CheckRunner(Collector):
 
 
 def _is_run(check: Check) -> bool:
-    return check.is_local and (check.type in PROBED_TYPES or check.type == "alias")
+    return check.is_local and (check.type in PROBED_TYPES or check.type in ("alias", "script"))
 
 
 def _interval_s(check: Check) -> float:

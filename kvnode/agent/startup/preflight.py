@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from kvnode.agent.checks.placeholders import placeholders_in
+from kvnode.agent.checks.scripts import Scripts
 from kvnode.agent.settings import peer_address
 from kvnode.agent.tasks.configured_services import registration_of
 from kvnode.agent.tasks.security import read_secrets, tls_files
@@ -30,9 +31,10 @@ def value_problems(loaded: LoadedConfig) -> list[str]:
             parse_retry_join([address], config.peer_port)
         except BadRequest as error:
             findings.errors.append(str(error))
+    scripts = Scripts() if config.enable_local_script_checks else None
     for definition in loaded.definitions:
         try:
-            command = registration_of(definition, "node")
+            command = registration_of(definition, "node", scripts)
         except (BadRequest, TypeError, ValueError) as error:
             findings.errors.append(f"invalid {definition.kind} in {definition.where}: {error}")
             continue

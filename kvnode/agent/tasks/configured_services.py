@@ -17,6 +17,7 @@ from typing import Any, Final
 import structlog
 
 from kvnode.agent.checks import placeholders
+from kvnode.agent.checks.scripts import Scripts
 from kvnode.catalog import definitions as bodies
 from kvnode.config import Definition
 from kvnode.disk.atomic_file import write_atomically
@@ -49,8 +50,11 @@ class ConfiguredServices:
         node: str,
         directory: str,
         definitions: Sequence[Definition],
+        scripts: Scripts | None = None,
     ) -> None:
-        """``directory`` is the node's data directory."""
+        """``directory`` is the node's data directory. Without ``scripts``, script checks are disabled."""
+        self._scripts = scripts
+        self._configured: set[Named] = set()
         self._replica = replica
         self._node = node
         self._directory = directory
@@ -76,6 +80,10 @@ class ConfiguredServices:
         """Return the IDs of the configured services."""
         return {str(_name_of(each)) for each in self._definitions if each.kind == "service"}
 
+    def is_configured(self, kind: str, row_id: str) -> bool:
+        """Whether a ``service`` or ``check`` comes from a file, even one that no longer defines it."""
+        return (kind, _folded(row_id)) in self._configured
+
     async def wait(self, timeout_s: float) -> list[str]:
         """Wait until this node's catalog reflects the definitions. Return the reasons why it does not."""
         try:
@@ -95,7 +103,9 @@ class ConfiguredServices:
             self._rejections.clear()
             waiting = list(self._valid_definitions())
             named = _ids_of(waiting)
+            self._configured |= named
             owned = await asyncio.to_thread(self._read_configured_ids)
+            self._configured = named | owned
             while not self._changed.is_set():
                 delay = ""
                 try:
@@ -165,6 +175,7 @@ class ConfiguredServices:
             )
             await wait_for(partial(self._replica.write_internal, removal))
             owned.remove((kind, row_id))
+            self._configured.discard((kind, row_id))
         await asyncio.to_thread(self._write_configured_ids, owned | _ids_of(waiting))
         await catch_up(self._replica)  # a follower can apply a write after its acknowledgement
         if level_error is not None:
@@ -195,7 +206,7 @@ class ConfiguredServices:
         self._substitutes.clear()
         for definition in sorted(self._definitions, key=lambda one: one.kind != "service"):
             try:
-                command = registration_of(definition, self._node)
+                command = registration_of(definition, self._node, self._scripts)
             except (BadRequest, TypeError, ValueError) as error:
                 self._reject(definition, str(error))
                 if substitute := placeholders.replace_invalid(definition, str(error)):
@@ -236,13 +247,16 @@ class ConfiguredServices:
         write_atomically(OsFileSystem(), self._directory, FILE, data)
 
 
-def registration_of(definition: Definition, node: str) -> Register:
+def registration_of(definition: Definition, node: str, scripts: Scripts | None = None) -> Register:
     """Return the validated command that registers a definition on a node.
+
+    ``scripts`` receives the commands of script checks. Without it, they become placeholders.
 
     Raises:
         BadRequest, TypeError, ValueError: The definition is invalid.
     """
-    return placeholders.replace_unsupported(definition, partial(_parse, node=node))
+    build = partial(placeholders.replace_unsupported, build=partial(_parse, node=node))
+    return build(definition) if scripts is None else scripts.parse(definition, build)
 
 
 def _parse(definition: Definition, node: str) -> Register:

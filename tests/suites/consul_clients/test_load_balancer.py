@@ -273,10 +273,7 @@ async def test_applications_outlive_every_node(tmp_path, acls):
         await applications.verify()
 
         async def has_failed():
-            checks = await operate("GET", f"/v1/health/node/{leader.name}")
-            return any(
-                one["CheckID"] == "serfHealth" and one["Status"] == "critical" for one in checks
-            )
+            return any(event["member"] == leader.name for event in cluster.events("member_lost"))
 
         await cluster.until(has_failed, "the killed node is declared dead")
         await applications.verify()

@@ -1,0 +1,212 @@
+"""Keeps a copy of the services and checks that clients registered on this node, to restore after a removal.
+
+The leader deregisters a member that has left, or was down for too long. When that node starts again, it joins
+as a new member with an empty store. Consul's agents keep their registrations in files, so applications
+expect them to return. While the node remains a member, the catalog alone counts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import zlib
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgpack
+import structlog
+
+from kvnode.agent.tasks.configured_services import ConfiguredServices
+from kvnode.catalog.ownership import placed_on
+from kvnode.disk.atomic_file import write_atomically
+from kvnode.disk.files import OsFileSystem
+from kvnode.errors import BadRequest, CorruptLog, KvnodeError
+from kvnode.replica import codec
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.futures import catch_up, wait_for
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.catalog import Register
+from kvnode.store.encoding.catalog import (
+    CHECK_INDEX,
+    CRITICAL,
+    MEMBER_SERVICE,
+    SERVICE_INDEX,
+    Check,
+    fold,
+    is_membership_check,
+)
+from kvnode.store.results import Refused
+
+_LOG: Final = structlog.get_logger("kvnode.agent")
+
+FILE: Final = "registrations"
+POLL_S: Final = 0.25
+SAVE_INTERVAL_S: Final = 1.0
+REST_PER_ROW_S: Final = 0.005
+"""Lengthens the interval for many registrations, because any change in the cluster rereads them."""
+CATCH_UP_S: Final = 1.0
+_ROWS_PER_ITERATION: Final = 100
+
+
+class _Saved(NamedTuple):
+    """The content of the file."""
+
+    node_id: str
+    create_index: int
+    """The index of this node's catalog entry. Another one shows that it was deregistered in between."""
+    commands: list[bytes]
+    """Encoded ``Register`` commands."""
+
+
+class SavedRegistrations:
+    """Saves and restores the registrations of one node, except those of its configuration files."""
+
+    def __init__(
+        self, replica: ReplicaFacade, node: str, directory: str, configured: ConfiguredServices
+    ) -> None:
+        self._replica = replica
+        self._node = node
+        self._directory = directory
+        self._configured = configured
+        self._saved = _Saved("", 0, [])
+        self._may_save = False
+        """False until the file has been read, and restored if necessary."""
+        self._index = -1
+        """The index of the catalog at the last save."""
+        self._rows = 0
+        self._lock = asyncio.Lock()
+
+    async def run(self) -> None:
+        """Restore the registrations of an earlier identity, and then save each change until cancelled."""
+        self._saved, commands = await asyncio.to_thread(self._read)
+        while commands and self._saved.node_id != self._replica.status().node_id:
+            with suppress(KvnodeError):  # there is no leader
+                if self._create_index(self._replica.store.catalog()):
+                    await self._restore(commands)
+                    break
+            await asyncio.sleep(POLL_S)
+        self._may_save = True
+        while True:
+            await self.save()
+            await asyncio.sleep(SAVE_INTERVAL_S + REST_PER_ROW_S * self._rows)
+
+    async def save_latest(self) -> None:
+        """Like ``save``, but first wait briefly for the writes that this node has not applied yet."""
+        with suppress(KvnodeError, TimeoutError):
+            async with asyncio.timeout(CATCH_UP_S):
+                await catch_up(self._replica)
+        await self.save()
+
+    async def save(self) -> None:
+        """Update the file, unless the local store is still behind the state at which the node started."""
+        status = self._replica.status()
+        if not self._may_save or not 0 < status.catch_up_index <= status.applied_index:
+            return
+        async with self._lock:
+            with suppress(KvnodeError):  # the log reports a full or failed volume
+                with closing(self._replica.store.view()) as view:
+                    catalog = view.catalog()
+                    index, created = (
+                        catalog.index(SERVICE_INDEX, CHECK_INDEX),
+                        self._create_index(catalog),
+                    )
+                    if index == self._index or not created:
+                        return
+                    latest = _Saved(status.node_id, created, await self._encode(catalog))
+                if latest != self._saved and (latest.commands or self._saved.commands):
+                    await asyncio.to_thread(self._write, latest)
+                self._saved, self._index = latest, index
+
+    def _create_index(self, catalog: CatalogReader) -> int:
+        """Return the index of this node's catalog entry, or 0 unless the entry has this node's ID."""
+        node = catalog.node(self._node)
+        is_own = node is not None and node.node_id == self._replica.status().node_id
+        return node.create_index if node is not None and is_own else 0
+
+    async def _encode(self, catalog: CatalogReader) -> list[bytes]:
+        encoded, self._rows = [], 0
+        for command in self._registrations(catalog):
+            if command is not None:
+                encoded.append(codec.encode(command))
+            self._rows += 1
+            if self._rows % _ROWS_PER_ITERATION == 0:
+                await asyncio.sleep(0)
+        return encoded
+
+    def _registrations(self, catalog: CatalogReader) -> Iterator[Register | None]:
+        """Yield each service with its checks, then the other checks, and None for each further row."""
+        node, is_configured = self._node, self._configured.is_configured
+        checks: dict[bytes, list[Check]] = {}
+        for check in catalog.each_check(node):
+            yield None
+            if check is None or not check.is_local or is_membership_check(check.check_id):
+                continue
+            if not is_configured("check", check.check_id):
+                # A result would be outdated after a restore, and would rewrite the file with each change.
+                check = check._replace(status=CRITICAL, output="", create_index=0, modify_index=0)
+                checks.setdefault(fold(check.service_id), []).append(check)
+        for service in catalog.each_service(node):
+            yield None
+            if service is None or service.service_id == MEMBER_SERVICE:
+                continue
+            if not is_configured("service", service.service_id):
+                own = tuple(checks.pop(fold(service.service_id), ()))
+                yield Register(node, None, service._replace(create_index=0, modify_index=0), own)
+        for others in checks.values():
+            yield from (Register(node, checks=(check,)) for check in others)
+
+    async def _restore(self, commands: list[Register]) -> None:
+        await self._configured.wait(CATCH_UP_S)  # a saved check may belong to a configured service
+        await catch_up(self._replica)
+        if self._create_index(self._replica.store.catalog()) == self._saved.create_index:
+            return
+        count = 0
+        for command in commands:
+            if self._is_superseded(command):
+                continue
+            try:
+                result = await wait_for(partial(self._replica.write_internal, command))
+                is_refused = isinstance(result.value, Refused)
+                problem = result.value.key.decode("utf-8", "replace") if is_refused else ""
+            except BadRequest as error:
+                problem = str(error)
+            if problem:
+                name = command.service.service_id if command.service else command.checks[0].check_id
+                _LOG.warning("registration_not_restored", name=name, reason=problem)
+            count += not problem
+        await catch_up(self._replica)
+        _LOG.info("registrations_restored", count=count)
+
+    def _is_superseded(self, command: Register) -> bool:
+        """Whether a client has registered the ID again, on this node or through the cluster's address."""
+        catalog, service = self._replica.store.catalog(), command.service
+        if service is None:
+            return catalog.check(self._node, command.checks[0].check_id) is not None
+        return bool(catalog.service(self._node, service.service_id) or catalog.claimed_by(service))
+
+    def _read(self) -> tuple[_Saved, list[Register]]:
+        path = Path(self._directory, FILE)
+        try:
+            content = path.read_bytes()
+            if content[:4] != _checksum(content[4:]):
+                raise CorruptLog("the checksum does not match")
+            saved = _Saved(*msgpack.unpackb(content[4:]))
+            decoded = [codec.decode(each) for each in saved.commands]
+        except FileNotFoundError:
+            return self._saved, []
+        except (OSError, TypeError, ValueError, KvnodeError) as error:
+            _LOG.warning("registration_not_restored", name=str(path), reason=str(error))
+            return self._saved._replace(commands=[b""]), []  # the next save replaces the file
+        return saved, [
+            placed_on(self._node, each) for each in decoded if isinstance(each, Register)
+        ]
+
+    def _write(self, saved: _Saved) -> None:
+        content = msgpack.packb(saved)
+        write_atomically(OsFileSystem(), self._directory, FILE, _checksum(content) + content)
+
+
+def _checksum(content: bytes) -> bytes:
+    return zlib.crc32(content).to_bytes(4)
