@@ -95,6 +95,20 @@ def test_no_bare_except() -> None:
     assert found(r"^\s*except\s*:", MODULES) == []
 
 
+def test_peer_methods_are_called_by_their_declarations() -> None:
+    """A name in a string would not follow a change of its ``PeerMethod``."""
+    calls = [
+        f"{name(path)}:{node.lineno}"
+        for path in MODULES
+        if PACKAGE / "replica" in path.parents
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.Call)
+        and getattr(node.func, "attr", "").lstrip("_") in ("request", "request_address", "query")
+        and any(isinstance(getattr(each, "value", None), str) for each in node.args[:2])
+    ]
+    assert calls == []
+
+
 def test_the_tests_mirror_the_package() -> None:
     """Each package has a folder ``tests/<package>/``."""
     packages = {path.parent for path in MODULES} - {PACKAGE}

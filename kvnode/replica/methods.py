@@ -129,3 +129,7 @@ def _record_parser(kind: Any) -> Parser:
 
 def _whole(items: tuple[Any, ...]) -> Any:
     return MALFORMED if MALFORMED in items else items
+
+
+POD: Final = PeerMethod("pod", Audience.OTHER_CLUSTERS)
+"""Its handler is in ``pods``, which ``membership`` calls but cannot import."""

@@ -22,9 +22,10 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView, ServerHealth
 from kvnode.replica.membership.operation.addresses import AddressBook
-from kvnode.replica.membership.operation.autopilot import decode_health
-from kvnode.replica.methods import Audience, PeerMethod
+from kvnode.replica.membership.operation.autopilot import HEALTH, decode_health
+from kvnode.replica.methods import POD, Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+from kvnode.replica.state.digest_check import DIGEST
 from kvnode.wire_limits import ADDRESSES_MAX
 
 QUERY_TIMEOUT_S = 1.0
@@ -38,7 +39,6 @@ UNREACHABLE = PodStatus(
     applied_index=0, lag=0, keys=0, digest_index=0, digest="",
 )  # fmt: skip
 
-POD: Final = PeerMethod("pod", Audience.OTHER_CLUSTERS)
 REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, feature=Feature.POD_REPORTS)
 VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, feature=Feature.POD_VALUES)
 
@@ -139,7 +139,7 @@ def _query_leader(node: NodeContext, done: Callable[[Iterable[ServerHealth]], No
     if leader is None or node.is_leader:
         done(())
     else:
-        node.transport.request(leader, "health", None, QUERY_TIMEOUT_S, on_response)
+        node.transport.request(leader, HEALTH.name, None, QUERY_TIMEOUT_S, on_response)
 
 
 def _with_contact(
@@ -263,7 +263,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
             continue
         node.transport.request_address(
             row.address,
-            "digest",
+            DIGEST.name,
             common,
             QUERY_TIMEOUT_S,
             partial(on_digest, row.address),

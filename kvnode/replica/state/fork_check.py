@@ -25,6 +25,7 @@ from kvnode.raft.messages import AppendEntries, Heartbeat, Message
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.intake import READ_INDEX
 
 RETRY_S: Final = 0.5
 """The interval between queries to a peer that could not decide yet. The leader is queried on every tick."""
@@ -203,7 +204,7 @@ class ForkCheck:
         if verdict is True and peer not in self.forked:
             self._accept(peer)
         elif node.raft.leader_id in (peer, None):
-            self._request(check, "read_index", None)  # succeeds only on a leader with a quorum
+            self._request(check, READ_INDEX.name, None)  # succeeds only on a leader with a quorum
 
     def _on_read_index(self, check: _Check, index: int) -> None:
         hello, committed = check.hello, check.entry.position

@@ -11,16 +11,14 @@ reclaiming space, so those of non-voters end, and start over later, when writes 
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
-from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.replica.state.snapshot_space import OFFER_SNAPSHOT
+from kvnode.replica.state.snapshot_space import OFFER_SNAPSHOT, REQUEST_SNAPSHOT, Awaited
 from kvnode.space.volume import Volume
 from kvnode.store.snapshot import Dump
 
@@ -31,19 +29,6 @@ _OUTRANKED_PAUSE_S: Final = 2.0
 """The interval between chunks while a more important stream runs. It is far below the stall timeout."""
 _PAUSE_FACTOR_MAX: Final = 32
 """The pause doubles with each stream that fails midway, up to this multiple of ``snapshot_pause_s``."""
-
-
-class _Awaited(NamedTuple):
-    """The requester's term, and the position that the snapshot must reach."""
-
-    term: int
-    last_index: Index
-    last_term: Term
-
-
-REQUEST_SNAPSHOT: Final = PeerMethod(
-    "request_snapshot", Audience.MEMBERS, _Awaited, feature=Feature.SNAPSHOT_OFFERS
-)
 
 
 class SnapshotSender:
@@ -122,7 +107,7 @@ class SnapshotSender:
         }
         return min((index for index, _ in self._holds.values()), default=None)
 
-    def serve_request(self, sender: Hello, awaited: _Awaited, done: Done[Any]) -> None:
+    def serve_request(self, sender: Hello, awaited: Awaited, done: Done[Any]) -> None:
         """Handle the request of a follower that has discarded its state, and so cannot use entries."""
         node = self._node
         if awaited.term == node.raft.term:

@@ -40,6 +40,19 @@ OFFER_SNAPSHOT: Final = PeerMethod(
 )
 
 
+class Awaited(NamedTuple):
+    """The requester's term, and the position that the snapshot must reach."""
+
+    term: int
+    last_index: Index
+    last_term: Term
+
+
+REQUEST_SNAPSHOT: Final = PeerMethod(
+    "request_snapshot", Audience.MEMBERS, Awaited, feature=Feature.SNAPSHOT_OFFERS
+)
+
+
 class SnapshotSpace:
     """Responds to offers, and requests a snapshot for as long as this node has no state."""
 
@@ -174,5 +187,5 @@ class SnapshotSpace:
             return
         payload = [node.raft.term, *self.awaited.last]
         node.transport.request(
-            leader, "request_snapshot", payload, _REQUEST_TIMEOUT_S, lambda _value, _error: None
+            leader, REQUEST_SNAPSHOT.name, payload, _REQUEST_TIMEOUT_S, lambda _value, _error: None
         )

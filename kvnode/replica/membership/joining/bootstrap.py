@@ -12,9 +12,11 @@ from typing import Any, Final, NamedTuple
 from kvnode.ports import Hello
 from kvnode.raft.types import Entry, EntryKind, Index, Member, Membership, NodeId, Term
 from kvnode.replica.codec import encode
+from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.store.commands.cluster import RaiseLevel
 
 FIRST_TERM: Final = Term(1)
+WHO: Final = PeerMethod("who", Audience.NEWCOMERS)
 NEIGHBORS_MAX: Final = 1024
 """The most callers that a node remembers, and the most nodes that it finds through others."""
 

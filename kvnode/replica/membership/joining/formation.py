@@ -25,7 +25,9 @@ from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member
 from kvnode.replica.lifecycle import Event
+from kvnode.replica.membership.joining.admission import JOIN
 from kvnode.replica.membership.joining.bootstrap import (
+    WHO,
     Pledge,
     WhoResponse,
     cluster_id_of,
@@ -328,7 +330,7 @@ class Formation:
                 return
             payload = join_request(node, read_replica=read_replica)
             timeout = node.settings.leader_wait_s + QUERY_TIMEOUT_S
-            node.transport.request_address(hello.address, "join", payload, timeout, on_response)
+            node.transport.request_address(hello.address, JOIN.name, payload, timeout, on_response)
 
         choose_role(node, hello, request)
 

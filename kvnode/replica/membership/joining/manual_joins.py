@@ -7,6 +7,7 @@ from typing import Any, Final
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.net.addresses import parse_address, peer_address_for_serf
 from kvnode.ports import Done, Hello
+from kvnode.replica.membership.joining.bootstrap import WHO
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
@@ -78,4 +79,4 @@ class ManualJoins:
                 )
             done(hello.name, None)
 
-        transport.request_address(address, "who", None, QUERY_TIMEOUT_S, on_response)
+        transport.request_address(address, WHO.name, None, QUERY_TIMEOUT_S, on_response)

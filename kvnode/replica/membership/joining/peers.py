@@ -8,6 +8,7 @@ from typing import Any, Final
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
+from kvnode.replica.membership.joining.admission import JOIN
 from kvnode.replica.membership.joining.bootstrap import Pledge
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod, array_of
@@ -80,7 +81,7 @@ class PeerFinder:
         payload = join_request(node, read_replica=node.settings.read_replica)
         timeout = node.settings.leader_wait_s
         node.transport.request_address(
-            address, "join", payload, timeout, lambda _value, _error: None
+            address, JOIN.name, payload, timeout, lambda _value, _error: None
         )
 
     def _pause(self) -> float:

@@ -21,7 +21,7 @@ from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.lag import LagMonitor
-from kvnode.replica.methods import Audience, PeerMethod
+from kvnode.replica.methods import POD, Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.use import is_tentative, is_used
 
@@ -159,7 +159,7 @@ class SecondClusterSearch:
         self._queried_at = {at: self._queried_at.get(at, float("-inf")) for at in addresses}
         for address in sorted(addresses, key=self._queried_at.__getitem__)[:QUERIES_MAX]:
             self._queried_at[address] = self._round_at
-            self._query(address, "pod", None, self._on_pod)
+            self._query(address, POD.name, None, self._on_pod)
         self._finish_step()
 
     def _unexplained_addresses(self) -> list[str]:

@@ -18,6 +18,7 @@ from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.intake import READ_INDEX
 
 CHECK_INTERVAL_S: Final = 3.0
 STUCK_CHECKS: Final = 4
@@ -120,7 +121,7 @@ class LagMonitor:
         leader = node.raft.leader_id
         if leader is not None and node.cluster_id:
             timeout_s = node.settings.read_index_timeout_s
-            node.transport.request(leader, "read_index", None, timeout_s, self._on_read_index)
+            node.transport.request(leader, READ_INDEX.name, None, timeout_s, self._on_read_index)
 
     def _on_read_index(self, index: Any, _error: KvnodeError | None) -> None:
         node = self._node

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import NodeId
+from kvnode.replica.methods import POD
 from kvnode.replica.node import NodeContext
 
 _QUERY_TIMEOUT_S: Final = 2.0
@@ -51,7 +52,7 @@ class LearnerProgress:
             if not candidate.has_applied and not candidate.is_queried:
                 candidate.is_queried = True
                 on_status = partial(_on_status, candidate)
-                self._node.transport.request(learner, "pod", None, _QUERY_TIMEOUT_S, on_status)
+                self._node.transport.request(learner, POD.name, None, _QUERY_TIMEOUT_S, on_status)
 
     def promotable(self, now: float, stable_s: float) -> list[NodeId]:
         """Return the learners that have applied the log, and have kept up for ``stable_s``."""
