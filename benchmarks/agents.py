@@ -67,7 +67,8 @@ class Agent:
         hello = Hello(
             PROTOCOL, "", NodeId(name), name, 1, "127.0.0.1:0", "", 0, runs, 0, 0, LEVEL, 0, __version__
         )  # fmt: skip
-        self._transport = TcpTransport(hello, handler=self)  # type: ignore[arg-type]  # no snapshots
+        self._transport = TcpTransport(hello)
+        self._transport.attach(self)  # type: ignore[arg-type]  # no snapshots
         self._servers: dict[NodeId, tuple[str, ...]] = {}
         self.commits: list[tuple[float, int]] = []
         """Time at which each commit index was received."""
@@ -137,8 +138,14 @@ class Agent:
     def on_unreachable(self, node_id: NodeId) -> None:
         self._raft.report_unreachable(node_id)
 
-    def accepts_cluster(self, _sender: Hello) -> bool:
+    def is_removed(self, node_id: NodeId) -> bool:
         return False
+
+    def is_rolled_back(self, hello: Hello) -> bool:
+        return False
+
+    def is_witness(self, node_id: str) -> bool:
+        return True
 
     def on_removed(self, cluster_id: str) -> None:
         raise HarnessError("an agent was removed")

@@ -352,12 +352,16 @@ class TransportHandler(Protocol):
         """Handle a failed connection to a member. Messages sent on it may have been lost."""
         ...
 
-    def accepts_cluster(self, sender: Hello) -> bool:
-        """Whether this node, which has no cluster yet, accepts Raft messages from the sender's cluster.
+    def is_removed(self, node_id: NodeId) -> bool:
+        """Whether an incarnation is barred from ever rejoining (RC-47). Must be cheap."""
+        ...
 
-        That can only be the cluster it has pledged itself to or asked to join (RC-55). Called only
-        while this node's ``cluster_id`` is empty and the sender's is not. Must be cheap.
-        """
+    def is_rolled_back(self, hello: Hello) -> bool:
+        """Whether a handshake comes from a node running on an old copy of its volume (RC-54)."""
+        ...
+
+    def is_witness(self, node_id: str) -> bool:
+        """Whether a node's report that this node was rolled back counts. The ID is empty if unknown."""
         ...
 
     def on_removed(self, cluster_id: str) -> None:
@@ -396,16 +400,12 @@ class TransportHandler(Protocol):
 class Transport(Protocol):
     """Sends to peers by node ID, and opens, maintains and reopens the connections."""
 
-    handler: TransportHandler | None
-    """Receives incoming events. Must be set before the first connection."""
     hello: Hello
     """This node's handshake. Assigning a new value also sends it on all open connections."""
-    is_removed: Callable[[NodeId], bool]
-    """Returns whether an incarnation is barred from ever rejoining (RC-47)."""
-    is_rolled_back: Callable[[Hello], bool]
-    """Returns whether a handshake comes from a node running on an old copy of its volume (RC-54)."""
-    is_witness: Callable[[str], bool]
-    """Returns whether a node's report that this node was rolled back counts. The ID is empty if unknown."""
+
+    def attach(self, handler: TransportHandler) -> None:
+        """Pass incoming events to ``handler``. Call this before the first connection."""
+        ...
 
     def set_peers(self, peers: Mapping[NodeId, tuple[str, ...]]) -> None:
         """Set the peers to stay connected to, each with its ``host:port`` addresses, best first.

@@ -408,7 +408,9 @@ class Agent:
             )
         )
         self._stack.push_async_callback(http.close)
-        replica.node.report = partial(report, replica, security, space, volume_size, http.recorder)
+        replica.node.report_with(
+            partial(report, replica, security, space, volume_size, http.recorder)
+        )
         return http
 
     async def _start_monitors(self, monitors: _Monitors) -> None:

@@ -43,6 +43,9 @@ class TransportListener:
         self._forks = forks
         self._on_stepped = on_stepped
         self._on_hello = on_hello
+        self.is_removed = node.is_removed
+        self.is_rolled_back = rollback.is_rolled_back
+        self.is_witness = rollback.is_witness
         self.on_removed = removal.removed
         self.on_rolled_back = rollback.on_rejected_as_rolled_back
         self.on_snapshot_chunk = receiver.chunk
@@ -105,10 +108,6 @@ class TransportListener:
         if not self._node.stopped:
             self._node.raft.report_unreachable(node_id)
             self._node.wake()
-
-    def accepts_cluster(self, sender: Hello) -> bool:
-        """Return False: Raft messages are accepted only once the cluster ID is durable (``formation``)."""
-        return False
 
     def on_snapshot_begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
         """Return whether to accept a snapshot stream from a peer."""

@@ -38,14 +38,6 @@ _LEADER: Final = Role.LEADER
 class NodeContext:
     """The context that ``Replica`` passes to each of its components."""
 
-    # ``Replica`` sets these three callbacks once it has built the components that implement them.
-    run_cycle: Callable[[], None]
-    """Runs one driver cycle. Components request one with ``wake``."""
-    has_requests: Callable[[], bool]
-    """Returns whether any request is pending."""
-    fail_requests: Callable[[], None]
-    """Fails all pending requests because the node is stopping."""
-
     def __init__(
         self,
         *,
@@ -64,8 +56,17 @@ class NodeContext:
         rng: random.Random,
         on_fatal: Callable[[MustStop], None],
         trace: Callable[[str, dict[str, Any]], None],
+        run_cycle: Callable[[], None],
+        has_requests: Callable[[], bool],
+        fail_requests: Callable[[], None],
     ) -> None:
         """``on_fatal`` is called at most once, with the error that stopped the node."""
+        self._run_cycle = run_cycle
+        """Runs one driver cycle. Components request one with ``wake``."""
+        self.has_requests = has_requests
+        """Returns whether any request is pending."""
+        self.fail_requests = fail_requests
+        """Fails all pending requests because the node is stopping."""
         self.settings = settings
         self.identity = identity
         self.journal = journal
@@ -90,7 +91,7 @@ class NodeContext:
         self.corruption = ""
         """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
         self.report: Callable[[], dict[str, object]] = dict
-        """Returns the fields of ``PodStatus`` that the node reports about itself. Set by the agent."""
+        """Returns the fields of ``PodStatus`` that the node reports about itself; see ``report_with``."""
         self.handlers: dict[str, Handler] = {}
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, scheduler)
@@ -138,11 +139,15 @@ class NodeContext:
         """Register the handler of a method that peers can call."""
         self.handlers[method.name] = handler
 
+    def report_with(self, report: Callable[[], dict[str, object]]) -> None:
+        """Register the source of ``report``, which exists only once the node serves HTTP."""
+        self.report = report
+
     def wake(self) -> None:
         """Schedule a driver cycle, unless one is already scheduled."""
         if not self.is_cycle_due and not self.stopped:
             self.is_cycle_due = True
-            self.scheduler.call_soon(self.run_cycle)
+            self.scheduler.call_soon(self._run_cycle)
 
     def begin_cycle(self) -> bool:
         """Let ``wake`` schedule another cycle. Return False if the node has stopped."""

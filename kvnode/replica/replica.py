@@ -105,6 +105,9 @@ class Replica:
             rng=rng,
             on_fatal=on_fatal,
             trace=trace,
+            run_cycle=lambda: self.dispatch.driver.run_cycle(),
+            has_requests=lambda: bool(self.requests.pending.count or self.timers.renewals.count),
+            fail_requests=self._fail_requests,
         )
         self.watchers = Watchers(node)
         self.requests = Requests(
@@ -139,12 +142,9 @@ class Replica:
         self._ticks = 0
 
     def _connect(self, node: NodeContext) -> None:
-        """Give the context, the store and the transport their callbacks."""
-        watchers, timers, transport = self.watchers, self.timers, node.transport
-        node.run_cycle = self.dispatch.driver.run_cycle
-        node.has_requests = lambda: bool(self.requests.pending.count or timers.renewals.count)
-        node.fail_requests = self._fail_requests
-        node.store.listeners = {
+        """Subscribe to the changes of the store and to the events of the transport."""
+        watchers, timers = self.watchers, self.timers
+        node.store.listeners.update({
             KeyChange: watchers.keys.changed,
             TtlChange: timers.key_timers.changed,
             SessionChange: self._session_changed,
@@ -152,11 +152,8 @@ class Replica:
             IndexChange: watchers.catalog_changed,
             CheckChange: timers.check_timers.changed,
             StagingChange: self.storage.restorer.staging_changed,
-        }
-        transport.handler = self.dispatch.listener
-        transport.is_removed = node.is_removed
-        transport.is_rolled_back = self.members.rollback.is_rolled_back
-        transport.is_witness = self.members.rollback.is_witness
+        })  # fmt: skip
+        node.transport.attach(self.dispatch.listener)
 
     def _bind_facade(self, node: NodeContext) -> None:
         """Bind ``ReplicaFacade`` directly to the components, which saves a call per request."""

@@ -49,16 +49,11 @@ from kvnode.transport.snapshot_stream import SnapshotStreamReceiver
 NO_SECRETS = PeerSecrets()
 
 
-def _never_removed(_: NodeId) -> bool:
-    return False
-
-
 class TcpTransport:
     """A ``kvnode.ports.Transport`` over TCP. It belongs to one event loop and is not thread-safe.
 
     Attributes:
-        handler: The driver. Must be set before ``start``.
-        is_removed, is_rolled_back, is_witness: Cheap checks of a peer, set by the driver (RC-47, RC-54).
+        handler: The driver; see ``attach``. Without one, the transport can only query addresses.
         metrics: Counters.
         secrets: The peer secrets. A change applies to new connections only.
         tls: The TLS configuration, or None.
@@ -71,7 +66,6 @@ class TcpTransport:
         *,
         bind_host: str = "127.0.0.1",
         bind_port: int = 0,
-        handler: TransportHandler | None = None,
         rng: random.Random | None = None,
         settings: TransportSettings | None = None,
         resolve: Resolve | None = None,
@@ -86,7 +80,6 @@ class TcpTransport:
                 port.
             bind_host: Address to listen on.
             bind_port: Port to listen on; 0 picks a free one.
-            handler: The driver. Can be set later.
             rng: Source of the backoff jitter.
             settings: Limits and timeouts.
             resolve: Resolves host names. The default runs ``getaddrinfo`` in threads.
@@ -98,7 +91,7 @@ class TcpTransport:
             LocalProtocolError: Peers would reject ``hello``, for example because a string is too long.
         """
         self.loop = loop or asyncio.get_running_loop()
-        self.handler = handler
+        self.handler: TransportHandler | None = None
         self.settings = settings or TransportSettings()
         self.rng = rng or random.Random()
         self.tls = tls
@@ -107,9 +100,6 @@ class TcpTransport:
         self.sources = Sources(self.loop.time)
         self.reports = Reports(self.loop.time)
         self.metrics = self.reports.metrics
-        self.is_removed: Callable[[NodeId], bool] = _never_removed
-        self.is_rolled_back: Callable[[Hello], bool] = lambda _hello: False
-        self.is_witness: Callable[[str], bool] = lambda _node_id: True
         self.port = 0
         check_hello(hello)
         self._hello = hello
@@ -129,6 +119,10 @@ class TcpTransport:
         self._closing = False
 
     # --- lifecycle --------------------------------------------------------------------------------
+
+    def attach(self, handler: TransportHandler) -> None:
+        """Pass incoming events to ``handler``. Call this before ``start``."""
+        self.handler = handler
 
     async def start(self) -> None:
         """Start listening.
@@ -388,15 +382,15 @@ class TcpTransport:
         self, connection: PeerConnection, greeting: Greeting
     ) -> tuple[RejectReason, str] | None:
         """Accept or reject a peer's ``Hello``, and record the boot number of an accepted peer."""
-        theirs = greeting.hello
+        theirs, handler = greeting.hello, self.handler
         rejection = None if connection.dialed else check_expected_node(self._hello, greeting)
         rejection = rejection or check_peer(
             self._hello,
             theirs,
             lane=greeting.lane,
             expected=connection.expected,
-            removed=self.is_removed(theirs.node_id),
-            rolled_back=self.is_rolled_back(theirs),
+            removed=self._is_removed(theirs),
+            rolled_back=handler is not None and handler.is_rolled_back(theirs),
         )
         if self.tls is not None and not connection.dialed:  # a dialer has checked the name already
             rejection = self.tls.check_certificate(connection.certificate, theirs) or rejection
@@ -444,7 +438,7 @@ class TcpTransport:
         assert lane is not None, "dialed"
         if are_different(ours.cluster_id, refused.cluster_id):
             self.reports.other_cluster(connection.host, refused.cluster_id, ours.cluster_id)
-        by_witness = self.is_witness(connection.expected)
+        by_witness = self.handler.is_witness(connection.expected)
         obey_rejection(self.handler, ours, refused, lane, by_witness=by_witness)
 
     def raft_frame(self, connection: PeerConnection, frame: tuple[Any, ...]) -> None:
@@ -502,12 +496,12 @@ class TcpTransport:
     def _is_foreign(self, peer: Hello) -> bool:
         return are_different(self._hello.cluster_id, peer.cluster_id)
 
+    def _is_removed(self, peer: Hello) -> bool:
+        return self.handler is not None and self.handler.is_removed(peer.node_id)
+
     def _accepts_raft_from(self, sender: Hello) -> bool:
-        ours = self._hello.cluster_id
-        if ours:
-            return sender.cluster_id == ours
-        assert self.handler is not None, "started"
-        return bool(sender.cluster_id) and self.handler.accepts_cluster(sender)
+        """A node accepts Raft messages only once its cluster ID is durable (RC-55)."""
+        return bool(sender.cluster_id) and sender.cluster_id == self._hello.cluster_id
 
     def _stream_finished(self, incoming: SnapshotStreamReceiver, ok: bool) -> None:
         if self._incoming is incoming:
@@ -565,7 +559,7 @@ class TcpTransport:
     def _watch(self, connection: PeerConnection) -> None:
         peer = connection.peer
         assert peer is not None, "greeted"
-        if not connection.dialed and self._hello.cluster_id and self.is_removed(peer.node_id):
+        if not connection.dialed and self._hello.cluster_id and self._is_removed(peer):
             connection.refuse(RejectReason.REMOVED, "this node id was removed from the cluster")
         else:
             connection.check_alive()

@@ -430,6 +430,11 @@ class SimTransport:
         network.endpoints[hello.address] = self
         clock.call_later(1.0, self._sweep)
 
+    def attach(self, handler: TransportHandler) -> None:
+        """Releases up to 0.4.0 assign these attributes themselves."""
+        self.handler, self.is_removed = handler, handler.is_removed
+        self.is_rolled_back, self.is_witness = handler.is_rolled_back, handler.is_witness
+
     def stop(self) -> None:
         """Stop listening and abort all connections when the process exits."""
         self.stopped = True
@@ -460,11 +465,7 @@ class SimTransport:
 
     def listens_to(self, sender: Hello) -> bool:
         """Return whether the sender's Raft messages and snapshots are delivered."""
-        if self._hello.cluster_id:
-            return sender.cluster_id == self._hello.cluster_id
-        return bool(sender.cluster_id) and self.handler.accepts_cluster(sender)
-
-    # -- Transport ----------------------------------------------------------------------------
+        return bool(sender.cluster_id) and sender.cluster_id == self._hello.cluster_id
 
     @property
     def hello(self) -> Hello:

@@ -33,7 +33,6 @@ class Recorder:
         self.hellos: list[Hello] = []
         self.unreachable: list[NodeId] = []
         self.removed = 0
-        self.accepted: set[str] = set()
         self.respond: Callable[[str, Any], Any] = lambda method, payload: (method, payload)
         self.held: list[tuple[Callable[[Any], None], Callable[[KvnodeError], None]]] = []
         self.hold = False
@@ -76,8 +75,14 @@ class Recorder:
         self.unreachable.append(node_id)
         self.changed.set()
 
-    def accepts_cluster(self, sender: Hello) -> bool:
-        return sender.cluster_id in self.accepted
+    def is_removed(self, node_id: NodeId) -> bool:
+        return False
+
+    def is_rolled_back(self, hello: Hello) -> bool:
+        return False
+
+    def is_witness(self, node_id: str) -> bool:
+        return True
 
     def on_removed(self, cluster_id: str) -> None:
         self.removed += 1
@@ -179,9 +184,8 @@ class Net:
     ) -> Node:
         hello = kwargs.pop("hello", None) or make_hello(node_id, cluster_id)
         recorder = Recorder()
-        transport = TcpTransport(
-            hello, handler=recorder, settings=settings, rng=random.Random(1), **kwargs
-        )
+        transport = TcpTransport(hello, settings=settings, rng=random.Random(1), **kwargs)
+        transport.attach(recorder)
         node = Node(transport, recorder)
         self.nodes.append(node)
         await node.start()

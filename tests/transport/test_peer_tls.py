@@ -308,12 +308,12 @@ def test_tls_and_secret_on_uvloop(net_tools, node_files):
         for name in "ab":
             node = TcpTransport(
                 net_tools.hello(name),
-                handler=net_tools.Recorder(),
                 rng=random.Random(1),
                 settings=net_tools.settings,
                 tls=made,
                 secrets=secrets,
             )
+            node.attach(net_tools.Recorder())
             await node.start()
             nodes.append(node)
         a, b = nodes

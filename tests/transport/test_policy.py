@@ -81,7 +81,7 @@ async def test_messages_of_another_cluster_never_arrive(net):
     assert error.took_effect == "no"
 
 
-async def test_node_without_a_cluster_receives_only_from_the_cluster_it_accepts(net):
+async def test_node_receives_no_raft_messages_until_it_has_joined_the_cluster(net):
     """RC-55: an empty node may be joining, or may be pledged to a cluster that is bootstrapping."""
     a, b = await net.start("a", "c"), await net.start("b", "")
     net.connect(a, b)
@@ -89,7 +89,7 @@ async def test_node_without_a_cluster_receives_only_from_the_cluster_it_accepts(
     a.send("b", [beat()])
     await net.until(lambda: b.metrics.messages_foreign)
     assert b.recorder.messages == []
-    b.recorder.accepted.add("c")
+    b.hello = b.hello._replace(cluster_id="c")
     a.send("b", [beat()])
     await net.until(lambda: b.recorder.messages)
 
@@ -127,7 +127,7 @@ async def test_a_node_that_joins_another_cluster_is_dropped(net):
 async def test_removed_node_is_notified_when_it_reconnects(net):
     """RC-47, RC-51: a stale volume returns after a scale-down."""
     a = await net.start("a")
-    a.is_removed = lambda node_id: node_id == "b"
+    a.recorder.is_removed = lambda node_id: node_id == "b"
     b = await net.start("b")
     b.set_peers({"a": (a.address,)})
     await net.until(lambda: b.recorder.removed)
@@ -136,7 +136,7 @@ async def test_removed_node_is_notified_when_it_reconnects(net):
 
 async def test_connected_node_is_notified_of_its_removal(net):
     a, b = await net.pair()
-    a.is_removed = lambda node_id: node_id == "b"
+    a.recorder.is_removed = lambda node_id: node_id == "b"
     await net.until(lambda: b.recorder.removed)
 
 
@@ -144,7 +144,7 @@ async def test_node_without_a_cluster_accepts_a_removal_from_any_cluster(net):
     """It was admitted and removed before it learned of either. It has no data and can start over."""
     b = await net.start("b", "")
     a = await net.start("a", "c")
-    a.is_removed = lambda node_id: node_id == "b"
+    a.recorder.is_removed = lambda node_id: node_id == "b"
     b.set_peers({"a": (a.address,)})
     await net.until(lambda: b.recorder.removed)
 
@@ -153,7 +153,7 @@ async def test_removal_by_another_cluster_is_ignored(net, raw):
     """A member trusts only its own cluster to report its removal."""
     b = await net.start("b", "d")
     a = await net.start("a", "c")
-    a.is_removed = lambda node_id: True
+    a.recorder.is_removed = lambda node_id: True
     b.set_peers({"a": (a.address,)})
     await net.until(lambda: b.metrics.refused)
     assert b.recorder.removed == 0

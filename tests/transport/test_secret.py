@@ -261,7 +261,7 @@ async def test_removal_with_a_proof_is_accepted(net):
     """The REFUSED frame itself is wrapped in a proof."""
     a = await net.start("a", secrets=secret(ONE))
     b = await net.start("b", secrets=secret(ONE))
-    b.is_removed = lambda node_id: node_id == "a"
+    b.recorder.is_removed = lambda node_id: node_id == "a"
     a.set_peers({"b": (b.address,)})
     await net.until(lambda: a.recorder.removed)
 

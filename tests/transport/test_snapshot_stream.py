@@ -144,12 +144,12 @@ async def test_receiver_can_reject_a_snapshot(net):
     assert (b.recorder.chunks, b.recorder.snapshot_ended) == ([], [])
 
 
-async def test_snapshot_is_rejected_until_the_receiver_accepts_the_cluster(net):
+async def test_snapshot_is_rejected_until_the_receiver_has_joined_the_cluster(net):
     a, b = await net.start("a", "c"), await net.start("b", "")
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True})
     assert isinstance(await stream(a, "b", Source([b"x"])), PeerUnreachable)
-    b.recorder.accepted.add("c")
+    b.hello = b.hello._replace(cluster_id="c")
     assert await stream(a, "b", Source([b"x"])) is None
 
 

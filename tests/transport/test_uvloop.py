@@ -16,10 +16,10 @@ async def connected(net_tools, *hellos):
     for hello in hellos:
         node = TcpTransport(
             hello,
-            handler=net_tools.Recorder(),
             rng=random.Random(1),
             settings=net_tools.settings,
         )
+        node.attach(net_tools.Recorder())
         await node.start()
         nodes.append(node)
     a, b = nodes

@@ -139,7 +139,14 @@ PendingRequest = WriteRequest | ReadRequest
 class PendingRequests:
     """All requests on this node that have not completed yet."""
 
-    def __init__(self, count_max: int, bytes_max: int, *, long_bytes: int = 4096) -> None:
+    def __init__(
+        self,
+        count_max: int,
+        bytes_max: int,
+        *,
+        long_bytes: int = 4096,
+        callback_failed: Callable[[BaseException], None] = lambda _error: None,
+    ) -> None:
         """The limits apply to all requests together. A write above ``long_bytes`` is a long write."""
         self._count_max = count_max
         self._bytes_max = bytes_max
@@ -167,7 +174,7 @@ class PendingRequests:
         self._earliest = float("inf")
         """A lower bound on all deadlines, which lets most sweeps return immediately."""
         self._closed = False
-        self.callback_failed: Callable[[BaseException], None] = lambda _error: None
+        self._callback_failed = callback_failed
 
     # -- admission and completion -------------------------------------------------------------------
 
@@ -220,7 +227,7 @@ class PendingRequests:
         try:
             request.done(value, error)
         except Exception as failure:  # noqa: BLE001  # reported; must not affect other requests
-            self.callback_failed(failure)
+            self._callback_failed(failure)
 
     def set_deadline(self, request: PendingRequest, deadline: float) -> None:
         """Change the deadline of an admitted request. The new one may be earlier."""

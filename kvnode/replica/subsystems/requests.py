@@ -26,9 +26,7 @@ class Requests:
             settings.waiting_requests_max,
             settings.waiting_bytes_max,
             long_bytes=settings.long_write_bytes,
-        )
-        self.pending.callback_failed = lambda error: node.trace(
-            "completion_failed", {"error": repr(error)}
+            callback_failed=lambda error: node.trace("completion_failed", {"error": repr(error)}),
         )
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)

@@ -311,9 +311,9 @@ def test_count_and_size_are_limited(pending) -> None:
         write(narrow)
 
 
-def test_callback_exception_does_not_affect_other_requests(pending) -> None:
+def test_callback_exception_does_not_affect_other_requests() -> None:
     seen: list[BaseException] = []
-    pending.callback_failed = seen.append
+    pending = PendingRequests(100, 1 << 20, callback_failed=seen.append)
 
     def broken(_value: object, _error: object) -> None:
         raise RuntimeError("a bug in a route")
