@@ -11,6 +11,7 @@ RocksDB mishandles two kinds of corruption, so they are checked when an engine i
 
 The other modules:
 
+- ``options`` configures RocksDB, ``iterators`` scans it, and ``errors`` translates its exceptions.
 - ``lock`` opens an engine on a file system without locks.
 - ``batches`` builds large batches in steps. Very large ones become an SST file (``table``, ``sorting``).
 - ``scratch`` holds the writes of a batch that outgrows memory, and ``patches`` limits its disk space.

@@ -13,9 +13,9 @@ from typing import Any
 from rocksdict import SstFileWriter
 
 from kvnode.disk.rocks.batches import WRITE_OVERHEAD
+from kvnode.disk.rocks.errors import Failed, translating
 from kvnode.disk.rocks.milestones import Milestones
 from kvnode.disk.rocks.table import sync_path
-from kvnode.errors import MustStop
 from kvnode.store.engine import Row
 
 
@@ -29,7 +29,7 @@ class SstBulkWriter:
         file_bytes: int,
         milestones: Milestones,
         ingest: Callable[[list[Path]], None],
-        failed: Callable[[Exception, str], MustStop],
+        failed: Failed,
     ) -> None:
         """Write files of about ``file_bytes`` to ``path``, from where ``ingest`` moves each one."""
         self._path = path
@@ -43,7 +43,7 @@ class SstBulkWriter:
 
     def add(self, rows: Sequence[Row]) -> None:
         """Add rows that sort after all earlier ones."""
-        try:
+        with translating(self._failed, "written"):
             self._open()
             for key, value in rows:
                 self._file[key] = value
@@ -51,18 +51,14 @@ class SstBulkWriter:
             # The row count is limited too, because building the bloom filter holds the GIL.
             if max(self._file.file_size(), self._rows * WRITE_OVERHEAD) >= self._file_bytes:
                 self._complete()
-        except Exception as error:
-            raise self._failed(error, "the state engine could not be written") from error
 
     def finish(self) -> None:
         """Ingest the last file. Its milestone reveals a manifest that has lost any of the files."""
-        try:
+        with translating(self._failed, "written"):
             self._open()
             self._milestones.mark_table(self._file)
             self._complete()
             self._milestones.table_ingested()
-        except Exception as error:
-            raise self._failed(error, "the state engine could not be written") from error
 
     def close(self) -> None:
         """Close an unfinished file, which is deleted with the engine."""

@@ -2,7 +2,7 @@
 
 Writes go to RocksDB's write-ahead log without a sync. A process crash loses nothing. A machine crash
 loses the most recent batches, which are replayed from the Raft log (RC-10). RocksDB verifies its
-checksums on every block read. All ``rocksdict`` exceptions are translated in this module.
+checksums on every block read. No ``rocksdict`` exception leaves this package (``errors``).
 
 A live iterator keeps RocksDB open, and its directory locked, even after ``close``. Iterators therefore
 live inside generators that end with the call that needs them, and ``close`` releases all open
@@ -31,23 +31,15 @@ from threading import Lock
 from time import perf_counter, sleep
 from typing import Any, Final
 
-from rocksdict import (
-    BlockBasedOptions,
-    Cache,
-    DbClosedError,
-    DBCompressionType,
-    DBRecoveryMode,
-    IngestExternalFileOptions,
-    Options,
-    ReadOptions,
-    WriteBatch,
-)
+from rocksdict import DbClosedError, IngestExternalFileOptions, ReadOptions, WriteBatch
 
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
 from kvnode.disk.rocks.bulk import SstBulkWriter
 from kvnode.disk.rocks.deleted_ranges import DeletedRanges
+from kvnode.disk.rocks.errors import OnCorrupt, ignore_corruption, translate, translating
 from kvnode.disk.rocks.file_check import check_records
+from kvnode.disk.rocks.iterators import read_rows, seek
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import (
@@ -57,6 +49,7 @@ from kvnode.disk.rocks.milestones import (
     NUMBER,
     Milestones,
 )
+from kvnode.disk.rocks.options import buffer_bytes, engine_options, file_bytes, table_options
 from kvnode.disk.rocks.patches import (
     PATCHES,
     PATCHES_END,
@@ -67,18 +60,15 @@ from kvnode.disk.rocks.patches import (
     with_patches,
 )
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
-from kvnode.disk.rocks.reclaim import COMPACTION_FILES, backlog_bytes, next_step
+from kvnode.disk.rocks.reclaim import (
+    backlog_bytes,
+    retained_bytes,
+    run_step,
+)
 from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.disk.rocks.table import SstFile
-from kvnode.errors import (
-    CorruptLog,
-    DirectoryInUse,
-    DiskFailed,
-    DiskFull,
-    InvariantBroken,
-    MustStop,
-)
+from kvnode.errors import CorruptLog, DiskFailed, InvariantBroken, MustStop
 from kvnode.scheduling.steps import Steps
 from kvnode.store.engine import Rows, SortedWrites, StagedBatch, Write
 
@@ -89,18 +79,10 @@ _MEMORY: Final = {
 }
 """The RocksDB property that reports each kind of memory use."""
 
-WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
-"""RocksDB raises any smaller write buffer size to this."""
-
 _KEY: Final = itemgetter(0)
 
 TABLE_BYTES: Final = 4 * 1024 * 1024
 """A batch of this size is written as an SST file, because a write would hold the GIL for about 50 ms."""
-TABLE_BLOCK_BYTES: Final = 16 * 1024
-"""The block size of such SST files. Their block index is written in one step that holds the GIL, for 4
-ms with two million rows. So until they are compacted, they have larger blocks and no bloom filter,
-which would take 0.6 s.
-"""
 TABLE_NAME: Final = "batch"
 """The name prefix of SST files that are being written. RocksDB ignores these files."""
 _SWEEP_BUFFERS: Final = 11
@@ -116,114 +98,6 @@ _MERGE_BUFFERS_MIN: Final = 8
 Files that a long read retains count for up to half, so that a snapshot stream reaches its own limit and ends.
 """
 _MERGE_WAIT_S: Final = 0.05
-
-
-def _file_bytes(config: Config) -> int:
-    return max(config.write_buffer_bytes, 256 * 1024)
-
-
-def _options(config: Config, *, create: bool) -> Options:
-    buffer = max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN)
-    options = Options(raw_mode=True)
-    options.create_if_missing(create)
-    options.set_error_if_exists(create)
-    options.set_paranoid_checks(True)
-    options.set_write_buffer_size(buffer)
-    options.set_max_write_buffer_number(3)
-    options.set_max_total_wal_size(2 * buffer)
-    # Stop the replay at the first corrupt record, because continuing would leave a gap. The replica
-    # checks whether the resulting state is older than the Raft log's base (RC-10).
-    options.set_wal_recovery_mode(DBRecoveryMode.point_in_time())
-    options.set_target_file_size_base(_file_bytes(config))
-    options.set_max_bytes_for_level_base(4 * _file_bytes(config))
-    # The default of 25 files would not fit into the volume's reserve.
-    options.set_max_compaction_bytes(COMPACTION_FILES * _file_bytes(config))
-    # A RocksDB write stall would block the event loop while holding the GIL, so stall as late as
-    # possible.
-    options.set_level_zero_file_num_compaction_trigger(4)
-    options.set_level_zero_slowdown_writes_trigger(64)
-    options.set_level_zero_stop_writes_trigger(128)
-    options.set_max_background_jobs(2)
-    # Otherwise, closing the last view of old tables deletes their files, which blocked the loop for up
-    # to 0.2 s.
-    options.set_avoid_unnecessary_blocking_io(True)
-    options.set_bytes_per_sync(1024 * 1024)
-    options.set_compression_type(DBCompressionType.lz4())
-    # RocksDB's own log files and preallocations would fill a tiny volume.
-    options.set_manifest_preallocation_size(min(buffer // 4, 4 * 1024 * 1024))
-    options.set_max_log_file_size(min(max(buffer // 4, 32 * 1024), 1024 * 1024))
-    options.set_keep_log_file_num(2)
-    options.set_stats_dump_period_sec(0)
-    options.set_stats_persist_period_sec(0)
-    table = BlockBasedOptions()
-    table.set_block_cache(Cache(config.block_cache_bytes))
-    # In a growing store, most reads are for keys that do not exist yet.
-    table.set_bloom_filter(10, False)
-    options.set_block_based_table_factory(table)
-    return options
-
-
-def _translate(error: Exception, what: str) -> MustStop:
-    """Translate a RocksDB error. Its kind can only be recognized from its message."""
-    text = str(error)
-    if "lock hold by" in text or "While lock file" in text:
-        return DirectoryInUse(f"{what}: {text}")
-    if "No space left on device" in text or "quota exceeded" in text or "disk is full" in text:
-        return DiskFull(f"{what}: {text}")
-    if text.startswith(("Corruption", "Invalid argument", "NotFound", "Not implemented")):
-        return CorruptLog(f"{what}: {text}")
-    if "No such file or directory" in text:  # one of the engine's files has been lost (RC-73)
-        return CorruptLog(f"{what}: {text}")
-    if isinstance(error, (DbClosedError, RuntimeError, TypeError, KeyError)):
-        return InvariantBroken(f"{what}: {text}")
-    return DiskFailed(f"{what}: {text}")
-
-
-def _open_error(error: Exception, path: Path) -> MustStop:
-    return _translate(error, f"the state engine in {path} could not be opened")
-
-
-OnCorrupt = Callable[[CorruptLog], None]
-
-
-def ignore_corruption(_error: CorruptLog) -> None:
-    """Do nothing. This is the default ``on_corrupt`` callback."""
-
-
-def _rows(
-    iterator: Any,
-    start: bytes,
-    stop: bytes,
-    failed: Callable[[Exception, str], MustStop],
-    *,
-    reverse: bool,
-) -> Rows:
-    """Yield rows from a positioned iterator up to the end of the range."""
-    try:
-        key: Callable[[], bytes | None] = iterator.key
-        value = iterator.value
-        step = iterator.prev if reverse else iterator.next
-        while (raw := key()) is not None:
-            if (raw < start) if reverse else (raw >= stop):
-                return
-            yield raw, value()
-            step()
-        # An unreadable block just ends the iteration, and without this check it would look like the end
-        # of the data (RC-71). ``Rdict.items`` omits the check, so it is not used.
-        iterator.status()
-    except Exception as error:
-        raise failed(error, "the state engine could not be scanned") from error
-
-
-def _seek(iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> None:
-    if reverse:
-        iterator.seek_for_prev(stop)
-        if iterator.valid() and iterator.key() == stop:
-            iterator.prev()
-    elif start:
-        iterator.seek(start)
-    else:
-        iterator.seek_to_first()
 
 
 def _empty() -> Rows:
@@ -300,28 +174,6 @@ class RocksEngine:
         writes: The number of writes that have started.
     """
 
-    __slots__ = (
-        "_buffer_bytes",
-        "_can_link",
-        "_closed",
-        "_config",
-        "_db",
-        "_gaps",
-        "_merge_from",
-        "_milestones",
-        "_on_close",
-        "_on_corrupt",
-        "_recent",
-        "_reclaiming",
-        "_sweep",
-        "_tables",
-        "_unchecked_bytes",
-        "has_patches",
-        "path",
-        "snapshots",
-        "writes",
-    )
-
     def __init__(
         self,
         path: Path,
@@ -353,7 +205,8 @@ class RocksEngine:
         self._config = config
         self._reclaiming = Lock()
         self._tables = 0
-        self._buffer_bytes = max(config.write_buffer_bytes, WRITE_BUFFER_BYTES_MIN)
+        self._buffer_bytes = buffer_bytes(config)
+        self._file_bytes = file_bytes(config)
         self._unchecked_bytes = 0
         """The bytes that were written since the free space was last measured."""
         self._can_link = True
@@ -365,24 +218,21 @@ class RocksEngine:
         self.snapshots: set[RocksSnapshot] = set()
         self._gaps = DeletedRanges()
         self._recent = RowCache(spare_bytes(config.recent_keys_bytes))
+        self._db: Any = _CLOSED
         try:
             if not create:
                 check_records(path)
                 for left in path.glob(f"{TABLE_NAME}*"):
                     left.unlink()
-            self._db: Any = open_anywhere(path, partial(_options, config, create=create))
-        except CorruptLog:
-            raise
-        except Exception as error:
-            raise _open_error(error, path) from error
-        try:
+            self._db = open_anywhere(path, partial(engine_options, config, create=create))
             newest = Milestones.read(self._db, path)
             suffix: bytes = (self._db.get(NEWEST_MILESTONE) or b"")[NUMBER.size :]
         except Exception as error:
-            self.close()  # after a quarantine, a new engine is created at the same path
+            if self._db is not _CLOSED:
+                self.close()  # after a quarantine, a new engine is created at the same path
             if isinstance(error, CorruptLog):
                 raise
-            raise _open_error(error, path) from error
+            raise translate(error, f"the state engine in {path} could not be opened") from error
         lower_compaction()
         self._milestones = Milestones(self._buffer_bytes, newest)
         self._milestones.suffix = suffix
@@ -390,7 +240,7 @@ class RocksEngine:
 
     def failed(self, error: Exception, what: str) -> MustStop:
         """Translate an error. Corruption also goes to ``on_corrupt``, in case the caller swallows it."""
-        stop = _translate(error, f"{what} (in {self.path})")
+        stop = translate(error, f"{what} (in {self.path})")
         if isinstance(stop, CorruptLog):
             self._on_corrupt(stop)
         return stop
@@ -430,7 +280,7 @@ class RocksEngine:
             options.set_iterate_upper_bound(stop)
             iterator = self._db.iter(options)
             began = perf_counter()
-            _seek(iterator, start, stop, reverse=reverse)
+            seek(iterator, start, stop, reverse=reverse)
             if not reverse:
                 took_s = perf_counter() - began
                 iterator.status()  # an unreadable block must not be recorded as a gap
@@ -439,7 +289,7 @@ class RocksEngine:
                 )
         except Exception as error:
             raise self.failed(error, "the state engine could not be scanned") from error
-        return _rows(iterator, start, stop, self.failed, reverse=reverse)
+        return read_rows(iterator, start, stop, self.failed, reverse=reverse)
 
     def _scan_with_patches(self, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
         with closing(self.snapshot()) as snapshot:
@@ -478,16 +328,16 @@ class RocksEngine:
             iterator.status()
         except Exception as error:
             iterator = None  # the traceback would keep the database open
-            raise _translate(error, "a table could not be read") from error
+            raise translate(error, "a table could not be read") from error
         return None, size
 
     def walk(self, iterator: Any, start: bytes, stop: bytes, *, reverse: bool) -> Rows:
         """Yield the rows in ``[start, stop)`` from an existing iterator."""
         try:
-            _seek(iterator, start, stop, reverse=reverse)
+            seek(iterator, start, stop, reverse=reverse)
         except Exception as error:
             raise self.failed(error, "the state engine could not be scanned") from error
-        return _rows(iterator, start, stop, self.failed, reverse=reverse)
+        return read_rows(iterator, start, stop, self.failed, reverse=reverse)
 
     def write(self, batch: Sequence[Write]) -> None:
         """Apply a batch without syncing it."""
@@ -527,12 +377,10 @@ class RocksEngine:
 
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Write a range tombstone. The range must not contain rows of the row cache."""
-        try:
+        with translating(self.failed, "written"):
             writes = WriteBatch(raw_mode=True)
             writes.delete_range(start, stop)
             self._commit(writes, len(start) + len(stop) + WRITE_OVERHEAD)
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be written") from error
 
     def writing(
         self, batch: Collection[Write] | SortedWrites, staged: StagedBatch | None = None
@@ -542,7 +390,7 @@ class RocksEngine:
         RocksDB applies a batch in one call, which holds the GIL for about 1 µs per row. A very large
         batch is therefore written as an SST file, which RocksDB ingests almost instantly.
         """
-        try:
+        with translating(self.failed, "written"):
             if isinstance(staged, SstFile):
                 yield from self._write_table(batch, staged)
                 return
@@ -550,7 +398,7 @@ class RocksEngine:
                 yield from self._write_table(batch)
                 return
             writes = WriteBatch(raw_mode=True)
-            size, size_max = 0, min(TABLE_BYTES, 2 * _file_bytes(self._config))
+            size, size_max = 0, min(TABLE_BYTES, 2 * self._file_bytes)
             rows = iter(batch if len(batch) * WRITE_OVERHEAD < TABLE_BYTES else ())
             while size < size_max and (part := list(islice(rows, PART_ROWS))):
                 size += add_rows(writes, part)
@@ -561,23 +409,16 @@ class RocksEngine:
             else:
                 del writes
                 yield from self._write_table(batch)
-        except MustStop:
-            raise
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be written") from error
 
     def stage_in_steps(self, batch: Iterable[Write]) -> Steps[SstFile]:
         """Write a batch to an SST file, in steps, for a later call of ``writing`` to ingest."""
         table = self._new_table()
-        try:
+        with translating(self.failed, "written"), ExitStack() as on_error:
+            on_error.callback(table.close)
             yield from table.add(batch)
             table.hand_over()
             yield partial(self._complete, table)
-        except BaseException as error:
-            table.close()
-            if isinstance(error, MustStop) or not isinstance(error, Exception):
-                raise
-            raise self.failed(error, "the state engine could not be written") from error
+            on_error.pop_all()
         return table
 
     def _write_table(self, batch: Iterable[Write], *below: SstFile) -> Steps[None]:
@@ -586,7 +427,7 @@ class RocksEngine:
         Earlier writes are flushed first, so a crash still cannot lose a batch in the middle.
         """
         # The files below may delete a row, which then cannot be patched.
-        patcher = Patcher(self._stored, _file_bytes(self._config))
+        patcher = Patcher(self._stored, self._file_bytes)
         rows = batch if below else map(patcher.convert, batch)
         with ExitStack() as stack:
             table = stack.enter_context(closing(self._new_table()))
@@ -641,12 +482,8 @@ class RocksEngine:
         A merge alternates between rewriting one write buffer of rows and, if space is short, a sweep that
         frees the replaced rows. The patches are removed at the end, so a restart begins again.
         """
-        try:
+        with translating(self.failed, "written"):
             self._settle(shutil.disk_usage(self.path).free)
-        except MustStop:
-            raise
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be written") from error
 
     def _settle(self, free: int) -> None:
         buffer = self._buffer_bytes
@@ -655,7 +492,7 @@ class RocksEngine:
             self._sweep = None if position == after else position
             return
         needed = _MERGE_BUFFERS_MIN * buffer
-        if free + min(self._retained_bytes(), needed // 2) < needed:
+        if free + min(retained_bytes(self._db), needed // 2) < needed:
             sleep(_MERGE_WAIT_S)  # for a long read that retains files, or for an operator
         else:
             self._rewrite_patched_rows(buffer)
@@ -693,25 +530,19 @@ class RocksEngine:
 
     def bulk_writer(self) -> SstBulkWriter:
         """Start to fill this empty engine; see ``Engine``."""
-        options, file_bytes = _options(self._config, create=False), _file_bytes(self._config)
+        path, options = self.path / TABLE_NAME, engine_options(self._config, create=False)
         return SstBulkWriter(
-            self.path / TABLE_NAME, options, file_bytes, self._milestones, self._ingest, self.failed
+            path, options, self._file_bytes, self._milestones, self._ingest, self.failed
         )
 
     def _new_table(self) -> SstFile:
         self._tables += 1
-        options = _options(Config(block_cache_bytes=0), create=False)
-        table_options = BlockBasedOptions()
-        table_options.set_block_size(TABLE_BLOCK_BYTES)
-        options.set_block_based_table_factory(table_options)
-        return SstFile(self.path / f"{TABLE_NAME}-{self._tables}", options)
+        return SstFile(self.path / f"{TABLE_NAME}-{self._tables}", table_options())
 
     def _complete(self, table: SstFile) -> None:
         """Flush all earlier writes and complete an SST file. May run on any thread."""
-        try:
+        with translating(self.failed, "written"):
             table.complete(self._db.flush)
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be written") from error
 
     def flush(self) -> None:
         """Sync RocksDB's write-ahead log, which makes all writes so far durable.
@@ -720,11 +551,9 @@ class RocksEngine:
         files. The GIL is released meanwhile. Flushing the write buffers to SST files would be no more
         durable, and a hundred times slower.
         """
-        try:
+        with translating(self.failed, "synced"):
             self._db.flush_wal(True)
             failed = self._db.property_int_value("rocksdb.background-errors")
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be synced") from error
         if failed:
             raise DiskFailed(f"the state engine reports {failed} failed background writes")
 
@@ -742,61 +571,24 @@ class RocksEngine:
         Raises:
             MustStop: The disk failed, or corruption was found.
         """
-        with self._reclaiming:
-            try:
-                return None if self._closed else self._reclaim(after, free)
-            except MustStop:
-                raise
-            except Exception as error:
-                raise self.failed(error, "the state engine could not be compacted") from error
-
-    def _retained_bytes(self) -> int:
-        """Return the size of the replaced files that open snapshots still use."""
-        measure = self._db.property_int_value
-        return int(measure("rocksdb.total-sst-files-size") - measure("rocksdb.live-sst-files-size"))
-
-    def _reclaim(self, after: bytes, free: int) -> bytes | None:
-        measure, file_bytes = self._db.property_int_value, _file_bytes(self._config)
-        if self.snapshots and self._retained_bytes() > file_bytes:
-            return (
-                after  # a long read retains the replaced files, so compacting would only use space
-            )
-        if measure("rocksdb.cur-size-all-mem-tables") > free:
-            return after
-        if not after:
-            self._db.flush()
-        step = next_step(self._db, after, file_bytes)
-        if step is None:
-            return None
-        if step.needed_bytes > free and not self._live_rows_fit(free * 3 // 4):
-            return after
-        self._db.compact_range(step.key, step.key)
-        return step.key
-
-    def _live_rows_fit(self, free: int) -> bool:
-        with closing(self.scan(b"", None)) as rows:
-            for key, row in rows:
-                free -= len(key) + len(row)
-                if free < 0:
-                    return False
-                yield_gil()
-        return True
+        with self._reclaiming, translating(self.failed, "compacted"):
+            if self._closed:
+                return None
+            if self.snapshots and retained_bytes(self._db) > self._file_bytes:
+                return after  # a long read retains the replaced files, so compacting would only use space
+            return run_step(self._db, after, free, self._file_bytes, partial(self.scan, b"", None))
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in a range; see ``Engine``."""
-        try:
+        with translating(self.failed, "compacted"):
             self._db.flush()
             self._db.compact_range(start, stop)
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be compacted") from error
 
     def purge(self, start: bytes, stop: bytes) -> None:
         """Delete a range and free its disk space; see ``Engine``."""
         self.writes += 1  # from now on, open snapshots scan with their own iterators
-        try:
+        with translating(self.failed, "written"):
             self._db.delete_range(start, stop)
-        except Exception as error:
-            raise self.failed(error, "the state engine could not be written") from error
         self.compact(start, stop)
 
     def size_bytes(self) -> int:
@@ -809,7 +601,7 @@ class RocksEngine:
     def backlog_bytes(self) -> int:
         """Return the temporary space that an overdue compaction needs, or 0 if there is none."""
         with suppress(DbClosedError):
-            return backlog_bytes(self._db, _file_bytes(self._config))
+            return backlog_bytes(self._db, self._file_bytes)
         return 0
 
     def memory(self) -> dict[str, int]:

@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.config import Config
-from kvnode.disk.rocks.engine import OnCorrupt, RocksEngine, ignore_corruption
+from kvnode.disk.rocks.engine import RocksEngine
+from kvnode.disk.rocks.errors import OnCorrupt, ignore_corruption
 from kvnode.disk.rocks.table import sync_path
 from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.store.commands.restore import has_deferred_keys, move_keys

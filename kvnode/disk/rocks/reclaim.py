@@ -1,4 +1,4 @@
-"""Plans the compactions that free the space of overwritten and deleted rows.
+"""Plans and runs the compactions that free the space of overwritten and deleted rows.
 
 RocksDB compacts only when a level outgrows its limit, so an idle or read-only engine frees nothing. A
 *sweep* moves all files to the last level, where each key has one version. It proceeds in key order, and each
@@ -8,7 +8,12 @@ the engine is.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import closing
 from typing import Any, Final, NamedTuple
+
+from kvnode.disk.rocks.priority import yield_gil
+from kvnode.store.engine import Rows
 
 LAST_LEVEL: Final = 6
 COMPACTION_FILES: Final = 4
@@ -30,7 +35,34 @@ class _File(NamedTuple):
     size: int
 
 
-def next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
+def run_step(
+    database: Any, after: bytes, free: int, file_bytes: int, live_rows: Callable[[], Rows]
+) -> bytes | None:
+    """Run the step that follows the one at key ``after`` if it fits; see ``RocksEngine.reclaim``."""
+    if database.property_int_value("rocksdb.cur-size-all-mem-tables") > free:
+        return after
+    if not after:
+        database.flush()
+    step = _next_step(database, after, file_bytes)
+    if step is None:
+        return None
+    if step.needed_bytes > free and not _fit(live_rows(), free * 3 // 4):
+        return after
+    database.compact_range(step.key, step.key)
+    return step.key
+
+
+def _fit(rows: Rows, free: int) -> bool:
+    with closing(rows):
+        for key, row in rows:
+            free -= len(key) + len(row)
+            if free < 0:
+                return False
+            yield_gil()
+    return True
+
+
+def _next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
     """Return the step that follows the one at key ``after``, or None if the sweep is complete."""
     files = [
         _File(file["level"], file["start_key"], file["end_key"], file["size"])
@@ -52,6 +84,12 @@ def next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
         base = database.property_int_value("rocksdb.base-level")
         needed.append(_size(newest) + _size([file for file in files if file.level == base]))
     return Step(key, min(max(needed), _size(files)))
+
+
+def retained_bytes(database: Any) -> int:
+    """Return the size of the replaced files that open snapshots still use."""
+    measure = database.property_int_value
+    return int(measure("rocksdb.total-sst-files-size") - measure("rocksdb.live-sst-files-size"))
 
 
 def backlog_bytes(database: Any, file_bytes: int) -> int:

@@ -23,6 +23,7 @@ from rocksdict import ReadOptions
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine, RocksEngineFactory
 from kvnode.disk.rocks import engine as rocks_engine
+from kvnode.disk.rocks.errors import translate
 from kvnode.errors import (
     CorruptLog,
     DirectoryInUse,
@@ -666,7 +667,7 @@ def test_every_error_of_the_library_is_translated(
         ("IO error: No such file", DiskFailed),
         ("something new", DiskFailed),
     ):
-        assert type(rocks_engine._translate(Exception(text), "x")) is expected
+        assert type(translate(Exception(text), "x")) is expected
     engine.close()
     for call in (lambda: engine.get(b"ka"), lambda: engine.write([]), engine.flush):
         with pytest.raises(InvariantBroken):
