@@ -7,10 +7,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Any, Final, final
+from typing import Any, Final, Protocol, final
 
-from kvnode.gocompat.go_text import INT64_MAX, parse_uint, quote
-from kvnode.http.query_options import QueryOptions
+from kvnode.gocompat.go_text import FALSE, INT64_MAX, parse_duration_ns, parse_uint, quote
 from kvnode.http.query_string import encode_query
 from kvnode.net.api_error import ApiError
 
@@ -19,6 +18,14 @@ FLAG: Final = {"type": "boolean"}
 """A parameter that takes effect by its presence and needs no value."""
 INTEGER: Final = {"type": "integer"}
 NUMBER: Final = {"type": "integer", "minimum": 0}
+
+
+class Query(Protocol):
+    """A parsed query string, such as ``QueryOptions``."""
+
+    @property
+    def values(self) -> dict[str, list[str]]:
+        """The values of each parameter."""
 
 
 class Parameter:
@@ -34,6 +41,25 @@ class Parameter:
         self.schema: Final = schema
         self.where: Final = where
         self.excludes: Final = excludes.split()
+
+    def is_given(self, options: Query) -> bool:
+        """Whether the parameter is present, with any value."""
+        return self.name in options.values
+
+    def is_on(self, options: Query) -> bool:
+        """Whether the parameter is present, with a value other than false."""
+        value = self.text(options)
+        return value is not None and value not in FALSE
+
+    def text(self, options: Query) -> str | None:
+        """Return the first value, or None if the parameter is absent."""
+        values = options.values.get(self.name)
+        return values[0] if values else None
+
+    def raw(self, options: Query) -> bytes | None:
+        """Like ``text``, but return the client's bytes."""
+        value = self.text(options)
+        return None if value is None else value.encode("utf-8", "surrogateescape")
 
     def describe(self) -> dict[str, Any]:
         """Return the OpenAPI parameter object."""
@@ -77,12 +103,11 @@ class Number(Parameter):
         self._status: Final = status
         self._error: Final = error
 
-    def parse(self, options: QueryOptions) -> int | None:
+    def parse(self, options: Query) -> int | None:
         """Return the number, or None if the parameter is absent. Raises ``ApiError`` if it is invalid."""
-        values = options.values.get(self.name)
-        if values is None:
+        value, limits = self.text(options), self._limits
+        if value is None:
             return None
-        value, limits = values[0], self._limits
         if not value and self._if_empty is not None:
             return self._if_empty
         try:
@@ -120,7 +145,12 @@ def own_number(name: str, description: str) -> Number:
     return Number(name, description, convert=digits, limits=(0, INT64_MAX), error=error)
 
 
-def reject_conflicts(options: QueryOptions, parameters: tuple[Parameter, ...]) -> None:
+def _read_option(name: str, description: str, convert: Callable[[str], int], error: str) -> Number:
+    """Declare an option of Consul's reads. An empty value selects the default."""
+    return Number(name, description, TEXT, convert=convert, if_empty=0, error=error)
+
+
+def reject_conflicts(options: Query, parameters: tuple[Parameter, ...]) -> None:
     """Raise an ``ApiError`` if a request has one of the parameters and another that it excludes."""
     values = options.values
     for parameter in parameters:
@@ -128,7 +158,7 @@ def reject_conflicts(options: QueryOptions, parameters: tuple[Parameter, ...]) -
             raise conflicting_flags(options)
 
 
-def conflicting_flags(options: QueryOptions) -> ApiError:
+def conflicting_flags(options: Query) -> ApiError:
     """Return the error for parameters that cannot be combined. Consul ends it with a newline."""
     return ApiError(400, f"Conflicting flags: {encode_query(options.values)}\n")
 
@@ -144,20 +174,27 @@ CONSISTENT: Final = Parameter(
 STALE: Final = Parameter(
     "stale", "Read this node's local state, which may be stale. Works without a leader.", FLAG
 )
-MAX_STALE: Final = Parameter(
+MAX_STALE: Final = _read_option(
     "max_stale",
     "Allow a stale read if the last contact with the leader is within this duration, such as 10s.",
+    parse_duration_ns,
+    "Invalid max_stale value {value}",
 )
 READING: Final = (CONSISTENT, STALE, MAX_STALE, PRETTY, DC)
 """The parameters of every data read."""
-WAIT: Final = Parameter(
-    "wait", "Timeout of a blocking query, such as 30s. The default is 5m and the maximum is 10m."
+WAIT: Final = _read_option(
+    "wait",
+    "Timeout of a blocking query, such as 30s. The default is 5m and the maximum is 10m.",
+    parse_duration_ns,
+    "Invalid wait time",
 )
-BLOCKING: Final = (
-    Parameter("index", "Blocking query: wait until X-Consul-Index exceeds this value."),
-    WAIT,
-    *READING,
+INDEX: Final = _read_option(
+    "index",
+    "Blocking query: wait until X-Consul-Index exceeds this value.",
+    parse_uint,
+    "Invalid index",
 )
+BLOCKING: Final = (INDEX, WAIT, *READING)
 """The parameters of a read that supports blocking queries."""
 FILTER: Final = Parameter("filter", "Return only items that match this Consul filter expression.")
 IDEMPOTENCY_KEY: Final = Parameter(

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from multidict import istr
 
-from kvnode.gocompat.go_text import FALSE, parse_duration_ns, parse_uint, quote
+from kvnode.http.parameters import CONSISTENT, DC, INDEX, MAX_STALE, PRETTY, STALE, WAIT
 from kvnode.http.query_string import parse_query
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency
@@ -33,6 +33,7 @@ class QueryOptions(NamedTuple):
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     """The read blocks until its index exceeds this; 0 means that it does not block."""
     wait_s: float
+    """The timeout of a blocking query. An absent, zero or negative value selects the default."""
     pretty: bool
     error: str = ""
     """The error message if the read options are invalid. The other options then have their defaults."""
@@ -43,16 +44,6 @@ class QueryOptions(NamedTuple):
         """Return the first value of a parameter, or None when it is absent."""
         found = self.values.get(name)
         return found[0] if found else None
-
-    def first_bytes(self, name: str) -> bytes | None:
-        """Return the first value of a parameter as the client's bytes, or None when it is absent."""
-        found = self.values.get(name)
-        return found[0].encode("utf-8", "surrogateescape") if found else None
-
-    def is_on(self, name: str) -> bool:
-        """Whether a flag is present, with a value other than false."""
-        found = self.values.get(name)
-        return found is not None and found[0] not in FALSE
 
     def fresh(self) -> QueryOptions:
         """Return these options with default consistency, to repeat a stale read with up-to-date data."""
@@ -74,7 +65,7 @@ class QueryOptions(NamedTuple):
         Raises:
             ApiError: It names a datacenter other than ``datacenter``.
         """
-        if (self.first("dc") or datacenter).lower() != datacenter.lower():
+        if (DC.text(self) or datacenter).lower() != datacenter.lower():
             raise ApiError(500, "No path to datacenter")
 
 
@@ -92,50 +83,37 @@ def parse_options(raw: bytes) -> QueryOptions:
     return options
 
 
-def _failed(values: dict[str, list[str]], message: str) -> QueryOptions:
-    return NO_OPTIONS._replace(values=values, error=message, enterprise=namespace_error(values))
-
-
 def _parse(raw: bytes) -> QueryOptions:
-    """Parse in Consul's order, so that the same error is reported if there are several."""
     values = parse_query(raw)
-    stale = "stale" in values
-    max_stale_ms = 0.0
-    raw_max_stale = values.get("max_stale", [""])[0]
-    if raw_max_stale:
-        try:
-            max_stale_ms = max(0.0, parse_duration_ns(raw_max_stale) / 1e6)
-        except ValueError:
-            return _failed(values, f"Invalid max_stale value {quote(raw_max_stale)}")
-        stale = stale or max_stale_ms > 0
-    consistent = "consistent" in values
-    for name, present in (("stale", stale), ("cached", "cached" in values)):
-        if present and consistent:
-            return _failed(
-                values, f"Cannot specify ?{name} with ?consistent, conflicting semantics."
-            )
+    given = QueryOptions(values, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
     try:
-        wait_s = _wait_s(values.get("wait", [""])[0])
-    except ValueError:
-        return _failed(values, "Invalid wait time")
-    try:
-        index = parse_uint(values.get("index", [""])[0] or "0")
-    except ValueError:
-        return _failed(values, "Invalid index")
+        return _with_read_options(given)
+    except ApiError as error:
+        return given._replace(error=str(error), enterprise=namespace_error(values))
+
+
+def _with_read_options(given: QueryOptions) -> QueryOptions:
+    """Parse in Consul's order, so that the same error is reported if there are several."""
+    max_stale_ms = max(0, MAX_STALE.parse(given) or 0) / 1e6
+    stale, consistent = STALE.is_given(given) or max_stale_ms > 0, CONSISTENT.is_given(given)
+    if consistent and (stale or "cached" in given.values):
+        name = "stale" if stale else "cached"
+        raise ApiError(400, f"Cannot specify ?{name} with ?consistent, conflicting semantics.")
+    wait_s = (WAIT.parse(given) or 0) / 1e9
     consistency, effective = Consistency.DEFAULT, b"leader"
     if stale:
         consistency, effective = Consistency.STALE, b"stale"
     elif consistent:
         consistency, effective = Consistency.CONSISTENT, b"consistent"
     return QueryOptions(
-        values,
+        given.values,
         consistency,
         effective,
         max_stale_ms,
-        index,
-        wait_s,
-        "pretty" in values,
-        enterprise=namespace_error(values),
+        INDEX.parse(given) or 0,
+        min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S,
+        PRETTY.is_given(given),
+        enterprise=namespace_error(given.values),
     )
 
 
@@ -163,12 +141,6 @@ def reject_namespace(headers: Mapping[str, str]) -> None:
         if value and value != "default":
             reason = f"{feature} are a Consul Enterprise feature"
             raise ApiError(400, f'Bad request: Invalid header: "{header}" - {reason}')
-
-
-def _wait_s(raw: str) -> float:
-    """Return the timeout of a blocking query. An absent, zero or negative value selects the default."""
-    wait_s = parse_duration_ns(raw) / 1e9 if raw else 0.0
-    return min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S
 
 
 _CACHE: Final[dict[bytes, QueryOptions]] = {}

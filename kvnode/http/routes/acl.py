@@ -228,7 +228,7 @@ class AclRoutes:
     def tokens(self, request: Request) -> Read:
         """List the tokens that have not expired, without their secrets."""
         reject(request.options, frozenset({"authmethod-ns", "authmethod-partition"}))
-        filters = tuple([(request.options.first(one.name) or "").lower() for one in _TOKEN_FILTERS])
+        filters = tuple([(one.text(request.options) or "").lower() for one in _TOKEN_FILTERS])
 
         def each(view: View) -> Iterator[Any]:
             now, built_in = self._replica.wall_clock.now(), self._access.built_in()
@@ -246,7 +246,7 @@ class AclRoutes:
 
         def to_json(engine: Engine, token: Token) -> dict[str, Any]:
             document = token_json(engine, token)
-            if _EXPANDED.name in request.options.values:
+            if _EXPANDED.is_given(request.options):
                 document |= expansion_json(engine, token) | self._agent_json
             return document
 
@@ -424,7 +424,7 @@ class AclRoutes:
 
     def roles(self, request: Request) -> Read:
         """List the roles."""
-        policy = (request.options.first(_ROLE_FILTER.name) or "").lower()
+        policy = (_ROLE_FILTER.text(request.options) or "").lower()
 
         def each(view: View) -> Iterator[Any]:
             for role in find_all(view, Role):

@@ -46,6 +46,7 @@ _LISTED_MAX: Final = 1000
 _NO_EVENT: Final = 1
 """The index of an empty list."""
 
+_NAME: Final = Parameter("name", "Only events with this name.")
 _FILTERS: Final = (
     Parameter("node", "Target nodes whose name matches this RE2 expression."),
     Parameter("service", "Target nodes with a service whose name matches this RE2 expression."),
@@ -64,7 +65,7 @@ class EventRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the event routes."""
         lists = (
-            Parameter("name", "Only events with this name."),
+            _NAME,
             *[
                 Parameter(one.name, "No effect, as in Consul; it applies when an event is fired.")
                 for one in _FILTERS
@@ -102,7 +103,7 @@ class EventRoutes:
         name = request.name
         if not name:
             raise ApiError(400, "Missing name")
-        filters = node, service, tag = [options.first(filter_.name) or "" for filter_ in _FILTERS]
+        filters = node, service, tag = [filter_.text(options) or "" for filter_ in _FILTERS]
         _validate_filters(node, service, tag)
         size = len(body) + sum(len(part.encode("utf-8", "replace")) for part in (name, *filters))
         if size > event_bytes_max:
@@ -118,7 +119,7 @@ class EventRoutes:
     def recent(self, request: Request) -> Read:
         """List the recent events that target this node."""
         options = request.options.validated()
-        name = options.first("name") or ""
+        name = _NAME.text(options) or ""
 
         def read(store: ReadableStore, *_: object) -> Listing:
             query = self._query(name, store)

@@ -56,7 +56,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import cause_json, entry_json, pair_json, stamp_json
 from kvnode.http.messages import dump_json, json_string
 from kvnode.http.operations import Request
-from kvnode.http.parameters import DC, FLAG, NUMBER, Parameter
+from kvnode.http.parameters import DC, FLAG, INDEX, NUMBER, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route
@@ -71,11 +71,12 @@ from kvnode.store.commands.history import HistoryChange, Position, check_known
 from kvnode.store.encoding.records import decode_key
 from kvnode.store.readable import ReadableStore
 
+_INITIAL: Final = Parameter("initial", "First send all existing keys as `entry` events.", FLAG)
 _PARAMETERS: Final = (
     Parameter(
         "index", "Send the changes after this index. By default, only new changes are sent.", NUMBER
     ),
-    Parameter("initial", "First send all existing keys as `entry` events.", FLAG),
+    _INITIAL,
     Parameter("stale", "Start from this node's local state. Works without a leader.", FLAG),
     Parameter("consistent", "Confirm leadership with a quorum before the feed starts.", FLAG),
     DC,
@@ -319,7 +320,7 @@ def _parse_point(request: Request, options: QueryOptions) -> ResumePoint | None:
         if point is None:
             raise ApiError(400, "Invalid Last-Event-ID: expected INDEX or INDEX.N")
         return point
-    return None if options.first("index") is None else ResumePoint(options.index, -1)
+    return ResumePoint(options.index, -1) if INDEX.is_given(options) else None
 
 
 def parse_event_id(raw: str) -> ResumePoint | None:
@@ -375,7 +376,7 @@ class _Feed:
             NotNow: No leader could confirm the latest index.
         """
         feeds, point = self._feeds, self._point
-        self._wants_state = "initial" in options.values and point is None
+        self._wants_state = _INITIAL.is_given(options) and point is None
         await wait_for(partial(feeds.replica.read, options.consistency))
         store = self._store()
         if point is None:

@@ -36,6 +36,7 @@ from kvnode.http.parameters import (
     MAX_STALE,
     PRETTY,
     STALE,
+    Parameter,
     conflicting_flags,
     reject_conflicts,
 )
@@ -44,14 +45,24 @@ from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
 from kvnode.http.routes import kv_conditions, kv_parameters, session_ids
 from kvnode.http.routes.kv_parameters import (
+    ACQUIRE,
     AS_OF,
     CAS,
+    COPY,
+    COUNT,
     DELETES,
     FLAGS,
+    HISTORY,
     LOCKS,
+    MOVE,
+    NAMES,
+    OVERWRITE,
     RAW,
     READS,
     RECURSE,
+    RELEASE,
+    SEPARATOR,
+    WITH_TTL,
     WRITES,
 )
 from kvnode.net.api_error import ApiError
@@ -79,6 +90,7 @@ _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 _OWN_WRITE_HEAD: Final = TEXT_TYPE + b"X-Kvnode-Index: %d\r\n"
 _PLAIN: Final = {query: parse_options(query) for query in (b"", b"consistent", b"stale")}
 """The pre-parsed query strings that select at most a consistency mode."""
+_SEPERATOR: Final = Parameter("seperator", SEPARATOR.description)
 _MISSING_KEY: Final = "Missing key name"
 _NOT_HELD: Final = "not released: this session does not hold the key"
 _NOT_LOCKED: Final = "not locked: another session holds the key, or its lock-delay has not passed"
@@ -143,7 +155,9 @@ def parse_decoded(
     options = parse_options(raw_query).validated()
     values = options.values
     reads = method in {"GET", "HEAD"}
-    if options.enterprise and (key or not reads or "recurse" in values or "keys" in values):
+    if options.enterprise and (
+        key or not reads or RECURSE.is_given(options) or NAMES.is_given(options)
+    ):
         raise ApiError(400, options.enterprise)
     parsed: Operation | Response
     if reads:
@@ -161,12 +175,11 @@ def parse_decoded(
 
 
 def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
-    values = options.values
-    past = "history" in values or "as_of" in values
-    if not past and ("keys" in values or ("recurse" in values and v1)):
+    past = HISTORY.is_given(options) or AS_OF.is_given(options)
+    if not past and (NAMES.is_given(options) or (RECURSE.is_given(options) and v1)):
         return _parse_list(v1, key, options)
     if past:
-        if sum(name in values for name in ("history", "as_of", "keys", "recurse")) > 1:
+        if sum([each.is_given(options) for each in (HISTORY, AS_OF, NAMES, RECURSE)]) > 1:
             raise ApiError(400, "history, as_of, keys and recurse are mutually exclusive")
         if options.index:
             message = "index (a blocking query) cannot be combined with history or as_of"
@@ -174,10 +187,10 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
     if not key:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise ApiError(400, _MISSING_KEY + hint)
-    if "history" in values:
+    if HISTORY.is_given(options):
         limit = kv_parameters.REVISIONS_LIMIT.parse(options) or kv_parameters.REVISIONS_DEFAULT
         return Read(options, partial(_read_history, key, v1, limit), v1=v1)
-    raw = not v1 or "raw" in values
+    raw = not v1 or RAW.is_given(options)
     return Read(
         options,
         _reader(key, v1, raw, AS_OF.parse(options)),
@@ -188,8 +201,8 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
 
 def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
     # Consul also accepts the misspelling, but the correct spelling takes precedence.
-    separator = "separator" if "separator" in options.values else "seperator"
-    cut = (options.first_bytes(separator) or b"") if "keys" in options.values else None
+    separator = SEPARATOR if SEPARATOR.is_given(options) else _SEPERATOR
+    cut = (separator.raw(options) or b"") if NAMES.is_given(options) else None
     page = kv_parameters.parse_page(options)
     return Read(
         options,
@@ -203,8 +216,8 @@ def _parse_put(
     v1: bool, key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> Write | Response:
     values = options.values
-    is_copy = "copy" in values or "move" in values
-    if "overwrite" in values and not options.is_on("overwrite") and not is_copy:
+    is_copy = COPY.is_given(options) or MOVE.is_given(options)
+    if OVERWRITE.is_given(options) and not OVERWRITE.is_on(options) and not is_copy:
         raise ApiError(400, "?overwrite requires ?copy or ?move; to only create a key, use ?cas=0")
     if not kv_parameters.EXTENDED_WRITES.isdisjoint(values):
         return _write(kv_parameters.parse_put(key, options, body, settings), v1)
@@ -214,14 +227,14 @@ def _parse_put(
         return _write(KvSet(key, body), v1)
     reject_conflicts(options, LOCKS)
     flags, cas = FLAGS.parse(options) or 0, CAS.parse(options)
-    if "acquire" in values:
+    if ACQUIRE.is_given(options):
         session = session_ids.session_in_query(options, "acquire")
         return _write(KvLock(key, body, session, flags), v1)
-    if "release" in values:
+    if RELEASE.is_given(options):
         try:
             session = session_ids.session_in_query(options, "release")
         except ApiError:
-            if not options.first("release"):
+            if not RELEASE.text(options):
                 raise
             # An invalid session ID cannot hold the lock, so Consul returns false instead of an error.
             if not v1:
@@ -233,8 +246,8 @@ def _parse_put(
 
 def _parse_delete(key: bytes, options: QueryOptions) -> Command:
     reject(options, REVISIONS)
-    if options.is_on("recurse"):
-        if "cas" in options.values:
+    if RECURSE.is_on(options):
+        if CAS.is_given(options):
             raise conflicting_flags(options)
         reject(options, SELECTORS)
         return KvDeleteTree(key)
@@ -285,7 +298,7 @@ def _read_key(
     if not (raw or options.values):
         return ReadResult(index, b"[%b]" % entry_json(pair))
     head, ttl = b"", None
-    if "ttl" in options.values:
+    if WITH_TTL.is_given(options):
         ttl = store.ttl(key)
         if ttl is not None:
             head = b"X-Kvnode-TTL: %b\r\n" % format_duration(ttl[1]).encode()
@@ -317,15 +330,14 @@ def _list(
     _store: ReadableStore, _view: ReadView, options: QueryOptions,
 ) -> Listing:  # fmt: skip
     """List the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
-    values = options.values
     query = KeyListQuery(
         key,
         cut is None,
         cut or b"",
         options.pretty,
-        "ttl" in values,
+        WITH_TTL.is_given(options),
         page,
-        page is not None and "count" in values,
+        page is not None and COUNT.is_given(options),
     )
     return Listing(query, partial(_listed, v1, query))
 

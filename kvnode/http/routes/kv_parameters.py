@@ -77,34 +77,32 @@ REVISIONS_LIMIT: Final = Number(
     error=f"Invalid limit: must be an integer from 1 to {REVISIONS_MAX}",
 )
 """The meaning of ``limit`` with ``history``."""
-_PAGING: Final = (
-    _LIMIT,
-    Parameter(
-        "after",
-        "With keys or recurse: start after this key. To get the next page, pass the value of "
-        "X-Kvnode-Next-After.",
-    ),
-    Parameter("reverse", "With keys or recurse: list in descending order.", FLAG),
-    Parameter("start", "With keys or recurse: the lower bound of the key range (inclusive)."),
-    Parameter("end", "With keys or recurse: the upper bound of the key range (exclusive)."),
-    Parameter("count", "With keys or recurse: return only the number of keys.", FLAG),
+_AFTER: Final = Parameter(
+    "after",
+    "With keys or recurse: start after this key. To get the next page, pass the value of "
+    "X-Kvnode-Next-After.",
 )
+_REVERSE: Final = Parameter("reverse", "With keys or recurse: list in descending order.", FLAG)
+_START: Final = Parameter(
+    "start", "With keys or recurse: the lower bound of the key range (inclusive)."
+)
+_END: Final = Parameter(
+    "end", "With keys or recurse: the upper bound of the key range (exclusive)."
+)
+COUNT: Final = Parameter("count", "With keys or recurse: return only the number of keys.", FLAG)
+_PAGING: Final = (_LIMIT, _AFTER, _REVERSE, _START, _END, COUNT)
 _PAGING_NAMES: Final = frozenset(parameter.name for parameter in _PAGING)
-READS: Final = (
-    Parameter("keys", "List only the key names under the prefix. Overrides recurse and raw.", FLAG),
-    Parameter(
-        "separator",
-        "With keys: truncate each name after the first separator that follows the prefix.",
-    ),
-    Parameter("history", "Return the key's recent revisions, newest first.", FLAG),
-    AS_OF,
-    *_PAGING,
-    Parameter(
-        "ttl",
-        "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.",
-        FLAG,
-    ),
+NAMES: Final = Parameter(
+    "keys", "List only the key names under the prefix. Overrides recurse and raw.", FLAG
 )
+SEPARATOR: Final = Parameter(
+    "separator", "With keys: truncate each name after the first separator that follows the prefix."
+)
+HISTORY: Final = Parameter("history", "Return the key's recent revisions, newest first.", FLAG)
+WITH_TTL: Final = Parameter(
+    "ttl", "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.", FLAG
+)
+READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, *_PAGING, WITH_TTL)
 
 
 def parse_page(options: QueryOptions) -> PageRequest | None:
@@ -115,15 +113,15 @@ def parse_page(options: QueryOptions) -> PageRequest | None:
     """
     if _PAGING_NAMES.isdisjoint(options.values):
         return None
-    limit, after = _LIMIT.parse(options), options.first_bytes("after")
+    limit, after = _LIMIT.parse(options), _AFTER.raw(options)
     if after is not None and after.startswith(_BASE64_CURSOR):
         try:
             after = b64decode(after[len(_BASE64_CURSOR) :], validate=True)
         except Base64Error as error:
             message = "Invalid after: pass the unchanged value of X-Kvnode-Next-After"
             raise ApiError(400, message) from error
-    start, end = options.first_bytes("start"), options.first_bytes("end")
-    return PageRequest(limit, after, "reverse" in options.values, start, end)
+    start, end = _START.raw(options), _END.raw(options)
+    return PageRequest(limit, after, _REVERSE.is_given(options), start, end)
 
 
 def next_after(name: bytes | None) -> bytes:
@@ -143,10 +141,13 @@ CAS: Final = consul_number(
     "cas",
     "Compare-and-set: write only if the ModifyIndex equals this. 0: only if the key is missing.",
 )
-LOCKS: Final = (
-    Parameter("acquire", "Acquire the key's lock with this session ID.", excludes="cas release"),
-    Parameter("release", "Release the key's lock with this session ID.", excludes="cas"),
+ACQUIRE: Final = Parameter(
+    "acquire", "Acquire the key's lock with this session ID.", excludes="cas release"
 )
+RELEASE: Final = Parameter(
+    "release", "Release the key's lock with this session ID.", excludes="cas"
+)
+LOCKS: Final = (ACQUIRE, RELEASE)
 _IF_INDEX: Final = consul_number(
     "if-index", "Like cas, but for acquire and release.", excludes="cas"
 )
@@ -165,29 +166,28 @@ _ADD: Final = Number(
     error="Invalid add {value}: must be an integer from -2^63 to 2^63-1",
     excludes="acquire copy flags if-index keep move overwrite recurse release",
 )
-_EXTENSIONS: Final = (
-    _IF_INDEX,
-    Parameter(
-        "keep",
-        "With acquire or release: keep the current value and flags. Takes no body.",
-        FLAG,
-        excludes="flags",
-    ),
-    _TTL,
-    _ADD,
-    Parameter(
-        "copy",
-        "Copy this key (with recurse, this prefix) to the key in the path. Takes no body.",
-        excludes="acquire flags if-index keep move release ttl",
-    ),
-    Parameter(
-        "move",
-        "Like copy, but also delete the source atomically.",
-        excludes="acquire flags if-index keep release ttl",
-    ),
+_KEEP: Final = Parameter(
+    "keep",
+    "With acquire or release: keep the current value and flags. Takes no body.",
+    FLAG,
+    excludes="flags",
 )
+COPY: Final = Parameter(
+    "copy",
+    "Copy this key (with recurse, this prefix) to the key in the path. Takes no body.",
+    excludes="acquire flags if-index keep move release ttl",
+)
+MOVE: Final = Parameter(
+    "move",
+    "Like copy, but also delete the source atomically.",
+    excludes="acquire flags if-index keep release ttl",
+)
+_EXTENSIONS: Final = (_IF_INDEX, _KEEP, _TTL, _ADD, COPY, MOVE)
 EXTENDED_WRITES: Final = frozenset(parameter.name for parameter in _EXTENSIONS)
 """The parameters that make a PUT one of kvnode's own."""
+OVERWRITE: Final = Parameter(
+    "overwrite", "With copy or move: replace existing keys instead of rejecting the request.", FLAG
+)
 _EVERY_WRITE: Final = (IDEMPOTENCY_KEY, *CONDITIONAL_HEADERS, DC)
 WRITES: Final = (
     FLAGS,
@@ -195,11 +195,7 @@ WRITES: Final = (
     *LOCKS,
     *_EXTENSIONS,
     Parameter("recurse", "With copy or move: treat the source and the target as prefixes.", FLAG),
-    Parameter(
-        "overwrite",
-        "With copy or move: replace existing keys instead of rejecting the request.",
-        FLAG,
-    ),
+    OVERWRITE,
     *_EVERY_WRITE,
 )
 DELETES: Final = (
@@ -218,26 +214,26 @@ def parse_put(key: bytes, options: QueryOptions, body: bytes, settings: HttpSett
         ApiError: A parameter is invalid, or the parameters conflict.
     """
     reject_conflicts(options, (*LOCKS, *_EXTENSIONS))
-    values = options.values
-    if "copy" in values or "move" in values:
-        return _parse_copy(key, "copy" if "copy" in values else "move", options, body, settings)
+    if COPY.is_given(options) or MOVE.is_given(options):
+        return _parse_copy(key, COPY if COPY.is_given(options) else MOVE, options, body, settings)
     if not key:
         raise ApiError(400, "Missing key name")
-    if "add" in values:
+    if _ADD.is_given(options):
         return _parse_add(key, options, body, settings)
     return _parse_general(key, options, body, settings)
 
 
 def _parse_general(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> KvPut:
-    values = options.values
-    verb = "acquire" if "acquire" in values else "release" if "release" in values else ""
-    keep = "keep" in values
+    verb = (
+        "acquire" if ACQUIRE.is_given(options) else "release" if RELEASE.is_given(options) else ""
+    )
+    keep = _KEEP.is_given(options)
     if keep and not verb:
         raise ApiError(400, "?keep requires ?acquire or ?release")
     if keep and body:
         raise ApiError(400, "?keep preserves the stored value, so the request takes no body")
     flags = FLAGS.parse(options) or 0
-    cas = (_IF_INDEX if "if-index" in values else CAS).parse(options)
+    cas = (_IF_INDEX if _IF_INDEX.is_given(options) else CAS).parse(options)
     put = KvPut(key, body, flags, cas, keep=keep, ttl_ns=_ttl_ns(options, settings))
     if not verb:
         return put
@@ -268,11 +264,11 @@ def _parse_add(key: bytes, options: QueryOptions, body: bytes, settings: HttpSet
 
 
 def _parse_copy(
-    key: bytes, verb: str, options: QueryOptions, body: bytes, settings: HttpSettings
+    key: bytes, parameter: Parameter, options: QueryOptions, body: bytes, settings: HttpSettings
 ) -> KvCopy:
-    tree = options.is_on("recurse")
+    verb, tree = parameter.name, RECURSE.is_on(options)
     reject(options, REVISIONS | SELECTORS if tree else REVISIONS)
-    source = options.first_bytes(verb)
+    source = parameter.raw(options)
     if not source:
         raise ApiError(400, f"Missing key name: ?{verb}=<source>")
     if source == key:
@@ -283,14 +279,14 @@ def _parse_copy(
         raise ApiError(
             400, f"?{verb} takes the value from the source, so the request takes no body"
         )
-    if tree and "cas" in options.values:
+    if tree and CAS.is_given(options):
         raise conflicting_flags(options)
     return KvCopy(
         source,
         key,
         tree,
-        verb == "move",
-        options.is_on("overwrite"),
+        parameter is MOVE,
+        OVERWRITE.is_on(options),
         CAS.parse(options),
         settings.copy_keys_max,
         settings.copy_bytes_max,

@@ -248,7 +248,7 @@ class LoginRoutes:
 
     def rules(self, request: Request) -> Read:
         """List the binding rules."""
-        method = request.options.first(_OF_METHOD.name)
+        method = _OF_METHOD.text(request.options)
         return self._rows.list(
             request,
             ("binding rules", method),

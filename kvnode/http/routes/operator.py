@@ -63,9 +63,8 @@ _CAS: Final = Number(
     INTEGER,
     error="Error parsing cas value: {reason}",
 )
-_TRANSFER: Final = (
-    Parameter("id", "The ID of the new leader. The default is the most up-to-date voter."),
-    DC,
+_NEW_LEADER: Final = Parameter(
+    "id", "The ID of the new leader. The default is the most up-to-date voter."
 )
 _READMIT_AFTER: Final = Number(
     "readmit-after",
@@ -79,8 +78,6 @@ _PEER: Final = (
     Parameter("id", "The member's ID."),
     Parameter("address", "The member's peer address."),
     Parameter("name", "The member's name (a kvnode extension)."),
-    _READMIT_AFTER,
-    DC,
 )
 
 
@@ -94,40 +91,23 @@ class OperatorRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the operator and upgrade routes."""
         raft, autopilot = "/v1/operator/raft/", "/v1/operator/autopilot/"
-        stale, transfer = (_STALE, DC), self.transfer_leader
+        read, write = (
+            partial(Route, "GET", needs=OPERATOR_READ),
+            partial(Route, needs=OPERATOR_WRITE),
+        )
+        transfer = write("POST", raft + "transfer-leader", self.transfer_leader, (_NEW_LEADER, DC))
         routes = (
-            Route("GET", raft + "configuration", self.configuration, stale, needs=OPERATOR_READ),
-            Route("DELETE", raft + "peer", self.remove_peer, _PEER, needs=OPERATOR_WRITE),
-            Route(
-                "POST",
-                raft + "transfer-leader",
-                transfer,
-                _TRANSFER,
-                needs=OPERATOR_WRITE,
-                rejects=SELECTORS,
-            ),
-            Route(
-                "PUT",
-                raft + "transfer-leader",
-                transfer,
-                _TRANSFER,
-                rejects=SELECTORS,
-                listed=False,
-                needs=OPERATOR_WRITE,
-            ),
-            Route("GET", autopilot + "configuration", self.autopilot, stale, needs=OPERATOR_READ),
-            Route(
-                "PUT",
-                autopilot + "configuration",
-                self.set_autopilot,
-                (_CAS, DC),
-                needs=OPERATOR_WRITE,
-            ),
-            Route("GET", autopilot + "health", self.health, (DC,), needs=OPERATOR_READ),
-            Route("GET", autopilot + "state", self.state, (DC,), needs=OPERATOR_READ),
-            Route("GET", "/upgrade", self.upgrade, needs=OPERATOR_READ),
-            Route("POST", "/upgrade/finalize", self.finalize_upgrade, needs=OPERATOR_WRITE),
-            Route("GET", "/v1/operator/usage", self.usage, stale, needs=OPERATOR_READ),
+            read(raft + "configuration", self.configuration, (_STALE, DC)),
+            write("DELETE", raft + "peer", self.remove_peer, (*_PEER, _READMIT_AFTER, DC)),
+            transfer._replace(rejects=SELECTORS),
+            transfer._replace(method="PUT", rejects=SELECTORS, listed=False),
+            read(autopilot + "configuration", self.autopilot, (_STALE, DC)),
+            write("PUT", autopilot + "configuration", self.set_autopilot, (_CAS, DC)),
+            read(autopilot + "health", self.health, (DC,)),
+            read(autopilot + "state", self.state, (DC,)),
+            read("/upgrade", self.upgrade),
+            write("POST", "/upgrade/finalize", self.finalize_upgrade),
+            read("/v1/operator/usage", self.usage, (_STALE, DC)),
             *(
                 Route(
                     method,
@@ -168,8 +148,7 @@ class OperatorRoutes:
     def remove_peer(self, request: Request) -> ReplicaCall:
         """Remove a member from the Raft configuration."""
         options = request.options.validated()
-        given = [(name, options.first(name) or "") for name in ("id", "address", "name")]
-        given = [pair for pair in given if pair[1]]
+        given = [(each.name, value) for each in _PEER if (value := each.text(options))]
         if not given:
             raise ApiError(
                 400,
@@ -190,7 +169,7 @@ class OperatorRoutes:
 
     async def transfer_leader(self, request: Request) -> Response:
         """Transfer leadership to another voter."""
-        node_id = request.options.validated().first("id")
+        node_id = _NEW_LEADER.text(request.options.validated())
         target = self._find("id", node_id).node_id if node_id else None
         try:
             await wait_for(partial(self._replica.transfer_leadership, target))

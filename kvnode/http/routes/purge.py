@@ -39,7 +39,7 @@ class PurgeRoute:
 
     def purge(self, request: Request) -> Write:
         """Erase the earlier values of a key from the history."""
-        key, tree = request.rest, request.options.is_on("recurse")
+        key, tree = request.rest, RECURSE.is_on(request.options)
         if not key and not tree:
             raise ApiError(400, "Missing key name; add ?recurse to purge all keys")
         if len(key) > self._settings.key_bytes_max:

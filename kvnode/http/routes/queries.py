@@ -171,7 +171,7 @@ class QueryRoutes:
     def _execute(self, request: Request, text: str) -> Read:
         options = request.options.validated()
         reject(options, frozenset({"connect"}))
-        limit, near = _LIMIT.parse(options) or 0, options.first("near")
+        limit, near = _LIMIT.parse(options) or 0, _NEAR.text(options)
         order = random.randrange(_ORDERS)
 
         def execute(*_: object) -> Listing:

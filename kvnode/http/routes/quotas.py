@@ -37,10 +37,7 @@ _BYTES: Final = own_number(
 _LIMIT: Final = own_number(
     "limit", f"Return this many of the largest groups, at most {CHILDREN_MAX}. Default: 100."
 )
-_GROUPING: Final = (
-    Parameter("separator", "Group the keys up to this string. Default: a slash."),
-    _LIMIT,
-)
+_SEPARATOR: Final = Parameter("separator", "Group the keys up to this string. Default: a slash.")
 
 
 class QuotaRoutes:
@@ -63,7 +60,11 @@ class QuotaRoutes:
             route("PUT", "/quotas/", self.put, (_KEYS, _BYTES, DC), rejects=SELECTORS),
             route("DELETE", "/quotas/", self.delete, (DC,), rejects=SELECTORS),
             route(
-                "GET", "/usage/keys/", self.usage, (*_GROUPING, *_READING), consul_path="/v1/kv/"
+                "GET",
+                "/usage/keys/",
+                self.usage,
+                (_SEPARATOR, _LIMIT, *_READING),
+                consul_path="/v1/kv/",
             ),
         )
 
@@ -90,7 +91,7 @@ class QuotaRoutes:
     def usage(self, request: Request) -> Read:
         """Count the keys and bytes under a prefix, by folder."""
         options, limit = request.options.validated(), _LIMIT.parse(request.options)
-        separator = options.first_bytes("separator") or b"/"
+        separator = _SEPARATOR.raw(options) or b"/"
         query = _UsageQuery(
             request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX)
         )

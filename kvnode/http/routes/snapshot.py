@@ -81,19 +81,19 @@ _BUMP_INDEX: Final = consul_number(
     "bump-index",
     "Continue this far above the archive's index, to cover indexes issued after it was saved.",
 )
-_RESTORE: Final = (
-    Parameter(
-        "once",
-        "Restore only if the cluster has no keys, otherwise 409. The key `kvnode/restored` gets this value.",
-    ),
-    Parameter(
-        "acls",
-        "`replace`: replace the cluster's ACLs with the archive's. By default existing ACLs are kept.",
-        {"type": "string", "enum": ["replace"]},
-    ),
-    _BUMP_INDEX,
-    Parameter("report", "Respond with a JSON report that names everything that was skipped.", FLAG),
+_ONCE: Final = Parameter(
+    "once",
+    "Restore only if the cluster has no keys, otherwise 409. The key `kvnode/restored` gets this value.",
 )
+_ACLS: Final = Parameter(
+    "acls",
+    "`replace`: replace the cluster's ACLs with the archive's. By default existing ACLs are kept.",
+    {"type": "string", "enum": ["replace"]},
+)
+_REPORT: Final = Parameter(
+    "report", "Respond with a JSON report that names everything that was skipped.", FLAG
+)
+_RESTORE: Final = (_ONCE, _ACLS, _BUMP_INDEX, _REPORT)
 _UNCONFIRMED: Final = Parameter(
     "unconfirmed",
     "Do not count this download as a successful backup; `PUT /v1/snapshot/confirm` does that later.",
@@ -179,7 +179,7 @@ class SnapshotRoutes:
                         except PermissionDenied as denied:
                             raise StreamAborted from denied
                         yield chunk
-            if options.first(_UNCONFIRMED.name) is None:
+            if not _UNCONFIRMED.is_given(options):
                 self._backup_time.record()
         finally:
             self._saving -= 1
@@ -277,7 +277,7 @@ class SnapshotRoutes:
                     await catch_up(self._replica)
                     self._authorize_again(request)
                 report = await restore(self._replica, meta, loaded, options)
-                return _restored(report, with_body="report" in request.options.values)
+                return _restored(report, with_body=_REPORT.is_given(request.options))
             finally:
                 await close_spool(state)
         except BadArchive as problem:
@@ -322,7 +322,7 @@ class SnapshotRoutes:
 
 
 def _restore_options(options: QueryOptions) -> RestoreOptions:
-    acls = options.first("acls")
+    acls = _ACLS.text(options)
     if acls not in (None, "replace"):
         raise ApiError(400, 'Invalid acls: the only value is "replace"')
     bump = _BUMP_INDEX.parse(options) or 0
@@ -330,7 +330,7 @@ def _restore_options(options: QueryOptions) -> RestoreOptions:
         RESTORE_INDEX_BUMP.check(bump)
     except LimitError as error:
         raise ApiError(400, str(error)) from error
-    return RestoreOptions(options.first("once"), acls == "replace", bump)
+    return RestoreOptions(_ONCE.text(options), acls == "replace", bump)
 
 
 def _restored(report: RestoreReport, *, with_body: bool) -> Response:

@@ -11,10 +11,13 @@ from kvnode.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.route_permissions import no_permission
-from kvnode.http.router import Group, Route
+from kvnode.http.router import Group, Route, declare
 from kvnode.net.api_error import ApiError
 
 INDEXES_MAX: Final = 1000
+_INDEXES: Final = Parameter(
+    "indexes", f"Up to {INDEXES_MAX:,} comma-separated indexes, such as 7,12."
+)
 
 
 class TimesRoute:
@@ -26,18 +29,12 @@ class TimesRoute:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the ``/times`` route."""
-        indexes = Parameter(
-            "indexes", f"Up to {INDEXES_MAX:,} comma-separated indexes, such as 7,12."
-        )
-        return (
-            Route(
-                "GET", "/times", self.times, (indexes,), needs=no_permission, group=Group.OPERATIONS
-            ),
-        )
+        route = Route("GET", "/times", self.times, (_INDEXES,), needs=no_permission)
+        return declare([route], group=Group.OPERATIONS)
 
     def times(self, request: Request) -> Response:
         """Read the approximate commit times of indexes, as far as this node knows them."""
-        indexes = (request.options.first("indexes") or "").split(",")
+        indexes = (_INDEXES.text(request.options) or "").split(",")
         if len(indexes) > INDEXES_MAX:
             raise ApiError(400, f"at most {INDEXES_MAX} indexes are allowed per request")
         try:
