@@ -146,12 +146,12 @@ format: install-dev ## sort imports and format the code
 	$(BIN)/ruff format
 
 docs: install-dev ## regenerate the reference pages, the chart's README and schema, and the interface lists
-	$(BIN)/python -m kvnode.config.documentation > docs/reference/settings.md
-	$(BIN)/python -m kvnode.http.documentation > docs/reference/routes.md
-	$(BIN)/python -m kvnode.cli.documentation > docs/reference/cli.md
+	$(BIN)/python -m scripts.settings_docs > docs/reference/settings.md
+	$(BIN)/python -m scripts.route_docs > docs/reference/routes.md
+	$(BIN)/python -m scripts.cli_docs > docs/reference/cli.md
 	$(BIN)/python -m kvnode.features docs/operations/upgrades.md
 	$(BIN)/python scripts/chart_docs.py
 	$(BIN)/python -m tests.suites.upgrades.interface
 	$(BIN)/python scripts/metrics_docs.py
 	$(BIN)/python scripts/log_docs.py > docs/reference/log-events.md
-	$(BIN)/python scripts/python_docs.py
+	$(BIN)/python -m scripts.python_docs

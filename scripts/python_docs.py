@@ -9,7 +9,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from kvnode.text.markdown import wrap
+from scripts.wrapping import wrap
 
 PAGE = Path(__file__).parents[1] / "docs/reference/python-api.md"
 MODULES = ("client", "client.pydantic_settings", "embedded", "raftos", "replicated", "testing")

@@ -17,7 +17,7 @@ one JSON document per command. The exit code is 0 for success, 1 for not found, 
   ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
 - ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and
   ``log_stream.py`` follows a node's log.
-- ``help.py`` formats ``--help``, and ``documentation.py`` generates the reference page.
+- ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.
 - ``container_probe.py`` is the image's health check.
 
 ``kvnode agent`` does not use typer: ``kvnode.config`` parses its flags.

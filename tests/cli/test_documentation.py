@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from kvnode.cli.documentation import markdown
+from scripts.cli_docs import markdown
 
 PAGE = Path(__file__).parents[2] / "docs/reference/cli.md"
 

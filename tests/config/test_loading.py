@@ -9,7 +9,8 @@ from typing import Any
 import pytest
 
 from kvnode.config import SETTINGS, Config, SettingError, load
-from kvnode.config.documentation import flags_help, markdown
+from kvnode.config.flag_help import flags_help
+from scripts.settings_docs import markdown
 
 REPOSITORY = Path(__file__).parents[2]
 DIR = ("--data-dir=/d",)

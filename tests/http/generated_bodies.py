@@ -12,14 +12,14 @@ import random
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from kvnode.http import documentation
+from scripts import route_docs
 
 Schema = dict[str, Any]
 Path = tuple[str | int, ...]
 
 BODY_BYTES = 500_000
 """Slightly less than the largest body that a node accepts by default."""
-DOCUMENT = documentation.document()
+DOCUMENT = route_docs.document()
 _COUNTS = (16, 64, 128, 256, 1024, 4096, 20_000, 60_000, BODY_BYTES)
 """Sizes at and beyond the limits. The most expensive body is usually the largest one that is accepted."""
 _TEXTS = ("x", "é", "\x01", "${name.full}", r"\pL{40}", "(.*)", "1s")

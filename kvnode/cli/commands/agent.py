@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from kvnode.cli.streams import write
 from kvnode.config import LoadedConfig, SettingError, load
-from kvnode.config.documentation import flags_help
+from kvnode.config.flag_help import flags_help
 from kvnode.config.invocation import Invocation
 
 _HELP = """\

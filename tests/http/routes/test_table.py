@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.http.documentation import lines
 from kvnode.http.messages import Response
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
+from scripts.route_docs import lines
 from tests.http.conftest import Node, Start
 
 DOCS = Path(__file__).parents[3] / "docs/reference/api.md"

@@ -7,8 +7,8 @@ from yarl import URL
 
 from kvnode import errors
 from kvnode.client.failures import error_from_response
-from kvnode.http.documentation import lines
 from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
+from scripts.route_docs import lines
 from tests.suites.conformance.wire import Kv
 from tests.support.replicas import ObservedReplica
 

@@ -17,8 +17,8 @@ import requests
 from hypothesis import HealthCheck, Phase, given, settings
 
 from kvnode.gocompat.go_text import parse_duration_ns
-from kvnode.http import documentation
 from kvnode.http.query_string import parse_query
+from scripts import route_docs
 from tests.support.ports import free_ports
 from tests.support.processes import Node
 from tests.support.waiting import block_until, fetch
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 EXAMPLES = int(os.environ.get("KVNODE_OPENAPI_EXAMPLES", "12"))
 """Examples per operation. If the number is set explicitly, they vary with ``KVNODE_TEST_SEED``."""
 DERANDOMIZE = "KVNODE_OPENAPI_EXAMPLES" not in os.environ
-DOCUMENT = documentation.document()
+DOCUMENT = route_docs.document()
 LEFT_OUT = {
     "/v1/agent/leave": "ends the node",
     "/v1/operator/raft/peer": "could end the node",

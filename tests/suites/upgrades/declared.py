@@ -28,7 +28,10 @@ PUBLIC_MODULES = (
 def http(tree: Path) -> Iterator[str]:
     """Yield the routes, methods, parameters, and fields of request and response bodies."""
     try:
-        from kvnode.http.documentation import document
+        if (tree / "scripts/route_docs.py").exists():
+            from scripts.route_docs import document
+        else:
+            from kvnode.http.documentation import document
     except ModuleNotFoundError:  # version 0.1.0
         api = json.loads((tree / "kvnode/http/openapi.json").read_text())
     else:

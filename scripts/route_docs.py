@@ -1,6 +1,6 @@
 """Generates ``docs/reference/routes.md`` from the route declarations.
 
-``python -m kvnode.http.documentation`` prints the page. A test fails if the committed page is out of
+``python -m scripts.route_docs`` prints the page. A test fails if the committed page is out of
 date.
 """
 
@@ -16,7 +16,7 @@ from kvnode.http import openapi
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.routes.table import build_routes
 from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER
-from kvnode.text.markdown import wrap
+from scripts.wrapping import wrap
 
 _GROUPS: Final = {"blocking": {"index", "wait"}, "read modes": {"consistent", "stale", "max_stale"}}
 _UNLISTED: Final = {"dc", "pretty"}

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.text.markdown import WIDTH, wrap
+from scripts.wrapping import WIDTH, wrap
 
 
 @pytest.mark.parametrize("end", ["`a b`", "a - b", "a 1. b"])

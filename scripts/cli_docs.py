@@ -1,6 +1,6 @@
 """Generates ``docs/reference/cli.md`` from the help texts of the typer application.
 
-``python -m kvnode.cli.documentation`` prints the page. A test fails if the committed page is stale.
+``python -m scripts.cli_docs`` prints the page. A test fails if the committed page is stale.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typer.main import get_command
 from kvnode.cli.app import app
 from kvnode.cli.connection import CONNECTION_OPTIONS
 from kvnode.cli.help import choices, default_of, placeholders, split_description
-from kvnode.text.markdown import wrap
+from scripts.wrapping import wrap
 
 _INTRODUCTION = """\
 # Command line

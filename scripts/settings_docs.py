@@ -1,19 +1,18 @@
-"""Generates ``docs/reference/settings.md`` and the flag list of ``kvnode agent --help``.
+"""Generates ``docs/reference/settings.md`` from the declarations of the settings.
 
-``python -m kvnode.config.documentation`` prints the page. A test fails if the committed page is stale.
+``python -m scripts.settings_docs`` prints the page. A test fails if the committed page is stale.
 """
 
 from __future__ import annotations
 
 import sys
-import textwrap
-from collections.abc import Iterator
 from itertools import groupby
 from typing import Final
 
 from kvnode.config.declaration import Setting
+from kvnode.config.flag_help import default_of
 from kvnode.config.settings import SETTINGS
-from kvnode.text.markdown import wrap
+from scripts.wrapping import wrap
 
 _UNITS: Final = {
     "bytes": {"GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10},
@@ -71,7 +70,7 @@ def _item(setting: Setting) -> str:
 
 def _values(setting: Setting) -> str:
     """Describe a setting's default, followed by its other choices or its range."""
-    parts = [_default(setting)]
+    parts = [default_of(setting)]
     if setting.bounds and isinstance(setting.default, int | float):
         default, low, high = (_number(each, setting) for each in (setting.default, *setting.bounds))
         parts = [f"`{default}`", f"{low} to {high}"]
@@ -88,34 +87,6 @@ def _number(value: float, setting: Setting) -> str:
         if value > 0 and value % factor == 0:
             return f"{value // factor:.0f}{name}"
     return f"{value:.15g}{setting.unit if value and setting.unit != 'bytes' else ''}"
-
-
-def _default(setting: Setting) -> str:
-    match setting.default:
-        case bool(value):
-            return "on" if value else "off"
-        case "" | ():
-            return ""
-        case value:
-            return f"`{value}`"
-
-
-def flags_help() -> str:
-    """Return the flags as plain text, for ``kvnode agent --help``."""
-    return "\n".join(_flag_lines())
-
-
-def _flag_lines() -> Iterator[str]:
-    for section, settings in groupby(SETTINGS.values(), key=lambda setting: setting.section):
-        yield f"{section}:"
-        for setting in settings:
-            consul = "".join(f", -{flag}" for flag in setting.consul_flags)
-            placeholder = "" if setting.kind == "bool" else f" {setting.unit or setting.kind}"
-            yield f"  {setting.flag}{consul}{placeholder}"
-            default = _default(setting).strip("`")
-            text = setting.help + (f" Default: {default}." if default else "")
-            yield textwrap.fill(text, 100, initial_indent=" " * 6, subsequent_indent=" " * 6)
-        yield ""
 
 
 if __name__ == "__main__":
