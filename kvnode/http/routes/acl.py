@@ -32,7 +32,6 @@ from kvnode.acl.lookup import (
 from kvnode.acl.models import (
     BOOTSTRAP,
     HIDDEN,
-    KINDS,
     RESERVED,
     SECRET,
     Grants,
@@ -126,24 +125,11 @@ class AclRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the ACL routes, including those for logins and templated policies."""
         acl = "/v1/acl/"
+        public = partial(Route, needs=no_permission)
         declared: tuple[Route, ...] = (
-            Route(
-                "PUT",
-                acl + "bootstrap",
-                self.bootstrap,
-                _WRITE,
-                needs=no_permission,
-                before_restore=True,
-            ),
-            Route("GET", acl + "replication", _replication, _WRITE, needs=no_permission),
-            Route(
-                "GET",
-                acl + "token/self",
-                self.own_token,
-                BLOCKING,
-                needs=no_permission,
-                before_restore=True,
-            ),
+            public("PUT", acl + "bootstrap", self.bootstrap, _WRITE, before_restore=True),
+            public("GET", acl + "replication", _replication, _WRITE),
+            public("GET", acl + "token/self", self.own_token, BLOCKING, before_restore=True),
             Route("GET", acl + "tokens", self.tokens, (*_TOKEN_FILTERS, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "token", self.create_token, _WRITE, needs=ACL_WRITE),
             Route("GET", acl + "token/", self.token, (_EXPANDED, *BLOCKING), needs=ACL_READ),
@@ -274,11 +260,8 @@ class AclRoutes:
         def plan(engine: Engine) -> AclChange:
             self._check_unused(engine, accessor, secret)
             token = acl_requests.read_token(fields, engine, created)
-            return AclChange(
-                token_rows(token),
-                expired_token_rows(engine, self._replica.wall_clock, accessor),
-                lambda index: token_json(engine, with_indexes(token, index), secret),
-            )
+            expired = expired_token_rows(engine, self._replica.wall_clock, accessor)
+            return _plan_token(engine, token, secret)._replace(removals=expired)
 
         return self._rows.change(plan)
 
@@ -315,9 +298,7 @@ class AclRoutes:
             token = acl_requests.read_token(fields, engine, existing)
             if token.local != existing.local:
                 raise ApiError(500, f"cannot toggle local mode of {accessor}")
-            return AclChange(
-                token_rows(token), (), lambda index: token_json(engine, with_indexes(token, index))
-            )
+            return _plan_token(engine, token)
 
         return self._rows.change(plan)
 
@@ -337,11 +318,7 @@ class AclRoutes:
                 create_index=0,
                 description=description or existing.description,
             )
-            return AclChange(
-                token_rows(token),
-                (),
-                lambda index: token_json(engine, with_indexes(token, index), secret),
-            )
+            return _plan_token(engine, token, secret)
 
         return self._rows.change(plan)
 
@@ -418,7 +395,7 @@ class AclRoutes:
                 f"Delete operation not permitted on the builtin {_BUILT_IN_NAMES[row_id]} policy"
             )
             raise ApiError(500, message)
-        return self._rows.change(lambda _: AclChange((), [(KINDS[Policy], row_id)], lambda _: True))
+        return self._rows.remove(Policy, row_id)
 
     # -- roles ----------------------------------------------------------------------------------------
 
@@ -465,12 +442,19 @@ class AclRoutes:
     def delete_role(self, request: Request) -> Read:
         """Delete a role. Tokens that link it lose its permissions."""
         row_id = acl_requests.require_id(request, "role")
-        return self._rows.change(lambda _: AclChange((), [(KINDS[Role], row_id)], lambda _: True))
+        return self._rows.remove(Role, row_id)
 
 
 def _replication(_request: Request) -> Response:
     """Read the status of ACL replication between datacenters, which is always disabled."""
     return json_response(_NO_REPLICATION)
+
+
+def _plan_token(engine: Engine, token: Token, secret: str = "") -> AclChange:
+    """Plan the write of a token. The response shows ``secret`` if it is given."""
+    return AclChange(
+        token_rows(token), (), lambda index: token_json(engine, with_indexes(token, index), secret)
+    )
 
 
 def _chosen_id(members: JsonFields, name: str) -> str:

@@ -189,6 +189,10 @@ class AclRows:
 
         return Read(NO_OPTIONS, propose)
 
+    def remove(self, kind: type[D], row_id: str) -> Read:
+        """Delete an object that has no dependent rows, whether or not it exists."""
+        return self.change(lambda _: AclChange((), [(KINDS[kind], row_id)], lambda _: True))
+
     async def change_in_slices(self, request: Request, plan: SlicedAclPlan) -> Response:
         """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
         attempt.

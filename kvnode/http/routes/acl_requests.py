@@ -164,10 +164,8 @@ def check_name(what: str, name: str) -> None:
 def _name(members: JsonFields, engine: Engine, kind: type[D], row_id: str) -> str:
     """Return the name of a policy or role after checking that it is valid and unique."""
     kind_name = kind.__name__
-    try:
+    with decoding(kind_name):
         name = members.text("Name")
-    except ValueError as error:
-        raise failed(kind_name, error) from error
     check_name(kind_name, name)
     other = find_named(engine, kind, name)
     if other is not None and other.row_id != row_id:
@@ -378,10 +376,8 @@ def require_name(request: Request, what: str) -> str:
 
 def row_id(members: JsonFields, request: Request, what: str, word: str) -> tuple[str, bool]:
     """Return the ID of the object to write, and whether the object is new."""
-    try:
+    with decoding(what):
         given = members.text("ID")
-    except ValueError as error:
-        raise failed(what, error) from error
     if not request.rest:
         if given:
             message = f"Bad request: Cannot specify the ID when creating a new {word}"

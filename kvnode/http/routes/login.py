@@ -18,7 +18,6 @@ from kvnode.acl import sizes
 from kvnode.acl.lookup import binding_rule_rows, find, find_all
 from kvnode.acl.models import (
     BIND_TYPES,
-    KINDS,
     TEMPLATED,
     AuthMethod,
     BindingRule,
@@ -299,9 +298,7 @@ class LoginRoutes:
     def delete_rule(self, request: Request) -> Read:
         """Delete a binding rule. Existing tokens keep their permissions."""
         row_id = acl_requests.require_id(request, "binding rule")
-        return self._rows.change(
-            lambda _: AclChange((), [(KINDS[BindingRule], row_id)], lambda _: True)
-        )
+        return self._rows.remove(BindingRule, row_id)
 
 
 def _login_description(members: JsonFields) -> str:

@@ -61,8 +61,6 @@ def _preview(request: Request) -> Response:
     """Preview the policy that a template generates for a name."""
     template = _name(request)
     fields = acl_requests.decode_body(request.body or b"{}", "TemplatedPolicyVariables")
-    try:
+    with acl_requests.decoding("TemplatedPolicyVariables"):
         name = acl_requests.checked_variable(template, fields.text("Name"))
-    except ValueError as error:
-        raise acl_requests.failed("TemplatedPolicyVariables", error) from error
     return json_response(policy_json(synthetic_policy(template, name)))
