@@ -65,18 +65,17 @@ async def restore_in_steps(
     # Higher indexes of the archive become the index of this empty piece, which no key has had. Nodes can then
     # prepare those keys before the final entry.
     first_index = await staging.stage(iter([encode_rows(())]))
-    require_no_keys = partial(_require_no_keys, options)
     # The final entry of an earlier attempt cannot take effect after the first piece.
-    await staging.read(require_no_keys)
+    await staging.read(options.require_no_keys)
     await staging.stage(loaded.pieces(first_index, *options.marker))
     await staging.await_staged()
-    await staging.read(require_no_keys)
+    await staging.read(options.require_no_keys)
     additions = _Additions(staging, Omissions(loaded.omissions))
     try:
         acls = await additions.add_acls(loaded)
         await additions.add_catalog(loaded)
         await additions.add_queries(loaded.queries)
-        await staging.read(require_no_keys)
+        await staging.read(options.require_no_keys)
         index = await staging.finish()
     except KvnodeError as error:
         if additions.has_written:
@@ -84,11 +83,6 @@ async def restore_in_steps(
         raise
     assert not isinstance(index, Refused), "the entry has no conditions"
     return RestoreReport(index, False, acls, additions.omissions.all(), (_LIMITATIONS,))
-
-
-def _require_no_keys(options: RestoreOptions, view: View) -> None:
-    if options.once is not None and view.meta.count:
-        raise ClusterHasKeys(view.meta.count)
 
 
 def _after_additions(error: KvnodeError) -> KvnodeError:

@@ -6,6 +6,7 @@ from typing import Final, Literal, NamedTuple
 
 from kvnode.backup.archive.omissions import Omission
 from kvnode.errors import KvnodeError
+from kvnode.store.view import View
 
 RESTORED_KEY: Final = b"kvnode/restored"
 """Written by a restore with ``once``, at the same index as the restored keys."""
@@ -29,6 +30,11 @@ class RestoreOptions(NamedTuple):
     def marker(self) -> tuple[bytes, ...]:
         """The name and the value of the key that ``once`` adds; empty without ``once``."""
         return () if self.once is None else (RESTORED_KEY, self.once.encode())
+
+    def require_no_keys(self, view: View) -> None:
+        """Raise ``ClusterHasKeys`` if ``once`` is set and the cluster has keys."""
+        if self.once is not None and view.meta.count:
+            raise ClusterHasKeys(view.meta.count)
 
 
 class RestoreReport(NamedTuple):

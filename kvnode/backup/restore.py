@@ -128,8 +128,7 @@ async def _restore_atomically(
 def _plan(
     loaded: LoadedArchive, options: RestoreOptions, omissions: Omissions, view: View
 ) -> _Plan:
-    if options.once is not None and view.meta.count:
-        raise ClusterHasKeys(view.meta.count)
+    options.require_no_keys(view)
     catalog = select_catalog(view, loaded.catalog, omissions)
     records = loaded.acls.records
     if not options.replace_acls:

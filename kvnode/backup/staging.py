@@ -14,6 +14,7 @@ from kvnode.backup.report import RestoreFailed
 from kvnode.errors import DiskNearlyFull, InvariantBroken, KvnodeError, NotNow, Timeout
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReplicaFacade
+from kvnode.replica.futures import wait_for
 from kvnode.space.thresholds import Thresholds
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
@@ -126,7 +127,7 @@ class Staging:
 
     async def _await_voters(self, wait_s: float) -> None:
         request = partial(self._replica.await_restore_prepared, wait_s)
-        await self._retry_while_disk_full(partial(_result, request))
+        await self._retry_while_disk_full(partial(wait_for, request))
 
     async def _retry_while_disk_full(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step for a while if a node lacks disk space, because compactions use some briefly."""
@@ -200,13 +201,6 @@ def _call(request: Callable[[Done[Any]], None]) -> asyncio.Future[Any]:
     return future
 
 
-async def _result(request: Callable[[Done[Any]], None]) -> Any:
-    outcome = await _call(request)
-    if isinstance(outcome, KvnodeError):
-        raise outcome
-    return outcome
-
-
 def _is_temporary(error: KvnodeError) -> bool:
     return isinstance(error, NotNow) and not isinstance(error, DiskNearlyFull)
 
@@ -218,7 +212,7 @@ async def _with_retries(request: Callable[[Done[Any]], None], stall_timeout_s: f
     is_unknown = False
     while True:
         try:
-            return await _result(request)
+            return await wait_for(request)
         except KvnodeError as error:
             is_unknown |= isinstance(error, NotNow) and error.took_effect == "unknown"
             if not _is_temporary(error) or time() >= deadline:

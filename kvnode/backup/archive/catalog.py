@@ -64,6 +64,32 @@ _CONSUL_META_VALUE_BYTES: Final = 512
 _CONSUL_META_PAIRS: Final = 64
 _UNSUPPORTED_CHECKS: Final = (b"OSService", b"ScriptArgs")
 """Fields of a check definition that kvnode does not store."""
+_DEFINITION_FIELDS: Final = {
+    b"HTTP": "http",
+    b"Method": "method",
+    b"Header": "header",
+    b"Body": "body",
+    b"TLSSkipVerify": "tls_skip_verify",
+    b"TCP": "tcp",
+    b"Interval": "interval_ns",
+    b"Timeout": "timeout_ns",
+    b"DeregisterCriticalServiceAfter": "deregister_ns",
+    b"TTL": "ttl_ns",
+    b"DisableRedirects": "disable_redirects",
+    b"TLSServerName": "tls_server_name",
+    b"TCPUseTLS": "tcp_use_tls",
+    b"SuccessBeforePassing": "success_before_passing",
+    b"FailuresBeforeWarning": "failures_before_warning",
+    b"FailuresBeforeCritical": "failures_before_critical",
+    b"UDP": "udp",
+    b"H2PING": "h2ping",
+    b"H2PingUseTLS": "h2ping_use_tls",
+    b"GRPC": "grpc",
+    b"GRPCUseTLS": "grpc_use_tls",
+    b"AliasNode": "alias_node",
+    b"AliasService": "alias_service",
+}
+"""The fields of ``CheckDefinition``, by Consul's names."""
 
 
 # --- saving -----------------------------------------------------------------------------------
@@ -145,7 +171,8 @@ def _service_meta(meta: Pairs) -> Fields:
 
 
 def _check_fields(check: Check) -> Fields:
-    definition = check.definition
+    header = {name: list(values) for name, values in check.definition.header}
+    values = check.definition._asdict() | {"header": header or None}
     return {
         b"Node": check.node,
         b"CheckID": check.check_id,
@@ -157,31 +184,7 @@ def _check_fields(check: Check) -> Fields:
         b"ServiceName": check.service_name,
         b"ServiceTags": list(check.service_tags) or None,
         b"Type": check.type,
-        b"Definition": {
-            b"HTTP": definition.http,
-            b"Method": definition.method,
-            b"Header": {name: list(values) for name, values in definition.header} or None,
-            b"Body": definition.body,
-            b"TLSSkipVerify": definition.tls_skip_verify,
-            b"TCP": definition.tcp,
-            b"Interval": definition.interval_ns,
-            b"Timeout": definition.timeout_ns,
-            b"DeregisterCriticalServiceAfter": definition.deregister_ns,
-            b"TTL": definition.ttl_ns,
-            b"DisableRedirects": definition.disable_redirects,
-            b"TLSServerName": definition.tls_server_name,
-            b"TCPUseTLS": definition.tcp_use_tls,
-            b"SuccessBeforePassing": definition.success_before_passing,
-            b"FailuresBeforeWarning": definition.failures_before_warning,
-            b"FailuresBeforeCritical": definition.failures_before_critical,
-            b"UDP": definition.udp,
-            b"H2PING": definition.h2ping,
-            b"H2PingUseTLS": definition.h2ping_use_tls,
-            b"GRPC": definition.grpc,
-            b"GRPCUseTLS": definition.grpc_use_tls,
-            b"AliasNode": definition.alias_node,
-            b"AliasService": definition.alias_service,
-        },
+        b"Definition": {name: values[field] for name, field in _DEFINITION_FIELDS.items()},
         **({EXTRA: {b"Local": True}} if check.is_local else {}),
         **indexes(check),
     }
@@ -392,8 +395,6 @@ def _service(fields: Fields, node: str) -> Service:
 
 def _check(fields: Fields, node: str) -> Check:
     create_index, modify_index = read_indexes(fields)
-    definition = _map_field(fields, b"Definition")
-    headers = _map_field(definition, b"Header")
     return Check(
         node,
         text(fields, b"CheckID"),
@@ -405,34 +406,28 @@ def _check(fields: Fields, node: str) -> Check:
         text(fields, b"ServiceName"),
         text_list(fields, b"ServiceTags"),
         type=text(fields, b"Type"),
-        definition=CheckDefinition(
-            text(definition, b"HTTP"),
-            text(definition, b"Method"),
-            tuple(sorted((_decode_key(name), text_list(headers, name)) for name in headers)),
-            text(definition, b"Body"),
-            definition.get(b"TLSSkipVerify") is True,
-            text(definition, b"TCP"),
-            number(definition, b"Interval", 0, INT64_MAX),
-            number(definition, b"Timeout", 0, INT64_MAX),
-            number(definition, b"DeregisterCriticalServiceAfter", 0, INT64_MAX),
-            number(definition, b"TTL", 0, INT64_MAX),
-            definition.get(b"DisableRedirects") is True,
-            text(definition, b"TLSServerName"),
-            definition.get(b"TCPUseTLS") is True,
-            number(definition, b"SuccessBeforePassing", 0, INT64_MAX),
-            number(definition, b"FailuresBeforeWarning", 0, INT64_MAX),
-            number(definition, b"FailuresBeforeCritical", 0, INT64_MAX),
-            udp=text(definition, b"UDP"),
-            h2ping=text(definition, b"H2PING"),
-            h2ping_use_tls=definition.get(b"H2PingUseTLS") is True,
-            grpc=text(definition, b"GRPC"),
-            grpc_use_tls=definition.get(b"GRPCUseTLS") is True,
-            alias_node=text(definition, b"AliasNode"),
-            alias_service=text(definition, b"AliasService"),
-        ),
+        definition=_definition(_map_field(fields, b"Definition")),
         is_local=b"Local" in extra(fields),
         create_index=create_index,
         modify_index=modify_index,
+    )
+
+
+def _definition(fields: Fields) -> CheckDefinition:
+    def read(name: bytes, default: object) -> Any:
+        match default:
+            case bool():
+                return fields.get(name) is True
+            case int():
+                return number(fields, name, 0, INT64_MAX)
+            case str():
+                return text(fields, name)
+        headers = _map_field(fields, name)
+        return tuple(sorted((_decode_key(each), text_list(headers, each)) for each in headers))
+
+    defaults = CheckDefinition._field_defaults
+    return CheckDefinition(
+        **{field: read(name, defaults[field]) for name, field in _DEFINITION_FIELDS.items()}
     )
 
 
