@@ -6,6 +6,8 @@ reader, or a process that starts after a crash, sees either the old or the new c
 
 from __future__ import annotations
 
+from contextlib import closing
+
 from kvnode.disk.files import FileSystem
 from kvnode.errors import CorruptLog, DiskFull
 
@@ -26,11 +28,9 @@ def write_atomically(fs: FileSystem, directory: str, name: str, data: bytes) -> 
     fs.unlink(temporary)
     file = fs.create(temporary)
     try:
-        try:
+        with closing(file):
             file.pwrite(data, 0)
             file.sync()
-        finally:
-            file.close()
     except DiskFull:
         fs.unlink(temporary)
         raise
@@ -44,11 +44,8 @@ def read_bounded(fs: FileSystem, path: str, bytes_max: int) -> bytes:
     Raises:
         CorruptLog: The file is longer than ``bytes_max``.
     """
-    file = fs.open(path)
-    try:
+    with closing(fs.open(path)) as file:
         data = file.pread(bytes_max + 1, 0)
-    finally:
-        file.close()
     if len(data) > bytes_max:
         raise CorruptLog(f"{path}: longer than the limit of {bytes_max} bytes")
     return data

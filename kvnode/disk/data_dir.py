@@ -23,6 +23,7 @@ import errno
 import os
 import uuid
 from collections.abc import Callable
+from contextlib import closing
 from typing import TypeVar
 
 from kvnode.disk.files import FileSystem, OsFileSystem
@@ -217,12 +218,9 @@ def _create_reserve(fs: FileSystem, path: str) -> None:
     if fs.exists(reserve) or fs.free_bytes(path) < 4 * RESERVE_BYTES:
         return
     with contextlib.suppress(DiskFull):
-        file = fs.create(reserve)
-        try:
+        with closing(fs.create(reserve)) as file:
             file.preallocate(RESERVE_BYTES)
             file.sync()
-        finally:
-            file.close()
 
 
 def _ensure_writable(path: str) -> None:

@@ -12,6 +12,7 @@ can.
 
 from __future__ import annotations
 
+from contextlib import closing
 from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
@@ -60,14 +61,11 @@ class HardStateFile:
     @staticmethod
     def create(fs: FileSystem, directory: str) -> None:
         """Create the file with term 0 and no vote. The caller syncs the directory."""
-        file = fs.create(f"{directory}/{HARD_STATE_NAME}")
-        try:
+        with closing(fs.create(f"{directory}/{HARD_STATE_NAME}")) as file:
             file.preallocate(_FILE_BYTES)
             for offset in _COPY_OFFSETS:
                 file.pwrite(_encode(_Copy(0, HardState(Term(0), None), NOWHERE)), offset)
             file.sync()
-        finally:
-            file.close()
 
     @staticmethod
     def open(fs: FileSystem, directory: str) -> HardStateFile:

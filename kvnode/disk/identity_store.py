@@ -8,7 +8,7 @@ from kvnode.disk.files import FileSystem
 from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
 from kvnode.disk.quarantine import write_corruption_marker
 from kvnode.errors import DirectoryInUse, KvnodeError
-from kvnode.ports import PeerBoot, Worker
+from kvnode.ports import IdentityRecord, PeerBoot, Worker
 
 
 class IdentityFile:
@@ -29,10 +29,10 @@ class IdentityFile:
         self, cluster_id: str, pledge: str, done: Callable[[KvnodeError | None], None]
     ) -> None:
         """Durably store the cluster ID and the bootstrap pledge, then call ``done``."""
-        old = self._newest.record
-        assert old.cluster_id in ("", cluster_id), "a node never changes its cluster"
-        record = old._replace(cluster_id=cluster_id, pledge=pledge)
-        self._write(self._newest._replace(record=record), done)
+        assert self._newest.record.cluster_id in ("", cluster_id), (
+            "a node never changes its cluster"
+        )
+        self._update(self._newest.record._replace(cluster_id=cluster_id, pledge=pledge), done)
 
     def set_aside(self, done: Callable[[KvnodeError | None], None]) -> None:
         """Durably request that the next start quarantines this node's data, then call ``done``."""
@@ -42,32 +42,29 @@ class IdentityFile:
         self, peers: tuple[PeerBoot, ...], done: Callable[[KvnodeError | None], None]
     ) -> None:
         """Durably store the known boot numbers of the peers, then call ``done``."""
-        record = self._newest.record._replace(peers=peers)
-        self._write(self._newest._replace(record=record), done)
+        self._update(self._newest.record._replace(peers=peers), done)
 
     def raise_level(self, level: int, done: Callable[[KvnodeError | None], None]) -> None:
         """Durably store a higher feature level, then call ``done``."""
-        record = self._newest.record._replace(level=level)
-        self._write(self._newest._replace(record=record), done)
+        self._update(self._newest.record._replace(level=level), done)
 
     def promise(self, promise_ms: int, done: Callable[[KvnodeError | None], None]) -> None:
         """Durably store ``IdentityRecord.promise_ms``, then call ``done``."""
-        record = self._newest.record._replace(promise_ms=promise_ms)
-        self._write(self._newest._replace(record=record), done)
+        self._update(self._newest.record._replace(promise_ms=promise_ms), done)
 
     def supersede(
         self, winner: str, address: str, done: Callable[[KvnodeError | None], None]
     ) -> None:
         """Durably store ``IdentityRecord.superseded_by`` and ``superseded_at``, then call ``done``."""
-        record = self._newest.record._replace(superseded_by=winner, superseded_at=address)
-        self._write(self._newest._replace(record=record), done)
+        self._update(
+            self._newest.record._replace(superseded_by=winner, superseded_at=address), done
+        )
 
     def record_first_address(
         self, address: str, done: Callable[[KvnodeError | None], None]
     ) -> None:
         """Durably store ``IdentityRecord.first_address``, then call ``done``."""
-        record = self._newest.record._replace(first_address=address)
-        self._write(self._newest._replace(record=record), done)
+        self._update(self._newest.record._replace(first_address=address), done)
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:
         """Write the corruption marker, unless another process has started on the directory, then call
@@ -82,6 +79,9 @@ class IdentityFile:
             write_corruption_marker(self._fs, self._directory, text)
 
         self._worker.submit(write_mark, lambda _none, error: done(error))
+
+    def _update(self, record: IdentityRecord, done: Callable[[KvnodeError | None], None]) -> None:
+        self._write(self._newest._replace(record=record), done)
 
     def _write(self, identity: StoredIdentity, done: Callable[[KvnodeError | None], None]) -> None:
         def finish(_: None, error: KvnodeError | None) -> None:

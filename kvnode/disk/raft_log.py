@@ -7,6 +7,7 @@ each point, and ``log_format`` defines the binary format.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 
 from kvnode.disk.atomic_file import TEMPORARY
@@ -395,8 +396,7 @@ def _check_sequences(live: list[tuple[int, str]], first: int, directory: str) ->
 
 
 def _read_segment(fs: FileSystem, path: str, sequence: int) -> tuple[_Segment, Scan]:
-    file = fs.open(path)
-    try:
+    with closing(fs.open(path)) as file:
         size = file.size()
         header = SegmentHeader.decode(file.pread(SECTOR, 0), path)
         if size != header.size:
@@ -406,8 +406,6 @@ def _read_segment(fs: FileSystem, path: str, sequence: int) -> tuple[_Segment, S
         if header.sequence != sequence:
             raise CorruptLog(f"{path}: holds segment {header.sequence}, not {sequence}")
         data = file.pread(size, 0)
-    finally:
-        file.close()
     if len(data) != size:
         raise CorruptLog(f"{path}: only {len(data)} of {size} bytes could be read")
     segment = _Segment(sequence, path, size, header.seed, Index(0), SECTOR)
@@ -421,13 +419,10 @@ def _rewrite_last_frame(fs: FileSystem, segment: _Segment, found: Scan) -> None:
     from the page cache and may not be on the disk. A sync alone is not enough, because after a failed one
     the kernel considers the pages clean (RC-8). Only the last frame can be affected.
     """
-    file = fs.open(segment.path)
-    try:
+    with closing(fs.open(segment.path)) as file:
         if found.end > found.last:
             file.pwrite(file.pread(found.end - found.last, found.last), found.last)
         file.sync()
-    finally:
-        file.close()
 
 
 def _check_unused(fs: FileSystem, path: str, sequence: int, before: str, last: bool) -> None:
@@ -446,12 +441,9 @@ def _create_segment(
     size = spare.take(SECTOR + need + SEAL_BYTES)
     header = SegmentHeader(sequence, Index(first_index), size)
     path = f"{directory}/{_segment_name(sequence, first_index)}"
-    file = fs.open(spare.path)
-    try:
+    with closing(fs.open(spare.path)) as file:
         file.pwrite(header.encode(), 0)
         file.sync()
-    finally:
-        file.close()
     fs.rename(spare.path, path)
     fs.sync_dir(directory)
     return _Segment(sequence, path, size, header.seed, Index(0), SECTOR)

@@ -30,18 +30,6 @@ class RaftLog:
     contain.
     """
 
-    __slots__ = (
-        "_entries",
-        "_memberships",
-        "_pending_writes",
-        "applied_index",
-        "base",
-        "bytes",
-        "commit_index",
-        "handed_index",
-        "stable_index",
-    )
-
     def __init__(self, base: LogId, membership: Membership, entries: Sequence[Entry]) -> None:
         """Initialize the log with the entries loaded from disk, all of which are stable.
 

@@ -64,21 +64,6 @@ class PrecomputedEntry(ABC):
         is_due: Whether the entry is being applied.
     """
 
-    __slots__ = (
-        "_before",
-        "_engine",
-        "_index",
-        "_rows",
-        "_snapshot",
-        "_written",
-        "at",
-        "command",
-        "is_due",
-        "is_ready",
-        "keys",
-        "steps",
-    )
-
     def __init__(self, engine: Engine, meta: Meta, command: Command, at: int) -> None:
         """Start from the current state, which ``meta`` describes. No entry may be in progress."""
         assert at > meta.applied_index, "the entry is applied already"
@@ -178,8 +163,6 @@ class PrecomputedEntry(ABC):
 class PrecomputedTree(PrecomputedEntry):
     """A precomputed tree delete. Keys that change in the meantime are corrected individually."""
 
-    __slots__ = ("_changed", "_history_bytes", "_range", "prefix")
-
     def __init__(self, engine: Engine, meta: Meta, command: KvDeleteTree, at: int) -> None:
         """Start to precompute the delete for log index ``at``."""
         super().__init__(engine, meta, command, at)
@@ -268,8 +251,6 @@ class PrecomputedTree(PrecomputedEntry):
 class PrecomputedCommand(PrecomputedEntry):
     """Any precomputed command other than a tree delete. It is discarded if a row that it read changes."""
 
-    __slots__ = ("_bytes_max", "_changed", "_read", "_result")
-
     def __init__(
         self, engine: Engine, meta: Meta, command: Command, at: int, bytes_max: int
     ) -> None:
@@ -333,8 +314,6 @@ class PrecomputedCommand(PrecomputedEntry):
 class _EngineWithoutRange:
     """A view of an engine that hides one range of rows."""
 
-    __slots__ = ("_engine", "_start", "_stop")
-
     def __init__(self, engine: Engine, start: bytes, stop: bytes) -> None:
         self._engine = engine
         self._start = start
@@ -350,8 +329,6 @@ class _EngineWithoutRange:
 
 class _TrackedSnapshot:
     """A snapshot that records its read set."""
-
-    __slots__ = ("_engine", "_ranges", "_rows", "_snapshot", "changed_tables")
 
     def __init__(self, snapshot: EngineSnapshot, engine: Engine) -> None:
         self._snapshot = snapshot
