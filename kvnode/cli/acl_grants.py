@@ -19,9 +19,9 @@ Values = Sequence[str] | None
 _IDENTIFIED_BY: Final = {"ServiceIdentities": "ServiceName"}
 
 
-def repeatable(name: str, metavar: str, text: str, *, hidden: bool = False) -> Any:
+def repeatable(name: str, metavar: str, text: str) -> Any:
     """Declare an option that can be given several times."""
-    return typer.Option(name, metavar=metavar, help=f"{text}; repeatable.", hidden=hidden)
+    return typer.Option(name, metavar=metavar, help=f"{text}; repeatable.")
 
 
 PolicyIds = Annotated[list[str] | None, repeatable("--policy-id", "ID", "Policy to link")]

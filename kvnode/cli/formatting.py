@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from kvnode.cli.streams import one_line, print_message
+from kvnode.cli.streams import one_line, print_failure, print_message, write
 
 if TYPE_CHECKING:
     from kvnode.client.results import KVPair, Member
@@ -83,6 +83,19 @@ def deleted_prefix(prefix: str, count: int | None) -> str:
     """Return the message for a recursive deletion. ``count`` is None if it is unknown."""
     amount = "all keys" if count is None else counted_keys(count)
     return f"deleted {amount}" + (f" with the prefix {prefix}" if prefix else "")
+
+
+def report_outcome(in_json: bool, done: str, refused: str = "", **facts: object) -> int:
+    """Report the outcome of a write: the message ``done``, or a JSON document with ``facts``.
+
+    If ``refused`` is set, report that reason instead. Return the exit code.
+    """
+    if in_json:
+        return write(as_json({"success": not refused, **facts})) or int(bool(refused))
+    if refused:
+        return print_failure(refused)
+    print_message(done)
+    return 0
 
 
 def counted_keys(count: int) -> str:

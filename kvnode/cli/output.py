@@ -12,7 +12,7 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from kvnode.cli.formatting import as_json, as_lines, table
+from kvnode.cli.formatting import as_json, as_lines, report_outcome, table
 from kvnode.cli.streams import print_message as print_message
 from kvnode.cli.streams import write
 
@@ -88,16 +88,9 @@ def preview_value(value: bytes) -> str:
 
 
 def finish(output: Output, done: str, refused: str = "", **facts: object) -> None:
-    """Report the outcome of a write: the message ``done``, or a JSON document with ``facts``.
-
-    If ``refused`` is set, report that reason instead and exit with 1.
-    """
-    if output is Output.json:
-        emit_json({"success": not refused, **facts})
-    else:
-        print_message(f"kvnode: {refused}" if refused else done)
-    if refused:
-        raise typer.Exit(1)
+    """Report the outcome of a write with ``report_outcome``, and exit unless it is a success."""
+    if code := report_outcome(output is Output.json, done, refused, **facts):
+        raise typer.Exit(code)
 
 
 def confirm(output: Output, done: str, **facts: object) -> None:

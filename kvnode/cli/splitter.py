@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 _NAME = re.compile(r"--?[A-Za-z][A-Za-z0-9_-]{0,40}")
 _HINT: Final = "put -- before an argument that begins with a dash"
-_BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 """Values of boolean flags as Go reads them: ``-stale=true``."""
 
 
@@ -112,7 +112,7 @@ def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:
 
 
 def _parse_boolean(name: str, value: str) -> bool:
-    parsed = _BOOLEANS.get(value.strip().lower())
+    parsed = BOOLEANS.get(value.strip().lower())
     if parsed is None:
         raise InvalidArguments(f"{name} is a boolean flag: its value must be true or false")
     return parsed

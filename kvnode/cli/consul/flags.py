@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from kvnode.cli.splitter import BOOLEANS
 from kvnode.errors import BadRequest
 from kvnode.text.decoding import parse_duration_s
 
@@ -14,7 +15,6 @@ HTTP_FLAGS: Final = (
     "datacenter= namespace= partition= stale timeout= auth-method= auth-token-file="
 )
 """The flags of every command that connects to a node. The last three are kvnode's."""
-_BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 
 
 class NotConsulSyntax(Exception):
@@ -65,7 +65,7 @@ class Line:
         """Return the value of a Boolean flag."""
         if self.find(name) is None:
             return default
-        value = _BOOLEANS.get(self.text(name, "true").lower())
+        value = BOOLEANS.get(self.text(name, "true").lower())
         if value is None:
             raise BadRequest(f"-{name} must be true or false")
         return value

@@ -16,6 +16,7 @@ import re
 import sys
 from base64 import b64decode
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
@@ -27,9 +28,10 @@ from kvnode.cli.formatting import (
     document,
     no_such_key,
     put_outcome,
+    report_outcome,
 )
 from kvnode.cli.splitter import InvalidArguments, Option, sort
-from kvnode.cli.streams import is_interactive, print_failure, print_message, report, write
+from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError, RemoteProtocolError
 
@@ -114,13 +116,15 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
         if isinstance(response, Failure) or "X-Kvnode-Node" not in response.headers:
             raise _Unsupported
     written = _write(target, "PUT", key, query, _value(arguments[1]))
-    return _finish(options, *put_outcome(key, written))
+    return report_outcome(_in_json(options), *put_outcome(key, written))
 
 
 def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     key, query = _key(arguments), _numbers(options, "--cas")
     if "--recurse" not in options:
-        return _finish(options, *delete_outcome(key, _write(target, "DELETE", key, query)))
+        return report_outcome(
+            _in_json(options), *delete_outcome(key, _write(target, "DELETE", key, query))
+        )
     if query or (is_interactive() and "--yes" not in options):
         raise _Unsupported
     counted = FastRequest(target, "GET", "/v1/kv/" + key, [("keys", ""), ("count", "")]).send()
@@ -128,7 +132,7 @@ def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) ->
         raise _Unsupported
     count = int(counted.body)
     _write(target, "DELETE", key, [("recurse", "")])
-    return _finish(options, deleted_prefix(key, count), keys=count)
+    return report_outcome(_in_json(options), deleted_prefix(key, count), keys=count)
 
 
 def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
@@ -213,16 +217,6 @@ def send(request: FastRequest) -> FastResponse:
     from kvnode.cli.fast_start.fallback import continue_with_client
 
     return continue_with_client(request, response)
-
-
-def _finish(options: Mapping[str, str], done: str, refused: str = "", **facts: object) -> int:
-    """Report the outcome of a write as ``output.finish`` does, and return the exit code."""
-    if _in_json(options):
-        return _write_json({"success": not refused, **facts}) or int(bool(refused))
-    if refused:
-        return print_failure(refused)
-    print_message(done)
-    return 0
 
 
 def _write_json(found: Any) -> int:
@@ -316,19 +310,13 @@ def _numbers(options: Mapping[str, str], *names: str) -> Query:
 def _value(given: str) -> bytes:
     """Like ``inputs.argument_bytes``, but falls back to typer wherever that would print a message."""
     if given.startswith("@"):
-        return _content(given[1:])
+        with suppress(OSError):
+            if os.path.isfile(given[1:]):
+                with open(given[1:], "rb") as file:
+                    return file.read()
+        raise _Unsupported
     if given != "-":
         return given.encode(errors="surrogateescape")
     if sys.stdin is None or sys.stdin.isatty():
         raise _Unsupported
     return sys.stdin.buffer.read()
-
-
-def _content(file: str) -> bytes:
-    if not os.path.isfile(file):
-        raise _Unsupported
-    try:
-        with open(file, "rb") as opened:
-            return opened.read()
-    except OSError:
-        raise _Unsupported from None
