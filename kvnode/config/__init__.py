@@ -1,4 +1,4 @@
-"""The settings of a node: their declaration, loading and documentation.
+"""The settings of a node: their declaration and loading.
 
 A setting is one field of ``Config`` (``settings.py``) with its type, unit, default, range and help
 text. That declaration defines

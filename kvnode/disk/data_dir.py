@@ -18,12 +18,11 @@ set-aside-…/    quarantined data of a removed or corrupt node; never read agai
 
 from __future__ import annotations
 
-import contextlib
 import errno
 import os
 import uuid
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TypeVar
 
 from kvnode.disk.files import FileSystem, OsFileSystem
@@ -135,7 +134,7 @@ class DataDir:
         """Prevent the node from starting with this data again. Thread-safe; called just before the node
         stops.
         """
-        with contextlib.suppress(KvnodeError):
+        with suppress(KvnodeError):
             write_corruption_marker(self._fs, self.path, str(error))
 
     @property
@@ -217,10 +216,9 @@ def _create_reserve(fs: FileSystem, path: str) -> None:
     reserve = f"{path}/{RESERVE_NAME}"
     if fs.exists(reserve) or fs.free_bytes(path) < 4 * RESERVE_BYTES:
         return
-    with contextlib.suppress(DiskFull):
-        with closing(fs.create(reserve)) as file:
-            file.preallocate(RESERVE_BYTES)
-            file.sync()
+    with suppress(DiskFull), closing(fs.create(reserve)) as file:
+        file.preallocate(RESERVE_BYTES)
+        file.sync()
 
 
 def _ensure_writable(path: str) -> None:

@@ -1,1 +1,1 @@
-"""Decodes text files and settings as users save and type them, and wraps generated Markdown."""
+"""Decodes text files and settings as users save and type them."""
