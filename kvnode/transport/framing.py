@@ -259,14 +259,14 @@ def unpack_hello_frame(body: bytes | memoryview) -> tuple[Any, ...]:
     return frame
 
 
-def check_plain(value: Any, depth_max: int = DEPTH_MAX) -> None:
-    """Check that decoded data is nested at most ``depth_max`` deep and contains no extension types.
+def check_plain(value: Any) -> None:
+    """Check that decoded data is nested at most ``DEPTH_MAX`` deep and contains no extension types.
 
     Raises:
         RemoteProtocolError: The check failed.
     """
     level = [value]
-    for _ in range(depth_max + 1):
+    for _ in range(DEPTH_MAX + 1):
         below: list[Any] = []
         for item in level:
             kind = type(item)
@@ -279,7 +279,7 @@ def check_plain(value: Any, depth_max: int = DEPTH_MAX) -> None:
         if not below:
             return
         level = below
-    raise RemoteProtocolError(f"nested more than {depth_max} deep")
+    raise RemoteProtocolError(f"nested more than {DEPTH_MAX} deep")
 
 
 _SCALARS: Final = frozenset({int, float, bool, str, bytes, type(None)})

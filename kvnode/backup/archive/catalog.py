@@ -422,8 +422,9 @@ def _definition(fields: Fields) -> CheckDefinition:
                 return number(fields, name, 0, INT64_MAX)
             case str():
                 return text(fields, name)
-        headers = _map_field(fields, name)
-        return tuple(sorted((_decode_key(each), text_list(headers, each)) for each in headers))
+            case _:
+                headers = _map_field(fields, name)
+                return tuple(sorted((_decode_key(key), text_list(headers, key)) for key in headers))
 
     defaults = CheckDefinition._field_defaults
     return CheckDefinition(

@@ -10,8 +10,6 @@ import typer
 
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
-from kvnode.cli.streams import report
-from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
     from kvnode.agent.failure.disaster_recovery import RecoveredCluster, SurvivorReport
@@ -63,23 +61,20 @@ def recover(
     from kvnode.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
 
     is_json = output is Output.json
-    try:
-        with open_survivor(str(path(data_dir))) as survivor:
-            found = survivor.findings()
-            if dry_run and is_json:
-                emit_json({"survivor": found._asdict()})
-                return
-            if dry_run:
-                emit(f"{_describe(found)}\n".encode())
-                return
-            print_message(_describe(found))
-            if not yes:
-                confirm(found.name, "recover", "recovery")
-            if not force and not found.is_interrupted:
-                _check_cluster_is_down(found.cluster_id, survivor.membership)
-            result = survivor.recover(bump_index, is_forced=force)
-    except KvnodeError as error:
-        raise typer.Exit(report(error)) from None
+    with open_survivor(str(path(data_dir))) as survivor:
+        found = survivor.findings()
+        if dry_run and is_json:
+            emit_json({"survivor": found._asdict()})
+            return
+        if dry_run:
+            emit(f"{_describe(found)}\n".encode())
+            return
+        print_message(_describe(found))
+        if not yes:
+            confirm(found.name, "recover", "recovery")
+        if not force and not found.is_interrupted:
+            _check_cluster_is_down(found.cluster_id, survivor.membership)
+        result = survivor.recover(bump_index, is_forced=force)
     print_message(_next_steps(found, result))
     if is_json:
         emit_json({"survivor": found._asdict(), "recovered": result._asdict()})

@@ -10,8 +10,6 @@ import typer
 from kvnode.cli.commands.recover import confirm
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
-from kvnode.cli.streams import report
-from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
     from kvnode.agent.failure.disaster_recovery import Survivor
@@ -37,17 +35,14 @@ def reinstate(
     """  # noqa: E501
     from kvnode.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
 
-    try:
-        with open_survivor(str(path(data_dir))) as server:
-            name, winner = server.record.name, server.record.superseded_by
-            if winner:
-                print_message(_warning(name, winner))
-                if not yes:
-                    confirm(name, "reinstate", "reinstatement")
-                _check_winner_is_down(server)
-                server.reinstate()
-    except KvnodeError as error:
-        raise typer.Exit(report(error)) from None
+    with open_survivor(str(path(data_dir))) as server:
+        name, winner = server.record.name, server.record.superseded_by
+        if winner:
+            print_message(_warning(name, winner))
+            if not yes:
+                confirm(name, "reinstate", "reinstatement")
+            _check_winner_is_down(server)
+            server.reinstate()
     if winner:
         print_message(f"\nReinstated {name}. Repeat this on the other servers, and start them.")
     else:

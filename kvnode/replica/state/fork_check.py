@@ -178,10 +178,8 @@ class ForkCheck:
     def _request(self, check: _Check, method: str, payload: Any) -> None:
         node = self._node
         check.is_open = True
-        timeout, done = (
-            node.settings.read_index_timeout_s,
-            partial(self._on_response, check, method),
-        )
+        timeout = node.settings.read_index_timeout_s
+        done = partial(self._on_response, check, method)
         node.transport.request(check.hello.node_id, method, payload, timeout, done)
 
     def _on_response(

@@ -241,14 +241,7 @@ class SnapshotReceiver:
 
     def discard_loaded(self) -> None:
         """Delete the file of a loaded snapshot as soon as the reset of the log is durable too."""
-
-        def on_durable(error: KvnodeError | None) -> None:
-            if error is not None:
-                self._node.fail_disk(error)
-            else:
-                self._discard()
-
-        self._node.journal.save(None, (), on_durable)
+        self._node.journal.save(None, (), self._node.if_durable(self._discard))
 
     def _discard(self) -> None:
         """Delete the snapshot file, and only then the engine that it may refer to."""

@@ -128,7 +128,7 @@ class SnapshotSender:
             return
         self._streams[follower] = None
         if node.store.level() < OFFER_SNAPSHOT.level:
-            self._stream(follower, term, None, None)
+            self._stream(follower, term, None)
             return
         self._offer(follower, term, now + _RECONNECT_S)
 
@@ -139,16 +139,16 @@ class SnapshotSender:
         """
         node = self._node
         if obstacle := self._obstacle(term):
-            self._stream(follower, term, None, obstacle)
+            self._stream(follower, term, obstacle)
             return
 
-        def on_response(response: object, error: KvnodeError | None) -> None:
+        def on_response(_response: object, error: KvnodeError | None) -> None:
             is_broken = isinstance(error, PeerUnreachable) and follower in node.raft.reachable()
             if is_broken and node.scheduler.time() < retry_until:
                 pause_s = node.settings.tick_s
                 node.scheduler.call_later(pause_s, self._offer, follower, term, retry_until)
             else:
-                self._stream(follower, term, response, error)
+                self._stream(follower, term, error)
 
         offer = [term, *self._position(), node.store.engine.size_bytes()]
         node.transport.request(follower, OFFER_SNAPSHOT.name, offer, _OFFER_TIMEOUT_S, on_response)
@@ -167,9 +167,7 @@ class SnapshotSender:
             return PeerUnreachable("this node is no longer the leader", took_effect="no")
         return _replaced() if not self._node.life.may_apply else None
 
-    def _stream(
-        self, follower: NodeId, term: Term, _response: object, error: KvnodeError | None
-    ) -> None:
+    def _stream(self, follower: NodeId, term: Term, error: KvnodeError | None) -> None:
         node = self._node
         if error := error or self._obstacle(term):
             self._finish(follower, Index(node.store.applied_index), error)
