@@ -16,6 +16,7 @@ from kvnode.net.cluster_ids import is_related, is_same_or_successor, is_successo
 from kvnode.ports import Hello, IdentityRecord
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.futures import wait_for
+from kvnode.replica.membership.joining.bootstrap import WHO
 from kvnode.transport.handshake import PROTOCOL, RefusedFrame
 from kvnode.transport.reports import Reports
 from kvnode.transport.tcp import TcpTransport
@@ -80,7 +81,7 @@ async def _query(address: str) -> tuple[str, bool]:
     cluster_id = ""
     try:
         async with asyncio.timeout(QUERY_TIMEOUT_S):
-            hello, _ = await wait_for(partial(request, "who", None, QUERY_TIMEOUT_S))
+            hello, _ = await wait_for(partial(request, WHO.name, None, QUERY_TIMEOUT_S))
             cluster_id = hello.cluster_id
             await wait_for(partial(request, "lead", None, QUERY_TIMEOUT_S))
     except (KvnodeError, TimeoutError):

@@ -24,7 +24,7 @@ from kvnode.disk.lock import DirectoryLock
 from kvnode.errors import CorruptLog, DirectoryInUse, DiskFailed, MustStop
 from kvnode.ports import IdentityRecord
 from kvnode.raft.types import EntryKind, Membership
-from kvnode.replica.membership.joining.join_graph import WHO
+from kvnode.replica.membership.joining.bootstrap import WHO
 from kvnode.replica.membership.joining.namesake import NAMESAKE, Namesake
 
 

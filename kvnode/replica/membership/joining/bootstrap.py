@@ -16,7 +16,6 @@ from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.store.commands.cluster import RaiseLevel
 
 FIRST_TERM: Final = Term(1)
-WHO: Final = PeerMethod("who", Audience.NEWCOMERS)
 NEIGHBORS_MAX: Final = 1024
 """The most callers that a node remembers, and the most nodes that it finds through others."""
 
@@ -42,6 +41,17 @@ class Neighbors(NamedTuple):
                 return None
             case _:
                 return None
+
+
+class WhoRequest(NamedTuple):
+    """The payload of ``who``. Releases up to 0.4.0 send none, and ignore it."""
+
+    is_caller: bool
+    """Whether the sender lists the receiver, or has it as a member."""
+    wants_neighbors: bool
+
+
+WHO: Final = PeerMethod("who", Audience.NEWCOMERS, WhoRequest | None)
 
 
 class WhoResponse(NamedTuple):

@@ -27,7 +27,6 @@ from kvnode.raft.types import Entry, Member
 from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.joining.admission import JOIN
 from kvnode.replica.membership.joining.bootstrap import (
-    WHO,
     Pledge,
     WhoResponse,
     cluster_id_of,

@@ -14,10 +14,15 @@ from typing import Any, Final, NamedTuple
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import is_ip, parse_address, peer_address_for_serf
 from kvnode.ports import Done, Hello
-from kvnode.replica.membership.joining.bootstrap import NEIGHBORS_MAX, Neighbors, WhoResponse
+from kvnode.replica.membership.joining.bootstrap import (
+    NEIGHBORS_MAX,
+    WHO,
+    Neighbors,
+    WhoRequest,
+    WhoResponse,
+)
 from kvnode.replica.membership.joining.manual_joins import ADDRESS_CHARACTERS_MAX, QUERY_TIMEOUT_S
 from kvnode.replica.membership.joining.peers import own_pledge
-from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.wire_limits import ADDRESSES_MAX
 
@@ -27,17 +32,6 @@ running cluster call at least twice in this time (``second_cluster_search``).
 """
 CALLER_ROUNDS: Final = 3
 """An empty caller is forgotten after it has missed this many of its slowest rounds."""
-
-
-class WhoRequest(NamedTuple):
-    """The payload of ``who``. Releases up to 0.4.0 send none, and ignore it."""
-
-    is_caller: bool
-    """Whether the sender lists the receiver, or has it as a member."""
-    wants_neighbors: bool
-
-
-WHO: Final = PeerMethod("who", Audience.NEWCOMERS, WhoRequest | None)
 
 
 class _Caller(NamedTuple):

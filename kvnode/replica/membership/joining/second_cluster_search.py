@@ -16,7 +16,7 @@ from kvnode.net.addresses import is_ip
 from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.membership.joining.join_graph import WHO, WhoRequest
+from kvnode.replica.membership.joining.bootstrap import WHO, WhoRequest
 from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.membership.operation.addresses import AddressBook
