@@ -83,6 +83,24 @@ async def fill(cluster: FullCluster, share: float) -> None:
         samples.append(fullness(first))
 
 
+async def kill_with_temporary_files(cluster: FullCluster, node: SandboxNode) -> None:
+    """Kill a node that cannot apply a large entry, so that it leaves the entry's temporary files.
+
+    If enough space remains beside them, version 0.4.0 deletes them and fails again, about once a second.
+    A kill can fall between two attempts, and then the node is started for another one.
+    """
+
+    def has_files() -> bool:
+        return any(node.seen_data.glob("state/*/batch-*"))
+
+    while True:
+        await cluster.until(has_files, "it writes temporary files")
+        node.kill()
+        if has_files():
+            return
+        node.start()
+
+
 @sized("mib", 32, 1024)
 @pytest.mark.parametrize("behavior", ["release", *soak("delete")])
 async def test_session_that_holds_most_of_the_volume_ends(
@@ -133,8 +151,7 @@ async def test_upgrade_ends_the_crash_loop_of_a_release(
         await fill(cluster, share)
         assert not await holder.end()
         await cluster.until(partial(node.events, "waiting_for_room"), "it runs out of space")
-        node.kill()
-        assert list(node.seen_data.glob("state/*/batch-*"))
+        await kill_with_temporary_files(cluster, node)
         print(f"0.4.0 left the volume {fullness(node):.1%} full")
         node.environment, since, began = {}, node.log_end, time.monotonic()
         async with cluster.phase("upgrade"):
