@@ -15,5 +15,5 @@ def test_line_does_not_break_in_code_or_before_a_list_marker(end: str) -> None:
 
 @pytest.mark.parametrize("name", ["cli.md", "python-api.md"])
 def test_generated_page_has_no_long_line(name: str) -> None:
-    page = (Path(__file__).parents[2] / "docs/reference" / name).read_text()
+    page = (Path(__file__).parents[1] / "docs/reference" / name).read_text()
     assert [line for line in page.splitlines() if len(line) > 140] == []

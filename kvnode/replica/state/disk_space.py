@@ -10,6 +10,7 @@ from typing import Final
 from kvnode.errors import KvnodeError
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.intake import READ_INDEX
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.space.monitor import DiskSpaceMonitor
@@ -107,7 +108,7 @@ class DiskSpace:
             self._is_querying = True
             timeout_s = node.settings.read_index_timeout_s
             done = partial(self._on_read_index, node.raft.term)
-            node.transport.request(node.raft.leader_id, "read_index", None, timeout_s, done)
+            node.transport.request(node.raft.leader_id, READ_INDEX.name, None, timeout_s, done)
         return self._confirmed
 
     def _on_read_index(self, term: int, index: object, _error: KvnodeError | None) -> None:
