@@ -104,8 +104,35 @@ class Compacted(BadRequest):
 class ValuePurged(Compacted):
     """The value that a key had at the requested index was erased from the history."""
 
-    def __str__(self) -> str:
-        return f"the value at index {self.index} was purged from the history"
+    def __init__(self, index: int, oldest: int, newest: int, key: bytes = b"") -> None:
+        """``key`` names the key if several were requested."""
+        super().__init__(index, oldest, newest)
+        suffix = f': "{key.decode(errors="replace")}"' if key else ""
+        self.args = (f"the value at index {index} was purged from the history{suffix}",)
+
+
+class HistoryIncomplete(Compacted):
+    """The history has some keys as they were at an index, but not all that were requested.
+
+    Attributes:
+        names: Keys whose value is missing, or prefixes under which keys may be missing.
+    """
+
+    def __init__(self, index: int, oldest: int, newest: int, names: list[bytes]) -> None:
+        super().__init__(index, oldest, newest)
+        self.names = names
+        shown = ", ".join(
+            f'"{name.decode(errors="replace")}"' if name else "some keys" for name in names
+        )
+        self.args = (f"{self.args[0]}; before that, it lacks {shown or 'that write'}",)
+
+
+class TimeUnknown(Compacted):
+    """The requested time precedes the history."""
+
+    def __init__(self, oldest: int, newest: int) -> None:
+        super().__init__(0, oldest, newest)
+        self.args = ("the history begins after that time; GET /log/ shows how far back it reaches",)
 
 
 class TransactionFailed(BadRequest):

@@ -24,7 +24,7 @@ from kvnode.errors import PermissionDenied
 from kvnode.scheduling.steps import Steps
 from kvnode.store.catalog_reads import CatalogReader, EachRow
 from kvnode.store.commands.cluster import UserEvent, decode_event
-from kvnode.store.commands.history import Changes, Position, Revisions, changes
+from kvnode.store.commands.history import Changes, Position, changes
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding import records
 from kvnode.store.encoding.catalog import (
@@ -44,7 +44,9 @@ from kvnode.store.encoding.records import (
     decode_session,
     key_range,
 )
+from kvnode.store.encoding.retention import decode_retained_key
 from kvnode.store.engine import EngineSnapshot, ReadableEngine, Row, Rows, RowSource
+from kvnode.store.past import Revisions
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import TxnOutcome
 from kvnode.store.store import Store
@@ -79,6 +81,10 @@ def _change(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
 
 def _revision(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     return authorizer.allows("key", Access.READ, decode_revision_key(raw)[0])
+
+
+def _retained(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
+    return authorizer.allows("key", Access.READ, decode_retained_key(raw)[2])
 
 
 def _session(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
@@ -136,6 +142,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.HELD: _held_key,
         records.CHANGES: _change,
         records.REVISIONS: _revision,
+        records.RETAINED: _retained,
         records.SESSIONS: _session,
         records.EVENTS: _event,
         records.NODES: _node,
@@ -148,6 +155,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.BY_SERVICE: _always,
         records.PARAMETERS: _always,
         records.STAMPS: _always,  # read only for a visible change
+        records.RETENTION: _always,  # its gaps are shown only to a token that may read them
     }.items()
 }
 
@@ -409,9 +417,17 @@ def unreadable_prefix(prefix: bytes) -> PermissionDenied:
 
 def unfiltered_catalog(source: ReadableStore | View) -> CatalogReader:
     """Return the whole catalog behind a store or view. The caller must authorize what it reveals."""
-    if isinstance(source, AclFilteredStore):
-        return source._whole.catalog()
-    return (source.unfiltered() if isinstance(source, _FilteredView) else source).catalog()
+    return (unfiltered(source) if isinstance(source, View) else unfiltered_store(source)).catalog()
+
+
+def unfiltered_store(store: ReadableStore) -> ReadableStore:
+    """Return the store behind a filtered one. The caller must authorize what it reveals."""
+    return store._whole if isinstance(store, AclFilteredStore) else store
+
+
+def unfiltered(view: View) -> View:
+    """Return the view behind a filtered one. The caller must authorize what it reveals."""
+    return view.unfiltered() if isinstance(view, _FilteredView) else view
 
 
 def require_permissions(store: ReadableStore, needs: Iterable[Permission]) -> None:

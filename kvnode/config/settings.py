@@ -895,7 +895,7 @@ class Config:
     history_entries_max: int = _storage(
         100_000,
         "Maximum number of key changes retained for ?history, ?as_of and resuming change feeds. "
-        "The oldest are compacted first. 0 disables the history, so feeds show only new changes. "
+        "Those of busy keys are dropped first. 0 disables the history, so feeds show only new changes. "
         "The leader's value applies.",
         bounds=(0, 100_000_000),
     )
@@ -905,6 +905,13 @@ class Config:
         "disables the history.",
         unit="bytes",
         bounds=(0, 64 * _GIB),
+    )
+    history_keep_s: float = _storage(
+        7 * 86_400.0,
+        "How long the history tries to keep the last ten revisions of keys that change rarely, within "
+        "three quarters of its limits. With 0, it keeps only the latest changes. The leader's value applies.",
+        unit="s",
+        bounds=(0, 3650 * 86_400),
     )
     heal_corruption: bool = _storage(
         False,

@@ -11,9 +11,9 @@ from typing import Final
 
 from kvnode.gocompat.go_text import format_duration
 from kvnode.http.messages import json_string
-from kvnode.store.commands.history import Revisions
 from kvnode.store.encoding.history import Stamp
 from kvnode.store.encoding.records import DELETE, Cause, KVPair, Session
+from kvnode.store.past import Revisions
 
 
 def entry_json(pair: KVPair) -> bytes:

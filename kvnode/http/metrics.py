@@ -140,6 +140,7 @@ class HttpCollector(Collector):
 
 def _gauges(status: Status, store: Store) -> Iterable[tuple[str, str, float]]:
     leader, meta = status.leader_id == status.node_id, store.meta
+    retained = store.past().retention
     return (
         ("raft_term", "Current Raft term.", status.term),
         ("raft_commit_index", "Highest index that this node knows to be committed.", status.commit_index),
@@ -167,8 +168,8 @@ def _gauges(status: Status, store: Store) -> Iterable[tuple[str, str, float]]:
         ("store_kv_index", "Index of the last change to any key.", store.kv_index()),
         ("store_idempotency_keys", "Idempotency keys retained with their results.",
          store.idempotency_key_count()),
-        ("history_changes", "Changes retained in the key history.", meta.history_rows),
-        ("history_bytes", "Size of the key history.", meta.history_bytes),
+        ("history_changes", "Changes retained in the key history.", meta.history_rows + sum(retained.rows)),
+        ("history_bytes", "Size of the key history.", meta.history_bytes + sum(retained.sizes)),
         ("history_oldest_index", "Oldest index that the key history covers.", store.history_floor()),
     )  # fmt: skip
 

@@ -58,6 +58,7 @@ from kvnode.store.encoding.records import (
     named,
     order_key,
 )
+from kvnode.store.encoding.retention import common_prefix, unrecorded_rows
 from kvnode.store.engine import Rows, RowSource, Scratch, StagedBatch, Write
 from kvnode.store.quotas import (
     Quota,
@@ -148,6 +149,7 @@ class Batch:
 
     __slots__ = (
         "_engine_scan",
+        "_floor_before",
         "_history_before",
         "_history_bytes_max",
         "_indexed_before",
@@ -157,6 +159,7 @@ class Batch:
         "changes",
         "cleared",
         "count",
+        "deleted",
         "digest",
         "emptied",
         "engine_get",
@@ -247,6 +250,9 @@ class Batch:
         """Whether the overlay must not be spilled now, because it is being iterated."""
         self._measured_rows = self._measured_bytes = 0
         self._history_before = (self.history_rows, self.history_bytes)
+        self._floor_before = self.history_floor
+        self.deleted: bytes | None = None
+        """A prefix of every key that the current entry has deleted, or None if it has deleted none."""
 
     def is_full(self, rows_max: int) -> bool:
         """Whether no further entry may be started. A short entry can rewrite or return large values."""
@@ -286,6 +292,8 @@ class Batch:
         self.stamp = stamp
         self._history_before = (self.history_rows, self.history_bytes)
         self._indexed_before = self.history_rows - self.inlined
+        self._floor_before = self.history_floor
+        self.deleted = None
 
     def end_entry(self, index: int) -> None:
         """Store the entry's effect on quotas, and its stamp if it has recorded an indexed change."""
@@ -298,6 +306,8 @@ class Batch:
         if self.stamp and self.history_rows - self.inlined > self._indexed_before:
             raw = stamp_key(index)
             self.overlay[raw] = encode_stamp_row(raw, self.stamp)
+        if self.history_floor != self._floor_before:
+            self.overlay.update(unrecorded_rows(self.get, self._floor_before, index, self.deleted))
 
     def quota(self, prefix: bytes) -> Quota:
         """Return an existing quota, with its usage before the current entry."""
@@ -349,6 +359,8 @@ class Batch:
         self.history_rows = part.history_rows
         self.history_bytes = part.history_bytes
         self.inlined += part.inlined
+        if part.deleted is not None:
+            self._note_deleted(part.deleted)
         self.changes += part.changes
         self._add_usage(part.usage)
         self.emptied += part.emptied
@@ -598,8 +610,12 @@ class Batch:
         self.history_limit = limit
         self._history_bytes_max = 2 * limit
 
-    def forget(self, rows: Iterable[tuple[bytes, bytes]]) -> Steps[list[bytes]]:
+    def forget(
+        self, rows: Iterable[tuple[bytes, bytes]], spared: Collection[bytes] = ()
+    ) -> Steps[list[bytes]]:
         """Remove changes from the counters and from ``REVISIONS``, given their rows of ``CHANGES``.
+
+        The revisions of the raw keys in ``spared`` stay.
 
         Returns:
             The raw keys of those rows, which the caller must delete.
@@ -607,7 +623,7 @@ class Batch:
         removed: list[bytes] = []
         for raw, row in rows:
             removed.append(raw)
-            if not is_inline(row):
+            if not is_inline(row) and raw not in spared:
                 self.overlay[_revision_key_of(raw)] = None
             self.history_bytes -= change_bytes(raw, decode_change(raw, row))
             if not len(removed) % _FORGOTTEN_PER_STEP:
@@ -626,6 +642,13 @@ class Batch:
         self.put(raw, encode_tombstone(raw, index), old)
         self.overlay[order_key(index, raw)] = b""
         self.tombstones_index = index
+        self._note_deleted(key)
+
+    def _note_deleted(self, key: bytes) -> None:
+        if self.deleted is None:
+            self.deleted = key
+        elif not key.startswith(self.deleted):
+            self.deleted = common_prefix(self.deleted, key)
 
     def remove_tombstone(self, raw: bytes, index: int) -> bool:
         """Remove the tombstone with this raw key and index. Return False if it does not exist."""

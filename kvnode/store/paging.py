@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol
 
 from kvnode.store.encoding.records import KV, key_range, successor
-from kvnode.store.engine import EngineSnapshot
+from kvnode.store.engine import Rows
 
 SKIP_AFTER_ROWS: Final = 16
 """Rows under a truncated name that are read before seeking past the rest. A seek costs about ten rows."""
@@ -22,6 +22,14 @@ NameConsumer = Callable[[bytes, bytes], bool]
 """Receives the raw key of a possibly truncated name, and the record of the first key under it. Returns
 False if the name does not fit, which ends the page before it.
 """
+
+
+class KeyTable(Protocol):
+    """The rows of ``KV``, such as those of an engine's snapshot."""
+
+    def scan(self, start: bytes, stop: bytes, *, reverse: bool = False) -> Rows:
+        """Yield the rows in ``[start, stop)``."""
+        ...
 
 
 class PageRequest(NamedTuple):
@@ -48,7 +56,7 @@ class PageWalk:
     """
 
     def __init__(
-        self, snapshot: EngineSnapshot, prefix: bytes, separator: bytes, page: PageRequest
+        self, snapshot: KeyTable, prefix: bytes, separator: bytes, page: PageRequest
     ) -> None:
         """Position the scan at the start of the page. An empty ``separator`` disables truncation."""
         self._snapshot = snapshot
@@ -78,7 +86,7 @@ class PageWalk:
                     if seen > SKIP_AFTER_ROWS:
                         self._seek_past(subtree)
                         return True
-                else:
+                elif record:  # a view of the past yields an empty record where it may pause
                     subtree, seen = subtree_of(raw, self._separator, self._cut_from), 0
                     if not self._take(take, subtree or raw, record):
                         return False

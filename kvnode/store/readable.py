@@ -33,6 +33,7 @@ from kvnode.store.encoding.records import (
     named,
 )
 from kvnode.store.engine import ReadableEngine
+from kvnode.store.past import Past, Revisions
 from kvnode.store.results import TxnOutcome
 from kvnode.store.view import View
 
@@ -220,13 +221,19 @@ class ReadableStore:
         """Return the changes under a prefix after ``since``, in order (see ``history.changes``)."""
         return history.changes(self.engine, self._meta, since, prefix, rows_max, bytes_max)
 
-    def history(self, key: bytes, *, limit: int, bytes_max: int) -> history.Revisions:
-        """Return a key's newest revisions, see ``history.history``."""
-        return history.history(self.engine, self._meta, key, limit, bytes_max)
+    def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:
+        """Return a key's newest revisions, see ``Past.revisions``."""
+        return self.past().revisions(key, limit, bytes_max)
+
+    def past(self) -> Past:
+        """Return a reader of the past, which is valid until the store changes."""
+        return Past(self.engine, self._meta)
 
     def as_of(self, key: bytes, index: int) -> KVPair | None:
-        """Return a key as it was at an index, see ``history.as_of``."""
-        return history.as_of(self.engine, self._meta, key, index)
+        """Return a key as it was at an index, or None. Raises ``Compacted`` if that is unknown."""
+        past = self.past()
+        record = past.record(key, past.at_index(index))
+        return decode_key(KV + key, record) if record else None
 
     def stamp_at(self, index: int) -> Stamp | None:
         """Return the time and author of an entry that changed a key, see ``history.stamp_at``."""

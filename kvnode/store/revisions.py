@@ -12,7 +12,6 @@ from contextlib import closing
 from kvnode.errors import CorruptLog
 from kvnode.store.encoding.history import (
     INDEX_MAX,
-    REVISION_HEAD,
     Revision,
     Stamp,
     change_bytes,
@@ -22,15 +21,14 @@ from kvnode.store.encoding.history import (
     decode_change_key,
     decode_inline,
     decode_revision,
-    decode_revision_key,
     decode_stamp_row,
     is_inline,
     parse_stamp,
     revision_key,
     stamp_key,
 )
-from kvnode.store.encoding.records import CHANGES, KEY_MODIFY, KEY_MODIFY_AT, KV, Meta, key_range
-from kvnode.store.engine import ReadableEngine
+from kvnode.store.encoding.records import CHANGES, KV, Meta, key_range, modify_index_of
+from kvnode.store.engine import EngineSnapshot, ReadableEngine
 
 
 class RevisionReader:
@@ -40,7 +38,7 @@ class RevisionReader:
         links: The number of chain links followed so far, with which callers limit their work.
     """
 
-    def __init__(self, engine: ReadableEngine) -> None:
+    def __init__(self, engine: ReadableEngine | EngineSnapshot) -> None:
         self._engine = engine
         self._stamps: dict[int, bytes] = {}
         self.links = 0
@@ -86,33 +84,19 @@ class RevisionReader:
     def state_after(self, key: bytes, index: int) -> Revision:
         """Return a revision whose record is the key's state after an index within the window."""
         found = Revision(0, self._engine.get(KV + key) or b"", False, b"")
-        if found.record and _modify_index(found.record) <= index:
+        if found.record and modify_index_of(found.record) <= index:
             return found
         start, stop = revision_key(key, index + 1), revision_key(key, INDEX_MAX)
         with closing(self._engine.scan(start, stop)) as rows:
             indexed = next(rows, None)
         if indexed is not None:
             found = decode_revision(indexed[0], indexed[1])
-        while found.record and (written_at := _modify_index(found.record)) > index:
+        while found.record and (written_at := modify_index_of(found.record)) > index:
             found = self.read(key, written_at)
-            if found.record and _modify_index(found.record) >= written_at:
+            if found.record and modify_index_of(found.record) >= written_at:
                 raise CorruptLog(f"the change of {key!r} at index {written_at} has a newer record")
             self.links += 1
         return found
-
-    def last_deletion(self, key: bytes, before: int) -> int:
-        """Return the index at which a key that is absent just below ``before`` was deleted, or 0."""
-        start, stop = revision_key(key, 0), revision_key(key, before)
-        with closing(self._engine.scan(start, stop, reverse=True)) as rows:
-            for raw, row in rows:
-                if len(row) != REVISION_HEAD.size:  # otherwise one entry created and deleted it
-                    return decode_revision_key(raw)[1]
-        return 0
-
-
-def _modify_index(record: bytes) -> int:
-    index: int = KEY_MODIFY.unpack_from(record, KEY_MODIFY_AT)[0]
-    return index
 
 
 def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int) -> int:

@@ -21,6 +21,7 @@ from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.store.encoding.catalog import bound_keys
 from kvnode.store.encoding.history import (
     change_bytes,
+    change_key,
     decode_change,
     decode_change_key,
     decode_inline,
@@ -48,6 +49,8 @@ from kvnode.store.encoding.records import (
     MARK_BYTES,
     MARKED,
     META_KEY,
+    RETAINED,
+    RETENTION,
     REVISIONS,
     SERVICES,
     SESSIONS,
@@ -62,6 +65,13 @@ from kvnode.store.encoding.records import (
     decode_session,
     encode_meta,
     mark_of,
+)
+from kvnode.store.encoding.retention import (
+    STATE_KEY,
+    Retention,
+    decode_retained,
+    decode_retained_key,
+    decode_summary,
 )
 from kvnode.store.engine import Engine, EngineSnapshot, Write
 
@@ -215,6 +225,8 @@ class _Verifier:
         self._locked = 0
         self._changed = self._revision_bytes = self._inline = 0
         self._oldest = 1 << 64
+        self._retention = Retention(0, 0)
+        self._retained_bytes = 0
         self._timed = 0
         self._bound = 0
 
@@ -250,6 +262,14 @@ class _Verifier:
             _check_old_record(decode_revision_key(key)[0], decode_revision(key, value).record)
         elif table == STAMPS:
             decode_stamp_row(key, value)
+        elif table == RETAINED:
+            (_, index, name), (size, _) = decode_retained_key(key), decode_retained(key, value)
+            self._revision_bytes -= size
+            self._retained_bytes += change_bytes(change_key(index, name), size)
+        elif table == RETENTION:
+            summary = decode_summary(key, value)
+            if key == STATE_KEY:
+                self._retention = Retention(*summary)
         self._tables[table] += 1
 
     def verify(self, total: int, meta: Meta) -> None:
@@ -266,7 +286,13 @@ class _Verifier:
             ("ordered idempotency keys", tables[IDEMPOTENCY_KEYS], tables[IDEMPOTENCY_ORDER]),
             ("ordered lock-delays", tables[DELAYS], tables[DELAY_ORDER]),
             ("changes", meta.history_rows, tables[CHANGES]),
-            ("changes by key", meta.history_rows - self._inline, tables[REVISIONS]),
+            (
+                "changes by key",
+                meta.history_rows - self._inline + tables[RETAINED],
+                tables[REVISIONS],
+            ),
+            ("retained changes", sum(self._retention.rows), tables[RETAINED]),
+            ("bytes of retained changes", sum(self._retention.sizes), self._retained_bytes),
             ("services by name", tables[SERVICES], tables[BY_NAME]),
             ("checks by service", tables[CHECKS], tables[BY_SERVICE]),
             ("bound sessions", self._bound, tables[BOUND]),

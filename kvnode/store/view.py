@@ -27,6 +27,7 @@ from kvnode.store.encoding.records import (
 )
 from kvnode.store.engine import EngineSnapshot, Row, Rows, scan_in_chunks
 from kvnode.store.paging import PageRequest, PageWalk
+from kvnode.store.past import Past
 from kvnode.store.prefix_scan import Visitor, scan_prefix
 from kvnode.store.results import TxnOutcome
 
@@ -88,6 +89,10 @@ class View:
     def catalog(self) -> CatalogReader:
         """Return the catalog as this view sees it."""
         return CatalogReader(self._snapshot, self.each_row)
+
+    def past(self) -> Past:
+        """Return a reader of the past as this view has it."""
+        return Past(self._snapshot, self.meta)
 
     def evaluating(self, command: Txn) -> Steps[TxnOutcome]:
         """Evaluate a transaction on this view in steps, and discard its writes."""

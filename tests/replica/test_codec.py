@@ -35,6 +35,7 @@ from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.retention import RetentionPlan
 from kvnode.store.commands.sessions import (
     KvLock,
     KvPut,
@@ -82,6 +83,7 @@ COMMANDS: list[Command] = [
     RaiseLevel(1),
     SetQuota(b"a/", 0, None),
     RecordUse("cluster+1"),
+    TrimHistory(7, plan=RetentionPlan(((5, 2),), ((0, 3),), (4,), 1, bytes(16))),
     SetProbers(("a", "b")),
     HandOver("a", ("web",), (ID,), is_last=True),
     TakeBack("a", "web"),

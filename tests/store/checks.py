@@ -6,6 +6,7 @@ from contextlib import closing
 
 from kvnode.errors import CorruptLog
 from kvnode.store.commands.cluster import (
+    AUTOPILOT_KEY,
     BACKUP_KEY,
     EVENTS_KEPT,
     LEVEL_KEY,
@@ -15,11 +16,13 @@ from kvnode.store.commands.cluster import (
     read_backup_time,
     read_level,
 )
+from kvnode.store.commands.cluster_node import read_front_nodes, read_probers
 from kvnode.store.commands.idempotency import decode_count, decode_stored_result
 from kvnode.store.commands.restore import DONE_KEY, HEAD_KEY, PIECES, read_restore_record
 from kvnode.store.commands.use import USE_KEY, read_use
 from kvnode.store.encoding.history import (
     change_bytes,
+    change_key,
     decode_change,
     decode_change_key,
     decode_inline,
@@ -53,6 +56,8 @@ from kvnode.store.encoding.records import (
     PARAMETERS,
     QUOTAS,
     RESTORE,
+    RETAINED,
+    RETENTION,
     REVISIONS,
     SERVICES,
     SESSION_ID_CHARACTERS,
@@ -72,6 +77,14 @@ from kvnode.store.encoding.records import (
     key_range,
     mark_of,
     ttl_of,
+)
+from kvnode.store.encoding.retention import (
+    STATE_KEY,
+    Retention,
+    Worth,
+    decode_retained,
+    decode_retained_key,
+    decode_summary,
 )
 from kvnode.store.quotas import read_quotas
 from kvnode.store.store import Store, read_meta
@@ -128,6 +141,7 @@ class _Audit:
         self._revisions: set[tuple[bytes, int, int]] = set()
         self._changed_at: set[int] = set()
         self._change_bytes = 0
+        self._retained: list[tuple[int, int, int]] = []
         self._timed: dict[bytes, bytes] = {}
         self._ttls: dict[bytes, bytes] = {}
         self._once: dict[bytes, int] = {}
@@ -169,8 +183,10 @@ class _Audit:
                 read_backup_time({raw: record}.get)
             elif raw == USE_KEY:
                 read_use({raw: record}.get)
-            else:
+            elif raw == AUTOPILOT_KEY:
                 decode_autopilot(record)
+            elif not (read_front_nodes({raw: record}.get) or read_probers({raw: record}.get)):
+                self.problems.append(f"the parameter {raw!r} is unknown or empty")
         elif table == EVENTS:
             self._event(decode_event(raw, record))
         elif table == CHANGES:
@@ -181,6 +197,14 @@ class _Audit:
             decode_stamp_row(raw, record)
             if int.from_bytes(raw[1:], "big") not in self._changed_at:
                 self.problems.append(f"the stamp {raw!r} has no change")
+        elif table == RETAINED:
+            (worth, index, key), (size, _) = decode_retained_key(raw), decode_retained(raw, record)
+            self._changes.add((key, index, size))
+            self._retained.append((worth, index, change_bytes(change_key(index, key), size)))
+        elif table == RETENTION:
+            summary = decode_summary(raw, record)
+            if raw == STATE_KEY:
+                self._retention(Retention(*summary))
         elif table == TTLS:
             self._ttls[raw[1:]] = record
         elif table == IDEMPOTENCY_KEYS:
@@ -252,6 +276,14 @@ class _Audit:
         key, index = decode_revision_key(raw)
         self._revisions.add((key, index, len(row)))
         self._old_record(key, index, decode_revision(raw, row).record)
+
+    def _retention(self, state: Retention) -> None:
+        for worth in Worth:
+            own = [(index, size) for kind, index, size in self._retained if kind == worth]
+            if (len(own), sum(size for _, size in own)) != (state.rows[worth], state.sizes[worth]):
+                self.problems.append(f"{state} does not count the retained changes of {worth!r}")
+            if own and own[0][0] < state.oldest[worth]:
+                self.problems.append(f"{state} overlooks the retained change at {own[0][0]}")
 
     def _old_record(self, key: bytes, index: int, old: bytes) -> None:
         if old and mark_of(KV + key, old[MARK_BYTES:]) != old[:MARK_BYTES]:

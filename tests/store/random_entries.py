@@ -13,6 +13,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.quota import SetQuota
+from kvnode.store.commands.retention import RetentionPlan
 from kvnode.store.commands.sessions import (
     KvLock,
     KvPut,
@@ -41,7 +42,23 @@ def entries(seed: int, count: int, level: int = 0) -> list[tuple[int, Command | 
         drawn[at] = SetQuota(
             rng.choice(PREFIXES), rng.choice((None, 4, 99)), rng.choice((None, 300))
         )
-    return list(enumerate(first + drawn, 1))
+    log = list(enumerate(first + drawn, 1))
+    return [(index, _with_plan(rng, index, each)) for index, each in log] if level >= 4 else log
+
+
+def _with_plan(rng: random.Random, index: int, command: Command | None) -> Command | None:
+    """Give most trims an arbitrary plan, and replace some other entries with such trims."""
+    if isinstance(command, Register) and command.service is not None:
+        command = TrimHistory(max(0, index - rng.randrange(1, 20)), True, 3000)
+    if not isinstance(command, TrimHistory) or index < 3 or rng.random() < 0.01:
+        return command
+    plan = RetentionPlan(
+        tuple((at, rng.randrange(5)) for at in range(index) if rng.random() < 0.8),
+        tuple((rng.randrange(5), rng.randrange(index)) for _ in range(rng.random() < 0.2)),
+        tuple(rng.sample(range(index), 2)),
+        rng.randrange(index) // 8,
+    )
+    return command._replace(recording=command.recording or rng.random() < 0.7, plan=plan)
 
 
 def stamps(log: list[tuple[int, Command | None]]) -> dict[int, bytes]:

@@ -50,7 +50,7 @@ def sound() -> tuple[MemoryEngine, Store]:
     [
         ((b"ka", None), "keys"),
         ((b"kz", b"short"), "mark"),
-        ((b"zz", b""), "unknown table"),
+        ((b"~", b""), "unknown table"),
         ((b"gb", None), "order"),
         ((b"gb", encode_tombstone(b"gb", 99)), "last one from 5"),
         ((order_key(3, b"gb"), None), "order"),

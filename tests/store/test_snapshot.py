@@ -187,7 +187,7 @@ def test_invalid_rows_are_rejected_despite_a_valid_checksum() -> None:
     chunks = chunks_of(filled(MemoryEngine(), 4))
     end = chunks[-1]
     _, rows = read_chunk(chunks[0])
-    assert "unknown table" in load_error([forged([*rows, (b"zfuture", b"")]), end])
+    assert "unknown table" in load_error([forged([*rows, (b"~future", b"")]), end])
     assert "out of order" in load_error([forged([rows[1], rows[0], *rows[2:]]), end])
     at = next(number for number, (raw, _) in enumerate(rows) if raw.startswith(b"k"))
     exchanged = [*rows[:at], (rows[at][0], rows[at + 1][1]), *rows[at + 1 :]]

@@ -36,7 +36,7 @@ CRITICAL = Check("n", "c", "c", status="critical")
 @pytest.mark.parametrize("seed", range(12))
 def test_spilling_does_not_affect_the_outcome(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kv, "EMPTIED_KEYS_MIN", 1)
-    log = entries(seed, 250, level=2 + seed // 6)
+    log = entries(seed, 250, level=2 + seed // 4)
     expected, expected_changes = listening(MemoryEngine())
     results = expected.apply_batch(log, stamps(log))
     monkeypatch.setattr(store_module, "SPILL_BYTES", seed % 3 * 500)

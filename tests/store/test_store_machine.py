@@ -24,7 +24,7 @@ from hypothesis.stateful import (
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.history import HistoryChange, Position, Revisions, TrimHistory
+from kvnode.store.commands.history import HistoryChange, Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.commands.sessions import (
     KvLock,
@@ -36,6 +36,7 @@ from kvnode.store.commands.sessions import (
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import DELETE, RELEASE, KVPair, Session
 from kvnode.store.engine import Engine, EngineFactory
+from kvnode.store.past import Revisions
 from kvnode.store.results import TxnError, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
@@ -103,7 +104,7 @@ class Model:
             case SessionCreate():
                 if command.session_id in self.sessions:
                     return False
-                self.sessions[command.session_id] = Session(*command[:-1], index, index)
+                self.sessions[command.session_id] = Session(*command[:9], index, index)
                 self.session_index = index
             case SessionDestroy(session_id):
                 self.destroy(index, session_id)

@@ -63,9 +63,10 @@ class KeyListQuery(NamedTuple):
         return body, _indexed(view, read_list(view, viewer, self._keys(), body.add, take_all))
 
     def _keys(self) -> Keys:
-        return Keys(self.prefix, self._encoder(), b"" if self.entries else self.separator)
+        return Keys(self.prefix, self.encoder(), b"" if self.entries else self.separator)
 
-    def _encoder(self) -> Encoder:
+    def encoder(self) -> Encoder:
+        """Return the function that encodes an item."""
         if not self.entries:
             return _name
         return _timed_entry if self.ttl else _entry
@@ -79,7 +80,7 @@ class KeyListQuery(NamedTuple):
             body.layout = body.layout._replace(empty=b"%d" % count)
             return index
         walk = view.page(self.prefix, separator, page)
-        filler = _PageFiller(body, None if self.counted else self._encoder())
+        filler = PageFiller(body, None if self.counted else self.encoder())
         yield from walk.steps(filler.add)
         if self.counted:
             body.layout = body.layout._replace(empty=b"%d" % filler.count)
@@ -87,10 +88,12 @@ class KeyListQuery(NamedTuple):
         return index
 
 
-class _PageFiller:
+class PageFiller:
     """Counts the rows of a page, and adds them to its body unless ``encode`` is None."""
 
-    def __init__(self, body: Body, encode: Encoder | None) -> None:
+    def __init__(self, body: Body, encode: Encoder | None, *, is_page: bool = True) -> None:
+        """Unless ``is_page``, an item that does not fit is an error."""
+        self._is_page = is_page
         self._body = body
         self._encode = encode
         self.count = 0
@@ -101,7 +104,7 @@ class _PageFiller:
         encode = self._encode
         if encode is not None:
             item = encode(raw, record)
-            if not self._body.fits(item):
+            if self._is_page and not self._body.fits(item):
                 return False
             self._body.add(item)
         return True

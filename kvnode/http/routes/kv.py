@@ -10,7 +10,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvnode.acl.filtered_store import unreadable_prefix
+from kvnode.acl.filtered_store import require_permissions, unfiltered_store, unreadable_prefix
+from kvnode.acl.permissions import Permission
+from kvnode.acl.rules import Access
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http import errors
 from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH, REVISIONS, SELECTORS, reject
@@ -18,6 +20,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json, revisions_json, timed_entry_json
 from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery, PrefixIndexQuery
 from kvnode.http.listing.list_builder import ListResult
+from kvnode.http.listing.past_lists import Moment, PastListQuery
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response
 from kvnode.http.operations import (
     KEYS,
@@ -57,6 +60,7 @@ from kvnode.http.routes.kv_parameters import (
     MOVE,
     NAMES,
     OVERWRITE,
+    PARTIAL,
     RAW,
     READS,
     RECURSE,
@@ -71,7 +75,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.sessions import KvLock, KvPut, KvUnlock, PutMode
-from kvnode.store.encoding.records import named
+from kvnode.store.encoding.records import KV, KVPair, decode_key, named, ttl_of
 from kvnode.store.paging import PageRequest
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
@@ -176,14 +180,19 @@ def parse_decoded(
 
 def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
     past = HISTORY.is_given(options) or AS_OF.is_given(options)
-    if not past and (NAMES.is_given(options) or (RECURSE.is_given(options) and v1)):
-        return _parse_list(v1, key, options)
+    is_list = NAMES.is_given(options) or (RECURSE.is_given(options) and v1)
     if past:
-        if sum([each.is_given(options) for each in (HISTORY, AS_OF, NAMES, RECURSE)]) > 1:
-            raise ApiError(400, "history, as_of, keys and recurse are mutually exclusive")
+        if HISTORY.is_given(options) and any(
+            each.is_given(options) for each in (AS_OF, NAMES, RECURSE)
+        ):
+            raise ApiError(400, "history cannot be combined with as_of, keys or recurse")
+        if RECURSE.is_given(options) and not is_list:
+            raise ApiError(400, "/kv returns one value; use /v1/kv for recurse, or add ?keys")
         if options.index:
             message = "index (a blocking query) cannot be combined with history or as_of"
             raise ApiError(400, message)
+    if is_list:
+        return _parse_list(v1, key, options)
     if not key:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise ApiError(400, _MISSING_KEY + hint)
@@ -193,7 +202,7 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
     raw = not v1 or RAW.is_given(options)
     return Read(
         options,
-        _reader(key, v1, raw, AS_OF.parse(options)),
+        _reader(key, v1, raw, kv_parameters.parse_moment(AS_OF, options)),
         _watch(key, options, is_list=False) if v1 and options.index else None,
         v1,
     )
@@ -206,7 +215,7 @@ def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
     page = kv_parameters.parse_page(options)
     return Read(
         options,
-        partial(_list, key, v1, cut, page),
+        partial(_list, key, v1, cut, page, kv_parameters.parse_moment(AS_OF, options)),
         _watch(key, options, is_list=True) if v1 and options.index else None,
         v1,
     )
@@ -279,7 +288,7 @@ def _has_changed(
 
 
 def _reader(
-    key: bytes, v1: bool, raw: bool, as_of: int | None
+    key: bytes, v1: bool, raw: bool, as_of: Moment | None
 ) -> Callable[[ReadableStore, ReadView, QueryOptions], ReadResult]:
     """Return the read function. Like ``_write``, it uses a lambda: compiled, ``partial`` is 3 times
     slower.
@@ -288,20 +297,41 @@ def _reader(
 
 
 def _read_key(
-    key: bytes, v1: bool, raw: bool, as_of: int | None, store: ReadableStore, options: QueryOptions
+    key: bytes,
+    v1: bool,
+    raw: bool,
+    as_of: Moment | None,
+    store: ReadableStore,
+    options: QueryOptions,
 ) -> ReadResult:
     """Read one key. With ``raw``, return only its value."""
-    pair = store.get(key) if as_of is None else store.as_of(key, as_of)
+    if as_of is not None:
+        return _read_past_key(key, v1, raw, as_of, store, options)
+    pair = store.get(key)
     if pair is None:
         return ReadResult(store.kv_index(), b"", b"", 404)
     index = store.key_index(pair)
     if not (raw or options.values):
         return ReadResult(index, b"[%b]" % entry_json(pair))
-    head, ttl = b"", None
-    if WITH_TTL.is_given(options):
-        ttl = store.ttl(key)
-        if ttl is not None:
-            head = b"X-Kvnode-TTL: %b\r\n" % format_duration(ttl[1]).encode()
+    return _key_result(pair, index, store.ttl(key) if WITH_TTL.is_given(options) else None, v1, raw)
+
+
+def _read_past_key(
+    key: bytes, v1: bool, raw: bool, as_of: Moment, store: ReadableStore, options: QueryOptions
+) -> ReadResult:
+    require_permissions(store, [Permission("key", Access.READ, key)])
+    past = unfiltered_store(store).past()
+    record = past.record(key, as_of.resolve(past))
+    if not record:
+        return ReadResult(store.kv_index(), b"", b"", 404)
+    pair, ttl = decode_key(KV + key, record), ttl_of(record) if WITH_TTL.is_given(options) else None
+    return _key_result(pair, store.key_index(pair), ttl, v1, raw)
+
+
+def _key_result(
+    pair: KVPair, index: int, ttl: tuple[int, int] | None, v1: bool, raw: bool
+) -> ReadResult:
+    head = b"" if ttl is None else b"X-Kvnode-TTL: %b\r\n" % format_duration(ttl[1]).encode()
     if raw:
         if not v1:
             head += b"X-Kvnode-Index: %d\r\n" % pair.modify_index
@@ -326,8 +356,8 @@ def _read_history(
 
 
 def _list(
-    key: bytes, v1: bool, cut: bytes | None, page: PageRequest | None,
-    _store: ReadableStore, _view: ReadView, options: QueryOptions,
+    key: bytes, v1: bool, cut: bytes | None, page: PageRequest | None, as_of: Moment | None,
+    store: ReadableStore, _view: ReadView, options: QueryOptions,
 ) -> Listing:  # fmt: skip
     """List the entries under a prefix if ``cut`` is None, otherwise the names truncated after ``cut``."""
     query = KeyListQuery(
@@ -339,7 +369,11 @@ def _list(
         page,
         page is not None and COUNT.is_given(options),
     )
-    return Listing(query, partial(_listed, v1, query))
+    if as_of is None:
+        return Listing(query, partial(_listed, v1, query))
+    require_permissions(store, [Permission("key", Access.LIST, key)])
+    is_partial = PARTIAL.is_on(options) and query.entries and not query.counted
+    return Listing(PastListQuery(query, as_of, is_partial), partial(_listed, v1, query))
 
 
 def _listed(v1: bool, wanted: KeyListQuery, listed: ListResult) -> ReadResult:

@@ -6,14 +6,18 @@ A request without kvnode's parameters behaves as it does in Consul.
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
+from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.conditions import REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
+from kvnode.http.listing.past_lists import Moment
 from kvnode.http.parameters import (
     CONDITIONAL_HEADERS,
     DC,
@@ -47,6 +51,9 @@ TTL_MAX_NS: Final = 10 * 365 * 86_400 * 10**9
 NEXT_AFTER: Final = b"X-Kvnode-Next-After: %b\r\n"
 _HEADER_VALUE_MAX: Final = 8_000
 """Some clients limit a header line to 8,190 bytes."""
+_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d+)?(Z|[-+]\d\d:\d\d)", re.ASCII)
+_CLOCK_ERROR_MAX: Final = timedelta(minutes=1)
+"""A client's current time may be this far ahead of the node's."""
 _BASE64_CURSOR: Final = b"\0base64:"
 """The prefix of a base64 ``after`` cursor, which is used if the percent-encoded key would be too long
 for a header. Clients treat the cursor as opaque.
@@ -56,10 +63,13 @@ for a header. Clients treat the cursor as opaque.
 
 RAW: Final = Parameter("raw", "Return only the raw value.", FLAG)
 RECURSE: Final = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
-AS_OF: Final = Number(
+AS_OF: Final = Parameter(
     "as_of",
-    "Read the key as it was at this index. An index outside the retained history gets 410.",
-    error="Invalid as_of index",
+    "Read the keys as they were at this index or RFC 3339 time. If the history lacks any of them, "
+    "the status is 410.",
+)
+PARTIAL: Final = Parameter(
+    "partial", "With as_of and recurse: list what the history lacks, instead of failing.", FLAG
 )
 _LIMIT: Final = Number(
     "limit",
@@ -102,7 +112,7 @@ HISTORY: Final = Parameter("history", "Return the key's recent revisions, newest
 WITH_TTL: Final = Parameter(
     "ttl", "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.", FLAG
 )
-READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, *_PAGING, WITH_TTL)
+READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, PARTIAL, *_PAGING, WITH_TTL)
 
 
 def parse_page(options: QueryOptions) -> PageRequest | None:
@@ -113,15 +123,46 @@ def parse_page(options: QueryOptions) -> PageRequest | None:
     """
     if _PAGING_NAMES.isdisjoint(options.values):
         return None
-    limit, after = _LIMIT.parse(options), _AFTER.raw(options)
+    limit, after = _LIMIT.parse(options), parse_cursor(options)
+    start, end = _START.raw(options), _END.raw(options)
+    return PageRequest(limit, after, _REVERSE.is_given(options), start, end)
+
+
+def parse_cursor(options: QueryOptions) -> bytes | None:
+    """Parse ``after``, the inverse of ``next_after``. Raises ``ApiError`` if it is invalid."""
+    after = _AFTER.raw(options)
     if after is not None and after.startswith(_BASE64_CURSOR):
         try:
             after = b64decode(after[len(_BASE64_CURSOR) :], validate=True)
         except Base64Error as error:
             message = "Invalid after: pass the unchanged value of X-Kvnode-Next-After"
             raise ApiError(400, message) from error
-    start, end = _START.raw(options), _END.raw(options)
-    return PageRequest(limit, after, _REVERSE.is_given(options), start, end)
+    return after
+
+
+def parse_moment(parameter: Parameter, options: QueryOptions) -> Moment | None:
+    """Parse an index or an RFC 3339 time. Return None if the parameter is absent.
+
+    Raises:
+        ApiError: The value is neither, or the time is in the future.
+    """
+    text = parameter.text(options)
+    if text is None:
+        return None
+    with suppress(ValueError):
+        return Moment(parse_uint(text))
+    # In a query string, the plus sign of an offset is decoded as a space.
+    written = re.sub(r"(?<=\d) (?=\d\d:\d\d$)", "+", text.upper())
+    try:
+        time = datetime.fromisoformat(written) if _TIME.fullmatch(written) else None
+    except ValueError:
+        time = None
+    if time is None:
+        advice = "pass an index, or a time with its zone, such as 2026-03-09T08:00:00Z"
+        raise ApiError(400, f"Invalid {parameter.name} index: {advice}")
+    if time > datetime.now(UTC) + _CLOCK_ERROR_MAX:
+        raise ApiError(410, f"the time {written} lies in the future")
+    return Moment(None, (time - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1))
 
 
 def next_after(name: bytes | None) -> bytes:

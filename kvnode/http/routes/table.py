@@ -34,6 +34,7 @@ from kvnode.http.routes.txn import TxnRoute
 from kvnode.http.routes.ui import UiRoutes
 from kvnode.http.routes.ui_overview import OverviewRoutes
 from kvnode.http.routes.usage import UsageRoute
+from kvnode.http.routes.write_log import WriteLogRoute
 
 
 def build_routes(
@@ -66,6 +67,7 @@ def build_routes(
         *QuotaRoutes(settings).routes(),
         *usage.routes(),
         *PurgeRoute(settings).routes(),
+        *WriteLogRoute(settings).routes(),
         *TimesRoute(context.changed_at).routes(),
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),

@@ -77,7 +77,7 @@ class Storage:
             step=step_snapshot,
             loaded=watchers.wake,
         )
-        self.history = HistoryTrimmer(node, requests.intake)
+        self.history = HistoryTrimmer(node, requests.intake, wall_clock.has_passed)
         self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender)
         self.restore_readiness = RestoreReadiness(
             node, requests.intake, restorer, self.housekeeper, members.book.hello_of

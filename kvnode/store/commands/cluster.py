@@ -31,6 +31,7 @@ from kvnode.store.encoding.records import (
     marked,
     split_parts,
 )
+from kvnode.store.encoding.retention import STATE_KEY, first_state
 from kvnode.store.encoding.validation import SessionId, Signed, between
 from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import Result
@@ -147,6 +148,8 @@ def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
         batch.put(LEVEL_KEY, _LEVEL.encode(LEVEL_KEY, level), batch.get(LEVEL_KEY))
         if level >= Feature.USE_RECORD.level and index == BOOTSTRAP_INDEX:
             record_use(batch, index, RecordUse(""))
+        if known < Feature.RETENTION.level <= level:
+            batch.overlay[STATE_KEY] = first_state(batch.history_floor)
     return Result(max(level, known), index)
 
 

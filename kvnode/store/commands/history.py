@@ -6,7 +6,8 @@ value is stored only once. The oldest rows can be removed at any time without af
 
 The window is replicated state and is part of every snapshot. It grows when a change is applied, so it
 never shows uncommitted writes. It shrinks through ``TrimHistory``, which the leader proposes according
-to its settings. Every change above ``Meta.history_floor`` is present.
+to its settings. Every change above ``Meta.history_floor`` is present. Some older ones are
+retained (``commands.retention``), and ``store.past`` reads both kinds.
 
 The history is not part of the digest, for two reasons. A node upgraded from a version without history
 has a shorter window until the next trim, which is not divergence. A second hash per write would also
@@ -22,14 +23,15 @@ from contextlib import closing
 from itertools import islice
 from typing import Final, NamedTuple
 
-from kvnode.errors import Compacted, ValuePurged
+from kvnode.errors import Compacted
+from kvnode.feature_levels import since
 from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.cluster import read_level
+from kvnode.store.commands.retention import Retainer, RetentionPlan
 from kvnode.store.encoding.history import (
-    INDEX_MAX,
     Revision,
     Stamp,
     change_key,
@@ -46,6 +48,7 @@ from kvnode.store.encoding.records import (
     Meta,
     decode_key,
 )
+from kvnode.store.encoding.retention import read_retention
 from kvnode.store.encoding.validation import Int63
 from kvnode.store.engine import Engine, ReadableEngine
 from kvnode.store.results import Result
@@ -99,32 +102,10 @@ class Changes(NamedTuple):
     """True if the last entry is known to have no further changes under the prefix."""
 
 
-class KeyRevision(NamedTuple):
-    """The state of a key from one index onwards."""
-
-    index: int  # type: ignore[assignment]  # a field, not tuple.index
-    cause: int
-    """A ``records.Cause``, or 0 if the change is older than the window."""
-    pair: KVPair | None
-    """None if the key was deleted."""
-    stamp: Stamp | None = None
-    """None if the change is older than the window or than feature level 2."""
-    is_purged: bool = False
-    """Whether the value was erased from ``pair``."""
-
-
-class Revisions(NamedTuple):
-    """The newest revisions of a key."""
-
-    found: tuple[KeyRevision, ...]
-    """Newest first."""
-    complete: bool
-    """Whether the window holds no further revisions of the key."""
-
-
 # --- writing -------------------------------------------------------------------------------------
 
 
+@since(plan=Feature.RETENTION)
 class TrimHistory(NamedTuple):
     """Remove the changes up to ``upto`` and configure recording. Result: the number of rows removed.
 
@@ -136,6 +117,8 @@ class TrimHistory(NamedTuple):
     """False disables the history. Subsequent trims remove the remaining rows."""
     bytes_max: Int63 = HISTORY_LIMIT
     """See ``Meta.history_limit``."""
+    plan: RetentionPlan | None = None
+    """The changes to retain beyond the window, and the retained ones to evict."""
 
 
 @applies(TrimHistory, 25, INTERNAL)
@@ -143,13 +126,18 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
     """Remove the oldest changes and update the history settings, without advancing any table index."""
     upto = removed_upto = min(command.upto, index)
     level = read_level(batch.get)
+    state = read_retention(batch.get)
+    retainer = None if state is None else Retainer(batch, command.plan, state)
     removed: list[bytes] = []
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
         with closing(batch.scan_in_order(start, change_stop(upto))) as rows:
-            removed = yield from batch.forget(
-                islice(rows, TRIM_ROWS_MAX if level >= Feature.LIMITED_TRIM.level else None)
-            )
+            taken = islice(rows, TRIM_ROWS_MAX if level >= Feature.LIMITED_TRIM.level else None)
+            if retainer is None:
+                removed = yield from batch.forget(taken)
+            else:
+                listed = list(taken)
+                removed = yield from batch.forget(listed, (yield from retainer.sort(listed)))
             left = next(rows, None)
         if left is not None:
             removed_upto = decode_change_key(left[0])[0] - 1
@@ -161,10 +149,13 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
             batch.cleared += ((start, stop), stamps)
         batch.overlay.update(dict.fromkeys(removed[bisect_left(removed, stop) :]))
     batch.history_base = max(batch.history_base, removed_upto)
-    if not (command.recording and batch.recording):
+    is_interrupted = not (command.recording and batch.recording)
+    if is_interrupted:
         batch.history_floor = index  # the history has a gap up to this entry
     batch.history_floor = max(batch.history_floor, upto)
     batch.limit_history(command.recording, command.bytes_max)
+    if retainer is not None:
+        yield from retainer.finish(is_interrupted=is_interrupted)
     return Result(len(removed), index)
 
 
@@ -288,50 +279,6 @@ def _with_new_values(
             )
         )
     return resolved
-
-
-def as_of(engine: ReadableEngine, meta: Meta, key: bytes, index: int) -> KVPair | None:
-    """Return a key as it was after ``index`` was applied, or None if it did not exist.
-
-    Raises:
-        Compacted: The history does not reach back that far, the index is in the future, or the value was
-            purged.
-        CorruptLog: A row is corrupt.
-    """
-    check_known(meta, index)
-    state = RevisionReader(engine).state_after(key, index)
-    if state.is_purged:
-        raise ValuePurged(index, floor(meta), meta.data_index)
-    return _pair(key, state.record)
-
-
-def history(
-    engine: ReadableEngine, meta: Meta, key: bytes, limit: int, bytes_max: int
-) -> Revisions:
-    """Return a key's newest revisions, up to ``limit`` and about ``bytes_max`` bytes of values.
-
-    The oldest one can be the key's state at the start of the window, whose cause is unknown.
-    """
-    reader = RevisionReader(engine)
-    pair, is_purged = _pair(key, engine.get(KV + key)), False
-    found: list[KeyRevision] = []
-    size, index = 0, INDEX_MAX
-    while True:
-        index = reader.last_deletion(key, index) if pair is None else pair.modify_index
-        if index <= floor(meta):
-            break  # its row may await trimming, but changes after it may be missing
-        revision = reader.read(key, index)
-        if len(found) >= limit or (found and size > bytes_max):
-            return Revisions(tuple(found), False)
-        stamp = reader.stamp(index, revision)
-        found.append(KeyRevision(index, revision.cause, pair, stamp, is_purged))
-        size += len(pair.value) if pair is not None else 0
-        pair, is_purged = _pair(key, revision.record), revision.is_purged
-    if pair is not None:
-        if len(found) >= limit:
-            return Revisions(tuple(found), False)
-        found.append(KeyRevision(pair.modify_index, 0, pair, None, is_purged))
-    return Revisions(tuple(found), True)
 
 
 def stamp_at(engine: ReadableEngine, meta: Meta, index: int) -> Stamp | None:

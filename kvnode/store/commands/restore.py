@@ -45,6 +45,7 @@ from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
 from kvnode.store.commands.base import ANY_SESSION, INTERNAL, applies
+from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.restore_catalog import AclMode, CatalogMerge
 from kvnode.store.encoding.catalog import CRITICAL, bound_keys, checks_of, decode_check, fold
 from kvnode.store.encoding.records import (
@@ -92,6 +93,7 @@ from kvnode.store.encoding.records import (
     order_key,
     ttl_of,
 )
+from kvnode.store.encoding.retention import STATE_KEY, first_state
 from kvnode.store.encoding.validation import SessionId, one_of
 from kvnode.store.engine import Engine, EngineSnapshot, Row
 from kvnode.store.quotas import (
@@ -438,6 +440,8 @@ class Rebuild:
                 raise CorruptLog(f"a restore has more than the expected {command.pieces} pieces")
         if self.defers_keys:
             self._batches.put(MOVE_KEY, _MOVE.encode(MOVE_KEY, 0, command.pieces))
+        if read_level(source.get) >= Feature.RETENTION.level:
+            self._batches.put(STATE_KEY, first_state(self._index))
         self._write_final_rows(command.restore_id, index)
         return ""
 

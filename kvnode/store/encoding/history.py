@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from kvnode.errors import CorruptLog
-from kvnode.store.encoding.records import CHANGES, REVISIONS, STAMPS, named
+from kvnode.store.encoding.records import CHANGES, REVISIONS, STAMPS, modify_index_of, named
 
 REVISION_VERSION: Final = 1
 REVISION_HEAD: Final = Struct("<BBI")
@@ -60,6 +60,11 @@ class Revision(NamedTuple):
     """Whether the value was erased from ``record``."""
     stamp: bytes
     """The encoded stamp of an inline change, otherwise empty."""
+
+    @property
+    def stored_cause(self) -> int:
+        """The cause together with the ``PURGED`` bit."""
+        return self.cause | PURGED if self.is_purged else self.cause
 
 
 class Stamp(NamedTuple):
@@ -141,6 +146,18 @@ def decode_inline(raw: bytes, row: bytes) -> Revision:
     return named(Revision, (cause & ~PURGED, old, cause >= PURGED, stamp))
 
 
+def inline_summary(row: bytes) -> tuple[int, int, int] | None:
+    """Return the cause, the previous modify index or 0, and the time of an inline row, or else None.
+
+    The row is not verified, so the result may only guide a choice.
+    """
+    if len(row) < _INLINE_BYTES + STAMP_TIME.size:
+        return None
+    record_at = _INLINE_BYTES + row[_INLINE_BYTES - 1]
+    written_at = modify_index_of(row, record_at) if len(row) > record_at else 0
+    return row[1] & ~PURGED, written_at, STAMP_TIME.unpack_from(row, _INLINE_BYTES)[0]
+
+
 def change_bytes(raw: bytes, size: int) -> int:
     """Return the bytes that a change counts toward the history limit. ``size`` is that of its revision."""
     return 2 * len(raw) + size + CHANGE_OVERHEAD
@@ -152,6 +169,11 @@ def revision_key(key: bytes, index: int) -> bytes:
     The key is prefixed with its length, which keeps all rows of one key adjacent.
     """
     return b"%b%b%b%b" % (REVISIONS, _WIDTH.pack(len(key)), key, _ORDER.pack(index))
+
+
+def revisions_of_length(length: int) -> bytes:
+    """Return the common start of the raw keys of ``REVISIONS`` for all keys of one length."""
+    return REVISIONS + _WIDTH.pack(length)
 
 
 def decode_revision_key(raw: bytes) -> tuple[bytes, int]:

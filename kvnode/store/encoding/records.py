@@ -64,6 +64,10 @@ No history table is part of the digest (see ``commands.history`` and ``encoding.
 """
 STAMPS: Final = b"u"
 """Times and authors of the history: ``u`` + index as 8 big-endian bytes -> stamp."""
+RETAINED: Final = b"y"
+"""History beyond the window: ``y`` + worth + index + key -> size and stamp (see ``encoding.retention``)."""
+RETENTION: Final = b"z"
+"""The counters, gaps and time samples of the history beyond the window."""
 TTLS: Final = b"x"
 """Keys with a TTL: ``x`` + key -> start index and nanoseconds. It is derived from the key records, so
 that a new leader need not read all keys to start the timers.
@@ -124,7 +128,7 @@ MARKED: Final = frozenset(
 TABLES: Final = (
     MARKED
     | {TOMBSTONE_ORDER, HELD, DELAY_ORDER, CHANGES, REVISIONS, TTLS, IDEMPOTENCY_ORDER}
-    | {BY_NAME, BY_SERVICE, BOUND, RESTORE, STAMPS}
+    | {BY_NAME, BY_SERVICE, BOUND, RESTORE, STAMPS, RETAINED, RETENTION}
 )
 """Every table that this version writes."""
 
@@ -371,6 +375,18 @@ def decode_key(raw: bytes, record: bytes, *, with_value: bool = True) -> KVPair:
     session = record[50 : 50 + size].decode("ascii", "replace") if size else ""
     value = record[value_at:] if with_value else b""
     return named(KVPair, (raw[1:], value, flags, create, modify, lock, session))
+
+
+def create_index_of(record: bytes) -> int:
+    """Return the create index in a key record."""
+    index: int = KEY_MODIFY.unpack_from(record, KEY_MODIFY_AT - KEY_MODIFY.size)[0]
+    return index
+
+
+def modify_index_of(record: bytes, at: int = 0) -> int:
+    """Return the modify index in a key record that starts at offset ``at``."""
+    index: int = KEY_MODIFY.unpack_from(record, at + KEY_MODIFY_AT)[0]
+    return index
 
 
 def ttl_of(record: bytes) -> tuple[int, int] | None:

@@ -95,7 +95,7 @@ async def test_index_outside_the_history_is_410(node: Node, path: str) -> None:
 @pytest.mark.parametrize(
     "query",
     [
-        "history&as_of=1", "history&keys", "as_of=1&recurse", "as_of=", "as_of=-1", "as_of=x",
+        "history&as_of=1", "history&keys", "as_of=1&recurse&index=1", "as_of=", "as_of=-1", "as_of=x",
         "history&limit=0", "history&limit=1001", "history&limit=x", "history&index=5",
         "as_of=18446744073709551616",
     ],

@@ -28,7 +28,7 @@ def test_number_of_changes_is_limited_on_every_node() -> None:
     cluster.run(2.0)
     for machine in cluster.machines:
         store = machine.replica.store
-        assert 64 <= store.meta.history_rows <= 68
+        assert 64 <= store.meta.history_rows + sum(store.past().retention.rows) <= 68
         assert store.history_floor() == node.replica.store.history_floor() > 200
         assert check(store) == []
 

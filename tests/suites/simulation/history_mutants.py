@@ -83,7 +83,12 @@ def _goes_on_behind_the_entry(real: Any, *args: object) -> history.Changes:
 
 
 for name, function, correct, wrong in (
-    ("a purge leaves the values", purge._erase, "old[MARK_BYTES:-size]", "old[MARK_BYTES:]"),
+    (
+        "a purge leaves the values",
+        purge._without_value,
+        "old[MARK_BYTES:-size]",
+        "old[MARK_BYTES:]",
+    ),
     ("a purge of a key erases its prefix", purge.purge_history, "if command.tree", "if True"),
 ):
     plant(name, "decision 0013", rewriting(function, correct, wrong), workloads=("change feed",))

@@ -52,7 +52,13 @@ FAULT_EFFECTS = {
 
 WORKLOAD_EFFECTS = {
     "blocking queries": ["watchers poked"],
-    "change feed": ["feed read", "past read", "purged value read", "history trimmed"],
+    "change feed": [
+        "feed read",
+        "past read",
+        "purged value read",
+        "history trimmed",
+        "retained value read",
+    ],
     "quotas": ["quota exceeded"],
     "restores": ["restored"],
     "sessions": ["lock taken", "session renewed", "session expired"],

@@ -129,7 +129,9 @@ class ChangeFeed(Workload):
         return pair._replace(value=b""), True
 
     def _check_past(self, key: bytes, past: _Past) -> None:
-        if past.found != (past.floor <= past.index):
+        if past.found and past.index < past.floor:
+            self.bench.note("retained value read")
+        if not past.found and past.floor <= past.index:
             raise Violation(f"{key!r} at {past.index}: known {past.found}, from {past.floor}")
         pair = self._as_of(key, past.index)
         expected = (None, True) if self._is_purged(pair, past.applied) else (pair, False)
@@ -293,7 +295,21 @@ class ChangeFeed(Workload):
                 break
         self._park(node, reader)
 
+    def _check_ranges(self, store: Store) -> None:
+        """At every index that is in reach, each key is listed exactly or reported as missing."""
+        past = store.past()
+        candidates = [raw[1:] for raw in past.candidates(*key_range(KV, b""), reverse=False) if raw]
+        known = sorted({key for _, key in self._order})
+        indexes = range(past.retention.reach, store.data_index + 1)
+        for index in self.rng.sample(indexes, min(5, len(indexes))):
+            gaps = tuple(past.gaps_after(past.at_index(index)))
+            for key in self.rng.sample(known, min(20, len(known))):
+                self._check_past(key, _past(store, key, index))
+                if self._as_of(key, index) and key not in candidates and not key.startswith(gaps):
+                    raise Violation(f"the keys at {index} lack {key!r}, and no gap covers it")
+
     def finish(self, store: Store) -> None:
+        self._check_ranges(store)
         for reader in self._readers:
             while (since := reader.position) is not None:
                 read = _changes(store, since, reader.prefix, 2)

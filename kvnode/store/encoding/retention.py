@@ -1,0 +1,183 @@
+"""The encoding of the changes that are retained after they have left the window (decision 0019).
+
+A retained change keeps its row in ``REVISIONS``. Its row in ``CHANGES`` is replaced by one in ``RETAINED``,
+which holds the size of the revision and the stamp. Three rows in ``RETENTION`` describe the whole: the
+counters, the *gaps*, and samples of the time.
+
+A record states when its key was created and last written, so a read of the past can tell when it lacks a
+value. Only a key that no longer exists can be overlooked. A gap therefore names a prefix under which a
+deletion may have been dropped, and the highest index of such a deletion.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from enum import IntEnum
+from struct import Struct
+from typing import Any, Final, NamedTuple
+from zlib import crc32
+
+from kvnode.errors import CorruptLog
+from kvnode.store.encoding.records import MARK_BYTES, RETAINED, RETENTION, marked
+from kvnode.store.encoding.results import pack, unpack
+
+GAPS_MAX: Final = 256
+"""Further gaps are merged into shorter prefixes. Changing either limit would make replicas differ."""
+GAP_BYTES_MAX: Final = 128
+SAMPLE: Final = Struct("<QQ")
+"""An index and a Unix time in microseconds, at which the keys were as they are after that index."""
+STATE_KEY: Final = RETENTION + b"c"
+GAPS_KEY: Final = RETENTION + b"g"
+SAMPLES_KEY: Final = RETENTION + b"t"
+
+_VERSION: Final = 1
+_KEY_HEAD: Final = Struct(">BQ")
+_ROW_HEAD: Final = Struct("<BII")
+"""Version, checksum and the size of the revision. The stamp follows."""
+
+Get = Callable[[bytes], bytes | None]
+Gap = tuple[bytes, int]
+
+
+class Worth(IntEnum):
+    """How much an entry's changes are worth keeping. The least worth is evicted first, oldest first."""
+
+    INCIDENTAL = 0
+    """It only creates keys, or the cluster made it because a TTL or a session ended."""
+    BRIEF = 1
+    LATEST = 2
+    """It replaces a value that lived briefly, but is the key's latest change."""
+    HOUR = 3
+    """It replaces a value that lived for at least an hour."""
+    DAY = 4
+
+
+NOT_RETAINED: Final = -1
+
+
+class Retention(NamedTuple):
+    """The counters of the retained changes. The tuples have one item for each ``Worth``."""
+
+    reach: int
+    """The lowest index at which the past can be read."""
+    floor: int
+    """The ``Meta.history_floor`` up to which the gaps account for every dropped deletion."""
+    rows: tuple[int, ...] = (0,) * len(Worth)
+    sizes: tuple[int, ...] = (0,) * len(Worth)
+    """The bytes that count toward the history's limit."""
+    evicted: tuple[int, ...] = (0,) * len(Worth)
+    """Entries up to this index are evicted, although some of their rows may remain."""
+    oldest: tuple[int, ...] = (0,) * len(Worth)
+    """No row has a lower index. Scans start there, so that they do not pass over deleted rows."""
+    split: tuple[int, int] = (0, NOT_RETAINED)
+    """The index and worth of the last entry that a trim has reached. Later trims treat its rest alike."""
+
+
+def retained_key(worth: int, index: int, key: bytes = b"") -> bytes:
+    """Return the raw key of ``RETAINED`` for a change."""
+    return RETAINED + _KEY_HEAD.pack(worth, index) + key
+
+
+def decode_retained_key(raw: bytes) -> tuple[int, int, bytes]:
+    """Return the worth, the index and the key. Raises ``CorruptLog`` for a malformed raw key."""
+    if len(raw) <= _KEY_HEAD.size or raw[1] >= len(Worth):
+        raise CorruptLog(f"the retained change {raw!r} is malformed")
+    worth, index = _KEY_HEAD.unpack_from(raw, 1)
+    return worth, index, raw[1 + _KEY_HEAD.size :]
+
+
+def encode_retained(raw: bytes, size: int, stamp: bytes) -> bytes:
+    """Build a row of ``RETAINED``, the inverse of ``decode_retained``."""
+    return _ROW_HEAD.pack(_VERSION, crc32(raw + stamp, size), size) + stamp
+
+
+def decode_retained(raw: bytes, row: bytes) -> tuple[int, bytes]:
+    """Return the size of the revision and the encoded stamp. Raises ``CorruptLog`` for a corrupt row."""
+    size = _ROW_HEAD.unpack_from(row)[2] if len(row) >= _ROW_HEAD.size else 0
+    stamp = row[_ROW_HEAD.size :]
+    if row != encode_retained(raw, size, stamp):
+        raise CorruptLog(f"the retained change {raw!r} is corrupt or has an unknown format")
+    return size, stamp
+
+
+def encode_summary(raw: bytes, value: object) -> bytes:
+    """Build a row of ``RETENTION``. Its mark is only a checksum, and is not part of the digest."""
+    return marked(raw, bytes((_VERSION,)) + pack(value))
+
+
+def decode_summary(raw: bytes, row: bytes) -> Any:
+    """Decode a row of ``RETENTION``. Raises ``CorruptLog`` if it is corrupt."""
+    body = row[MARK_BYTES:]
+    if row != marked(raw, body) or body[0] != _VERSION:
+        raise CorruptLog(f"the record {raw!r} is corrupt or has an unknown format")
+    return unpack(body[1:])
+
+
+def read_retention(get: Get) -> Retention | None:
+    """Return the counters, or None below feature level 4."""
+    row = get(STATE_KEY)
+    return None if row is None else Retention(*decode_summary(STATE_KEY, row))
+
+
+def first_state(floor: int) -> bytes:
+    """Return the row of the counters for a history that begins after ``floor``."""
+    return encode_summary(STATE_KEY, Retention(floor, floor))
+
+
+def read_gaps(get: Get) -> tuple[Gap, ...]:
+    """Return the recorded gaps, ordered by prefix."""
+    row = get(GAPS_KEY)
+    return () if row is None else tuple(decode_summary(GAPS_KEY, row))
+
+
+def read_samples(get: Get) -> list[tuple[int, int]]:
+    """Return the samples of the time below the window, oldest first."""
+    row = get(SAMPLES_KEY)
+    return [] if row is None else list(SAMPLE.iter_unpack(decode_summary(SAMPLES_KEY, row)))
+
+
+def gaps_row(gaps: Iterable[Gap], reach: int) -> bytes:
+    """Encode the gaps above ``reach``. If there are too many, merge the neighbors that share the most."""
+    highest: dict[bytes, int] = {}
+    for key, index in gaps:
+        prefix = key[:GAP_BYTES_MAX]
+        if index > highest.get(prefix, reach):
+            highest[prefix] = index
+    ordered = sorted(highest.items())
+    shared = [
+        len(common_prefix(ordered[at - 1][0], ordered[at][0])) for at in range(1, len(ordered))
+    ]
+    splits = set(sorted(range(len(shared)), key=shared.__getitem__)[: GAPS_MAX - 1])
+    merged = ordered[:1]
+    for at, length in enumerate(shared):
+        prefix, index = ordered[at + 1]
+        if at in splits:
+            merged.append((prefix, index))
+        else:
+            merged[-1] = merged[-1][0][:length], max(merged[-1][1], index)
+    return encode_summary(GAPS_KEY, tuple(merged))
+
+
+def common_prefix(one: bytes, other: bytes) -> bytes:
+    """Return the longest prefix of both keys."""
+    length = min(len(one), len(other))
+    difference = int.from_bytes(one[:length], "big") ^ int.from_bytes(other[:length], "big")
+    return one[: length - (difference.bit_length() + 7) // 8]
+
+
+def unrecorded_rows(get: Get, floor: int, index: int, deleted: bytes | None) -> dict[bytes, bytes]:
+    """Return the rows that account for an entry that was too large to record.
+
+    Args:
+        get: Reads the state before the entry.
+        floor: The start of the window before the entry.
+        index: The entry's index.
+        deleted: A prefix of every key that the entry deleted, or None if it deleted none.
+    """
+    state = read_retention(get)
+    if state is None or state.floor != floor:
+        return {}
+    rows = {STATE_KEY: encode_summary(STATE_KEY, state._replace(floor=index))}
+    if deleted is not None:
+        rows[GAPS_KEY] = gaps_row([*read_gaps(get), (deleted, index)], state.reach)
+    return rows

@@ -1,0 +1,144 @@
+"""Reads the history by index: the writes that it has completely, their changes, and the index of a time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from heapq import merge
+from typing import NamedTuple
+
+from kvnode.errors import TimeUnknown
+from kvnode.store.encoding.history import Stamp, decode_change_key
+from kvnode.store.encoding.records import CHANGES, successor
+from kvnode.store.encoding.retention import NOT_RETAINED, Worth, read_samples, retained_key
+from kvnode.store.engine import scan_in_chunks
+from kvnode.store.past import Instant, Past
+
+_INDEX_BYTES = 8
+
+
+class _Run(NamedTuple):
+    """Rows of the history whose raw keys consist of ``head``, an index and a key."""
+
+    head: bytes
+    first: int
+    """The lowest index whose rows may remain."""
+
+    def raw(self, index: int, key: bytes = b"") -> bytes:
+        return self.head + index.to_bytes(_INDEX_BYTES, "big") + key
+
+    def split(self, raw: bytes) -> tuple[int, bytes]:
+        return decode_change_key(raw[len(self.head) - 1 :])
+
+
+class WriteLog:
+    """The entries of one state of the history, in the window and beyond it."""
+
+    def __init__(self, past: Past) -> None:
+        self._past = past
+        state = past.retention
+        self._end = past.meta.data_index + 1
+        self._window = _Run(CHANGES, max(past.meta.history_base, state.reach) + 1)
+        self._retained = {
+            worth: _Run(
+                retained_key(worth, 0)[:-_INDEX_BYTES], max(state.oldest[worth], state.reach + 1)
+            )
+            for worth in Worth
+            if state.rows[worth]
+        }
+        self._runs = [self._window, *self._retained.values()]
+
+    def changes_before(self, before: int) -> Iterator[tuple[int, bytes]]:
+        """Yield the index and key of each change below an index, in descending order. See also ``has``."""
+        return merge(*[self._changes_of(run, before) for run in self._runs], reverse=True)
+
+    def _changes_of(self, run: _Run, before: int) -> Iterator[tuple[int, bytes]]:
+        start, stop = run.raw(run.first), run.raw(min(before, self._end))
+        while rows := self._past.last_rows(start, stop):
+            yield from [run.split(raw) for raw, _ in rows]
+            stop = rows[-1][0]
+
+    def has(self, index: int) -> bool:
+        """Whether the history has every change of an entry. In the window, it may have changed nothing."""
+        state = self._past.retention
+        if index > self._past.floor or index <= state.reach:
+            return self._past.floor < index < self._end
+        split_index, split_worth = state.split
+        if index == split_index and (
+            split_worth == NOT_RETAINED or index <= state.evicted[split_worth]
+        ):
+            return False
+        runs = [run for worth, run in self._retained.items() if index > state.evicted[worth]]
+        return any(
+            index >= run.first and self._past.first_row(run.raw(index), run.raw(index + 1))
+            for run in (self._window, *runs)
+        )
+
+    def keys_of(self, index: int, prefix: bytes, after: bytes | None = None) -> Iterator[bytes]:
+        """Yield in order the keys under a prefix that an entry changed, for which ``has`` is true."""
+        first = prefix if after is None else max(prefix, after + b"\0")
+        runs = [self._window] if index > self._past.floor else self._runs
+        return merge(
+            *[self._keys_in(run, index, first, prefix) for run in runs if index >= run.first]
+        )
+
+    def _keys_in(self, run: _Run, index: int, first: bytes, prefix: bytes) -> Iterator[bytes]:
+        start, stop = run.raw(index, first), successor(run.raw(index, prefix)) or b""
+        for raw, _ in scan_in_chunks(self._past.engine.scan, start, stop) if start < stop else ():
+            yield run.split(raw)[1]
+
+    # -- times --------------------------------------------------------------------------------------
+
+    def oldest(self) -> tuple[int, Stamp | None] | None:
+        """Return the index and stamp of the oldest change, or None if the history is empty."""
+        found = [each for run in self._runs if (each := self._entry_from(run, run.first))]
+        return min(found, key=lambda entry: entry[0], default=None)
+
+    def oldest_in_window(self) -> tuple[int, Stamp | None] | None:
+        """Return the index and stamp of the first change from which on every change is recorded."""
+        return self._entry_from(self._window, self._past.floor + 1)
+
+    def at_time(self, time_us: int) -> Instant:
+        """Return the instant at which the leader's clock showed a time.
+
+        Raises:
+            TimeUnknown: The history begins later.
+        """
+        reach = self._past.retention.reach
+        firsts, lasts = [0] if reach == 0 else [], [self._end - 1]
+        for run in self._runs:
+            before, after = self._around(run, time_us)
+            firsts += [before] if before else []
+            lasts += [after - 1] if after else []
+        for index, sampled_us in read_samples(self._past.engine.get):
+            if index >= reach and sampled_us <= time_us:
+                firsts.append(index)
+            if index >= reach and sampled_us >= time_us:
+                lasts.append(index)
+        if not firsts:
+            raise TimeUnknown(self._past.floor, self._past.meta.data_index)
+        first = max(firsts)
+        # After a clock has jumped back, the bounds can cross. Within the window no change is unknown.
+        return Instant(first, first if first >= self._past.floor else max(first, min(lasts)))
+
+    def _around(self, run: _Run, time_us: int) -> tuple[int, int]:
+        """Bisect a run. Return its last index up to a time and its first one after it; 0 if there is none."""
+        low, high, before, after = run.first, self._end, 0, 0
+        while low < high:
+            middle = (low + high) // 2
+            index, stamp = self._entry_from(run, middle) or (high, None)
+            if index >= high:
+                high = middle
+            elif stamp is None or stamp.time_us <= time_us:
+                low, before = index + 1, index if stamp else 0
+            else:
+                high, after = middle, index
+        return before, after
+
+    def _entry_from(self, run: _Run, index: int) -> tuple[int, Stamp | None] | None:
+        past = self._past
+        row = past.first_row(run.raw(index), run.raw(self._end))
+        if row is None:
+            return None
+        index, key = run.split(row[0])
+        change = past.change(key, index)
+        return index, None if change is None else past.stamp(key, index, change)

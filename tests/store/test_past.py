@@ -1,0 +1,134 @@
+"""Whatever is retained or evicted, a read of the past is exact or reports what is missing."""
+
+import random
+from collections import Counter
+from contextlib import closing
+
+import pytest
+
+from kvnode.errors import Compacted, TimeUnknown
+from kvnode.store.commands import history, retention
+from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.encoding import retention as encoding
+from kvnode.store.encoding.records import KV, key_range
+from kvnode.store.encoding.retention import common_prefix, decode_summary, gaps_row
+from kvnode.store.snapshot import Dump, load
+from kvnode.store.store import Store
+from kvnode.store.write_log import WriteLog
+from tests.store import applying
+from tests.store.checks import check
+from tests.store.memory import MemoryEngine
+from tests.store.random_entries import entries, stamps
+from tests.support.tiers import sized
+
+
+def without_ttl_start(record):
+    """A renewal restarts the TTL without a change, so the history does not have it."""
+    return record and (record[16:50], record[-1:], len(record))
+
+
+def keys_of(store):
+    return {raw[1:]: without_ttl_start(row) for raw, row in store.engine.scan(*key_range(KV, b""))}
+
+
+def verify(store, states, seen):
+    past = store.past()
+    log = WriteLog(past)
+    everything = sorted({key for state in states for key in state})
+    listed = [raw[1:] for raw in past.candidates(*key_range(KV, b""), reverse=False) if raw]
+    assert listed == sorted(set(listed))
+    assert listed[::-1] == [
+        raw[1:] for raw in past.candidates(*key_range(KV, b""), reverse=True) if raw
+    ]
+    for start, stop in (
+        (b"ka/", b"ka0"),
+        (b"ka/1", b"ka/b/1\0"),
+        (b"k1", b"k10\xff"),
+        (b"k10", b"kc"),
+    ):
+        part = [raw for raw in past.candidates(start, stop, reverse=False) if raw]
+        assert part == [KV + key for key in listed if start <= KV + key < stop]
+    for index, expected in enumerate(states):
+        try:
+            instants = [past.at_index(index)]
+        except Compacted:
+            assert index < past.floor
+            continue
+        try:
+            instants.append(log.at_time(index))  # the stamp of an entry is its index
+        except TimeUnknown:
+            assert past.retention.reach > 0
+        for instant in instants:
+            gaps = tuple(past.gaps_after(instant))
+            for key in everything:
+                found = past.state(key, instant)
+                assert found is not None or instant.first < past.floor
+                seen["missing" if found is None else "exact", index < past.floor] += 1
+                if found is not None and not found.is_purged:
+                    assert (without_ttl_start(found.record) or None) == expected.get(key), (
+                        key,
+                        instant,
+                    )
+                assert key in listed or key not in expected or key.startswith(gaps)
+        if index and log.has(index):
+            changed = {key for key, _ in expected.items() ^ states[index - 1].items()}
+            assert changed <= set(log.keys_of(index, b""))
+            seen["write", index <= past.floor] += bool(changed)
+    for key in everything:
+        for revision in past.revisions(key, 1000, 1 << 20).found:
+            record = states[revision.index].get(key)
+            assert (record is None) == (revision.pair is None), (key, revision)
+
+
+@sized("seeds", 6, 300)
+def test_past_is_exact_or_missing(monkeypatch, seeds):
+    monkeypatch.setattr(history, "TRIM_ROWS_MAX", 5)
+    monkeypatch.setattr(retention, "EVICTED_ROWS_MAX", 3)
+    monkeypatch.setattr(encoding, "GAPS_MAX", 6)
+    seen = Counter()
+    for seed in range(seeds):
+        log, store, states = entries(seed, 240, level=4), Store(MemoryEngine()), [{}]
+        if seed % 3:  # otherwise large entries often go unrecorded
+            log = [
+                (at, each._replace(bytes_max=1 << 20) if isinstance(each, TrimHistory) else each)
+                for at, each in log
+            ]
+        log[200] = 201, PurgeHistory(b"a/", tree=True)
+        for entry in log:
+            store.apply_batch([entry], stamps([entry]))
+            states.append(keys_of(store))
+            if entry[0] % 80 == 0:
+                assert check(store) == []
+                verify(store, states, seen)
+        copy = MemoryEngine()
+        with closing(Dump(store.engine.snapshot())) as chunks:
+            load(copy, chunks)
+        assert applying.rows(Store(copy)) == applying.rows(store)
+        precomputed = Store(MemoryEngine())
+        applying.apply_precomputed(precomputed, log, random.Random(seed), stamps(log))
+        assert applying.rows(precomputed) == applying.rows(store)
+    assert min(seen[kind, True] for kind in ("exact", "missing", "write")) > 20
+
+
+def test_too_many_gaps_merge_within_their_folders():
+    gaps = [(b"queue/%05d" % number, 100 + number) for number in range(1000)]
+    row = gaps_row([(b"old", 5), (b"shop/a", 7), (b"shop/b", 8), *gaps], reach=5)
+    merged = dict(decode_summary(encoding.GAPS_KEY, row))
+    assert len(merged) <= encoding.GAPS_MAX
+    assert (b"old" in merged, merged[b"shop/a"], merged[b"shop/b"]) == (False, 7, 8)
+    for key, index in gaps:
+        assert max(at for prefix, at in merged.items() if key.startswith(prefix)) >= index
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"),
+    [
+        (b"", b"a", b""),
+        (b"ab", b"abc", b"ab"),
+        (b"a\0b", b"a\0c", b"a\0"),
+        (b"\x01a", b"\x81a", b""),
+    ],
+)
+def test_common_prefix(one, other, expected):
+    assert common_prefix(one, other) == common_prefix(other, one) == expected

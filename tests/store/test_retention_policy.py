@@ -1,0 +1,221 @@
+"""Which changes the leader retains beyond the window. A real trimmer runs on a store without a cluster."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from kvnode.config import Config
+from kvnode.errors import Compacted
+from kvnode.raft.types import Role
+from kvnode.replica.state.history import HistoryTrimmer
+from kvnode.store import retention_policy
+from kvnode.store.commands import history
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.history import Position
+from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
+from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.encoding.history import STAMP_TIME
+from kvnode.store.encoding.retention import read_samples
+from kvnode.store.store import Store
+from kvnode.store.write_log import WriteLog
+from tests.store.checks import check
+
+HOUR, DAY = 3600, 86_400
+LIMIT = 400
+
+
+class Leader:
+    """Applies commands at a time that the test advances, and trims as a leader does on each tick."""
+
+    def __init__(self, engine, level=4, **settings):
+        self.now, self.store, self.soon = 1e9, Store(engine), []
+        self.node = SimpleNamespace(
+            store=self.store,
+            settings=Config(**{"history_entries_max": LIMIT, **settings}),
+            stopped=False,
+            write_refusal="",
+            raft=SimpleNamespace(role=Role.LEADER, is_transferring=False),
+            scheduler=SimpleNamespace(
+                time=lambda: self.now, call_soon=lambda *call: self.soon.append(call)
+            ),
+        )
+        intake = SimpleNamespace(
+            write=lambda command, done: self.soon.append((done, self.apply(command), None))
+        )
+        self.trimmer = HistoryTrimmer(self.node, intake, lambda deadline, _: self.now >= deadline)
+        self.apply(RaiseLevel(level))
+
+    def apply(self, command):
+        index = self.store.applied_index + 1
+        return self.store.apply_batch(
+            [(index, command)], {index: STAMP_TIME.pack(int(self.now * 1e6))}
+        )[0]
+
+    def tick(self):
+        self.trimmer.trim_if_needed()
+        while self.soon:
+            function, *arguments = self.soon.pop(0)
+            function(*arguments)
+
+    def write(self, command, pause_s=0.01):
+        self.now += pause_s
+        index = self.apply(command).index
+        self.tick()
+        return index
+
+    def fill(self, prefix, count, value=b"v"):
+        return [self.write(KvSet(b"%b%04d" % (prefix, number), value)) for number in range(count)][
+            -1
+        ]
+
+    def churn(self, count=3 * LIMIT, keys=10, pause_s=0.01):
+        for number in range(count):
+            self.write(
+                KvSet(b"busy/%d" % (number % keys), b"%d" % self.store.applied_index), pause_s
+            )
+        assert check(self.store) == []
+        assert self.store.meta.history_rows + self.retained <= LIMIT + LIMIT // 16
+
+    @property
+    def retained(self):
+        return sum(self.store.past().retention.rows)
+
+    def values(self, key):
+        found = self.store.history(key, limit=100, bytes_max=1 << 20).found
+        return [each.pair and each.pair.value for each in found]
+
+    def has(self, index):
+        return WriteLog(self.store.past()).has(index)
+
+
+@pytest.fixture
+def leader(engine):
+    return Leader(engine)
+
+
+def test_busy_keys_do_not_displace_the_revisions_of_a_quiet_one(leader):
+    indexes = [leader.write(KvSet(b"prod/a", b"%d" % number)) for number in range(30)]
+    leader.write(KvDelete(b"prod/a"))
+    leader.churn()
+    assert leader.values(b"prod/a")[:11] == [
+        None,
+        *[b"%d" % number for number in range(29, 19, -1)],
+    ]
+    assert leader.store.as_of(b"prod/a", indexes[25]).value == b"25"
+    assert all(each.stamp for each in leader.store.history(b"prod/a", limit=10, bytes_max=99).found)
+    with pytest.raises(Compacted, match='lacks "prod/a"'):
+        leader.store.as_of(b"prod/a", indexes[3])
+    with pytest.raises(Compacted, match='lacks "busy/0"'):
+        leader.store.as_of(b"busy/0", indexes[-1] + 100)
+    assert leader.retained < 30, (
+        "nothing of the busy keys is retained, so the window keeps its length"
+    )
+    assert leader.store.changes(Position(leader.store.history_floor(), None)).found
+
+
+def test_key_that_changes_every_two_hours_keeps_about_ten_revisions(leader):
+    for number in range(16):
+        leader.write(KvSet(b"report", b"%d" % number), 2 * HOUR)
+        leader.churn(LIMIT + 50, keys=2)
+    assert leader.values(b"report") == [b"%d" % number for number in range(15, 4, -1)]
+
+
+def test_large_delete_stays_whole_and_outlasts_creations(leader, monkeypatch):
+    monkeypatch.setattr(history, "TRIM_ROWS_MAX", 30)
+    monkeypatch.setattr(retention_policy, "TRIM_ROWS_MAX", 30)
+    leader.fill(b"shop/", LIMIT // 2)
+    deleted = leader.write(KvDeleteTree(b"shop/"))
+    leader.fill(b"log/", 2 * LIMIT)
+    leader.churn()
+    assert leader.has(deleted)
+    assert len(list(WriteLog(leader.store.past()).keys_of(deleted, b""))) == LIMIT // 2
+    assert leader.store.as_of(b"shop/0007", deleted - 1).value == b"v"
+
+
+@pytest.mark.parametrize("value", [b"v", bytes(2000)], ids=["too many keys", "too large to record"])
+def test_delete_that_does_not_fit_spares_other_keys(engine, value):
+    leader = Leader(engine, history_bytes_max=200_000)
+    leader.fill(b"huge/", LIMIT, value)
+    leader.fill(b"shop/", 5)
+    small = leader.write(KvDeleteTree(b"shop/"))
+    huge = leader.write(KvDeleteTree(b"huge/"))
+    leader.churn()
+    assert (leader.has(small), leader.has(huge)) == (True, False)
+    assert leader.store.as_of(b"shop/0001", small - 1).value == b"v"
+    assert leader.store.as_of(b"shop/never", small - 1) is None
+    with pytest.raises(Compacted):
+        leader.store.as_of(b"huge/0001", huge - 1)
+
+
+def test_value_that_lived_for_a_day_outlasts_newer_brief_ones(leader):
+    leader.write(KvSet(b"old", b"precious"))
+    replaced = leader.write(KvSet(b"old", b"wrong"), 2 * DAY)
+    deletions = []
+    for number in range(4):
+        leader.fill(b"tmp%d/" % number, LIMIT // 4)
+        deletions.append(leader.write(KvDeleteTree(b"tmp%d/" % number), 600))
+        leader.churn(LIMIT)
+    assert leader.store.as_of(b"old", replaced - 1).value == b"precious"
+    assert [leader.has(index) for index in deletions] == [False, False, True, True]
+
+
+def test_retained_changes_are_dropped_after_a_week(leader):
+    leader.fill(b"shop/", 3)
+    deleted = leader.write(KvDeleteTree(b"shop/"))
+    leader.churn(pause_s=6 * DAY / (3 * LIMIT))
+    assert leader.has(deleted)
+    leader.churn(pause_s=2 * DAY / (3 * LIMIT))
+    assert not leader.has(deleted)
+    assert leader.values(b"shop/0001") == []
+
+
+def test_time_finds_the_state_long_after_its_changes_have_left_the_window(leader, monkeypatch):
+    monkeypatch.setattr(retention_policy, "SAMPLES_MAX", 32)
+    leader.fill(b"shop/", LIMIT // 2)
+    between_us = int((leader.now + HOUR) * 1e6)
+    leader.write(KvDeleteTree(b"shop/"), 2 * HOUR)
+    leader.churn(pause_s=11)
+    past = leader.store.past()
+    assert len(read_samples(leader.store.engine.get)) <= 32
+    assert past.record(b"shop/0199", WriteLog(past).at_time(between_us))
+
+
+def test_purge_erases_retained_values(leader):
+    before = leader.write(KvSet(b"secret", b"hunter2"))
+    leader.write(KvDelete(b"secret"))
+    leader.churn()
+    assert leader.apply(PurgeHistory(b"secret")).value == 1
+    assert check(leader.store) == []
+    assert not any(b"hunter2" in row for _, row in leader.store.engine.scan(b"", None))
+    with pytest.raises(Compacted, match="purged"):
+        leader.store.as_of(b"secret", before)
+
+
+@pytest.mark.parametrize("reason", ["full volume", "history_entries_max", "history_keep_s"])
+def test_retained_changes_give_way(leader, reason):
+    leader.fill(b"shop/", 50)
+    deleted = leader.write(KvDeleteTree(b"shop/"))
+    leader.churn()
+    if reason == "full volume":
+        leader.node.write_refusal = "the volume is nearly full"
+    else:
+        leader.node.settings = Config(**{"history_entries_max": LIMIT, reason: 0})
+    leader.tick()
+    assert not any(raw[:1] == b"y" for raw, _ in leader.store.engine.scan(b"", None))
+    assert (leader.store.meta.history_rows > 0) == (reason == "history_keep_s")
+    leader.node.write_refusal, leader.node.settings = "", Config(history_entries_max=LIMIT)
+    leader.churn(10)
+    with pytest.raises(Compacted):
+        leader.store.as_of(b"shop/0001", deleted - 1)
+
+
+def test_retention_starts_at_finalization_with_the_changes_in_the_window(engine):
+    leader = Leader(engine, level=3)
+    leader.fill(b"shop/", 2)
+    early = leader.write(KvDelete(b"shop/0000"))
+    leader.churn()
+    late = leader.write(KvDelete(b"shop/0001"))
+    assert not any(raw[:1] in b"yz" for raw, _ in engine.scan(b"", None))
+    leader.apply(RaiseLevel(4))
+    leader.churn()
+    assert (leader.has(early), leader.has(late)) == (False, True)
