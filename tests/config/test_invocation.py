@@ -21,7 +21,7 @@ def mounted(tmp_path: Path) -> Path:
 
 def loaded(program: str, line: str, mounted: Path, **environ: str) -> LoadedConfig:
     environ = {"CONSUL_CONFIG_DIR": str(mounted), **environ}
-    return load(line.split(), environ, Invocation.of(program))
+    return load(line.split(), environ, invocation=Invocation.of(program))
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ import pytest
 
 from tests.suites.consul_clients.programs import find_consul
 from tests.suites.deployment.consul_swap.deployment import DEFINITIONS, deployed, observe
-from tests.suites.deployment.containers import IMAGE, build_image, lacks_containers, podman
+from tests.suites.deployment.containers import Pod, build_image, lacks_containers, network, podman
 
 pytestmark = [
     pytest.mark.integration,
@@ -52,21 +52,15 @@ def test_health_check_follows_the_mounted_files(tmp_path: Path) -> None:
 def test_any_user_can_load_the_settings_and_run_consuls_commands() -> None:
     script = (
         "docker-entrypoint.sh keygen && /bin/consul version && "
-        "docker-entrypoint.sh agent -tick-ms=7"
+        "docker-entrypoint.sh agent -tick-ms=7 2>&1"
     )
-    done = podman(
-        "run",
-        "--rm",
-        "--pull=never",
-        "--network=none",
-        "--user=4321:4321",
-        IMAGE,
-        "sh",
-        "-c",
-        script,
-        check=False,
-    )
-    key, version, _ = done.stdout.splitlines()
+    with network() as net:
+        pod = Pod("user", net, ["--user=4321:4321"], ["sleep", "inf"])
+        try:
+            pod.start()
+            key, version, _, *errors = pod.execute("sh", "-c", script, check=False).splitlines()
+        finally:
+            pod.remove()
     assert (len(key), version) == (44, "Consul v1.22.0")
-    assert "not a multiple" in done.stderr
-    assert "/consul/config" not in done.stderr
+    assert errors
+    assert all("is not a multiple" in error for error in errors)
