@@ -83,7 +83,11 @@ def _record_import(
     return _read(content, name, form, options)
 
 
-def _record_settings(argv: Sequence[str], environ: Mapping[str, str], **options: Any) -> Any:
+def _record_settings(
+    argv: Sequence[str], environ: Mapping[str, str], *invocation: Any, **options: Any
+) -> Any:
+    if invocation:  # the releases load settings in only one way
+        return _load(argv, environ, *invocation, **options)
     folder = str(_test_folder[0]) if _test_folder else "."
 
     def relative(text: str) -> str:
