@@ -9,6 +9,7 @@ Requests     ``api.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``
 Overview     ``overview.js``, ``health.js``, ``members.js``, ``chart.js``
 Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``usage.js``, ``acls.js``, ``acl-editor.js``
 Key list     ``keys.js``, ``previews.js``, ``search.js``, ``deleted.js``, ``folder.js``, ``undo.js``
+Changes      ``changes.js``, ``writes.js``, ``review.js``, ``restore.js``
 Key editor   ``editor.js``, ``value.js``, ``code-editor.js``, ``encoding.js``, ``history.js``, ``diff.js``
 Libraries    ``*.min.*``: CodeMirror, js-yaml, jsdiff and uPlot
 ===========  ==========================================================================================
@@ -25,6 +26,8 @@ Invariants
 - A view states when ACLs may hide data, and offers only the actions that the token may take.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
   concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.
+- Undo and "Restore all" write only through ``restore.js``. It uses compare-and-set, and skips locks and
+  erased values.
 - Unsaved edits are discarded only after a confirmation. Navigation changes the URL fragment, and ``route``
   prompts first. A concurrent change is displayed next to the edits.
 - URLs are relative, so the UI works behind a reverse proxy with a path prefix.

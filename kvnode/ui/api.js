@@ -15,6 +15,9 @@ const encode = (key) => key.split("/").map(encodeURIComponent).join("/");
 
 export const hashOf = (key) => "#/" + encode(key);
 
+// Returns the URL fragment of a key. `?key` distinguishes a key that ends with a slash from the folder.
+export const keyHashOf = (key) => hashOf(key) + (key.endsWith("/") ? "?key" : "");
+
 // Whether a key can be used in a URL path. Empty, "." and ".." segments would be normalized to a different key.
 function isPath(key) {
   const parts = key.split("/");
@@ -25,12 +28,14 @@ function isPath(key) {
 // node rejects paths with unprintable characters, and lists invalid UTF-8 as U+FFFD.
 export const canBeWritten = (key) => isPath(key) && !/(?! )[\p{C}\p{Z}\ufffd]/u.test(key);
 
-export function keyPath(key) {
+export function routePath(route, key) {
   if (!isPath(key)) {
     throw new Error('Invalid key: a path segment cannot be empty, "." or "..".');
   }
-  return "../v1/kv/" + encode(key);
+  return `../${route}/${encode(key)}`;
 }
+
+export const keyPath = (key) => routePath("v1/kv", key);
 
 // --- requests -------------------------------------------------------------------------------------
 
@@ -91,7 +96,7 @@ export function startStale(changed, back) {
   });
 }
 
-export const withStale = (path) => (stale && /^(\.\.\/v1|api)\//.test(path) && !/[?&]stale\b/.test(path)
+export const withStale = (path) => (stale && /^(\.\.\/(v1|log|search|batch)|api)\b/.test(path) && !/[?&]stale\b/.test(path)
   ? path + (path.includes("?") ? "&" : "?") + "stale" : path);
 
 // Sends a request and returns the response. A `signal` marks a background request, which shows no waiting
@@ -187,7 +192,8 @@ export async function writeKey(key, entry, content) {
   return (await response.text()).trim() === "true" ? Number(response.headers.get("X-Kvnode-Index")) : 0;
 }
 
+// Deletes a key with compare-and-set. Returns the index of the delete, or 0 on a conflict.
 export async function deleteKey(key, entry) {
   const response = await apiRequest("DELETE", `${keyPath(key)}?cas=${entry.index}`);
-  return (await response.text()).trim() === "true";
+  return (await response.text()).trim() === "true" ? Number(response.headers.get("X-Kvnode-Index")) : 0;
 }

@@ -3,17 +3,19 @@
 
 import { startAclEditor } from "./acl-editor.js";
 import { aclsView } from "./acls.js";
-import { hashOf, startStale } from "./api.js";
+import { hashOf, keyHashOf, startStale } from "./api.js";
 import { nodesView, servicesView } from "./catalog.js";
+import { changesView, loadRecent } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { startDiff } from "./diff.js";
 import { $, onChanged, toast } from "./dom.js";
 import { closeKey, mayLeave, newKey, openKey, openedKey, refreshKey, startEditor } from "./editor.js";
 import { startFolder } from "./folder.js";
-import { watchKeys, isFound, listedPrefix, loadKeys, markKey, keyHashOf, revealKey, startKeys } from "./keys.js";
+import { watchKeys, isFound, listedPrefix, loadKeys, markKey, revealKey, startKeys } from "./keys.js";
 import { loadOverview } from "./overview.js";
 import { clearPage, drawPage, startPage } from "./page.js";
 import { may } from "./permissions.js";
+import { startReview } from "./review.js";
 import { startSearch } from "./search.js";
 import { locksView } from "./sessions.js";
 import { isSigningIn, loadAccess, startSignIn } from "./sign-in.js";
@@ -23,7 +25,9 @@ import { usageView } from "./usage.js";
 
 const POLL_MS = 5000;
 const OVERVIEW_POLL_MS = 2000;
-const PAGES = { services: servicesView, nodes: nodesView, locks: locksView, cluster: clusterView, usage: usageView, acls: aclsView }; // see `page.js`
+const PAGES = { // see `page.js`
+  changes: changesView, services: servicesView, nodes: nodesView, locks: locksView, cluster: clusterView, usage: usageView, acls: aclsView,
+};
 
 let place = null; // the URL fragment of the current view
 let view = ""; // "overview", "keys" or a key of PAGES
@@ -92,7 +96,7 @@ async function route() {
     return;
   }
   place = location.hash;
-  const [, kind, encoded = ""] = /^#(overview|services|nodes|locks|cluster|usage|acls)(?:\/(.*))?$/.exec(place || homeHash()) ?? [];
+  const [, kind, encoded = ""] = /^#(overview|changes|services|nodes|locks|cluster|usage|acls)(?:\/(.*))?$/.exec(place || homeHash()) ?? [];
   const name = decoded(encoded);
   view = kind ?? "keys";
   isPolled = true;
@@ -205,6 +209,7 @@ startKeys();
 startSearch();
 startUndo();
 startDiff();
+startReview();
 startFolder(listedPrefix, showFolder);
 startEditor(placed);
 
@@ -212,5 +217,6 @@ await loadAccess();
 reloadView();
 poll(loadAccess);
 poll(() => isPolled && loadPage());
+poll(() => loadRecent(listedPrefix()));
 poll(drawTimes);
 poll(loadOverview, () => (view === "overview" ? OVERVIEW_POLL_MS : POLL_MS));

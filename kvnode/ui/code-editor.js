@@ -204,6 +204,14 @@ async function problemIn(text, language) {
   }
 }
 
+// Returns a description of the syntax error if `after` would replace the valid JSON or YAML `before`, and otherwise "".
+export async function describeBreakage(key, before, after) {
+  const language = before.bytes || !before.text.trim() ? "" : languageOf(key, before.text);
+  const problem = language && (after.bytes ? { reason: "it is binary" } : await problemIn(after.text, language));
+  if (!problem || await problemIn(before.text, language)) return "";
+  return `The stored value is valid ${language.toUpperCase()}, but the new one is not: ${problem.reason}.`;
+}
+
 let timer;
 async function check(text, language) {
   const problem = await problemIn(text, language);

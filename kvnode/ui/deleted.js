@@ -1,43 +1,67 @@
-// Finds recently deleted keys in the change feed.
+// Finds the deleted keys of a folder in the history, and offers to restore them all.
 
-import { apiRequest, keyPath } from "./api.js";
+import { counted, make } from "./dom.js";
+import { skipDenied, stepOf } from "./restore.js";
+import { review } from "./review.js";
+import { pagesOfChanges, readWrites } from "./writes.js";
 
-const LOOK_BACK = 10_000; // in Raft indexes
+const PAGE_WRITES = 5000;
+const DELETES_MAX = 1000; // each takes a request
 
-// Yields change feed events up to and including "ready". `query` may specify the index to start from.
-async function* eventsUpToNow(prefix, query = "") {
-  const end = new AbortController();
-  const path = keyPath(prefix).replace("/v1/kv/", "/v1/watch/");
-  const response = await apiRequest("GET", path + query, { signal: end.signal });
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  try {
-    let text = "";
-    for (let part = await reader.read(); !part.done; part = await reader.read()) {
-      const events = (text + part.value).split("\n\n");
-      text = events.pop();
-      for (const event of events) {
-        const [, kind] = /^event: (.*)$/m.exec(event) ?? [];
-        if (kind) yield { kind, ...JSON.parse(/^data: (.*)$/m.exec(event)[1]) };
-        if (kind === "ready") return;
-      }
-    }
-    throw new Error("The node closed the change feed early. Try again.");
-  } finally {
-    end.abort();
+async function* deletingWrites(prefix, signal) {
+  for (let after = ""; after !== null;) {
+    const log = await readWrites(prefix, { limit: PAGE_WRITES, after, signal });
+    yield* log.Writes.filter(({ Deleted }) => Deleted);
+    after = log.next;
   }
 }
 
-// Returns the keys under a prefix that were recently deleted and not recreated, newest first.
-export async function readDeleted(prefix) {
-  const { headers } = await apiRequest("GET", `${keyPath(prefix)}?keys&limit=1`);
-  let since = Number(headers.get("X-Consul-Index")) - LOOK_BACK;
-  for await (const { kind, Oldest: oldest } of eventsUpToNow(prefix)) {
-    if (kind === "ready") since = Math.max(since, oldest);
+// Returns the `steps` (see `restore.js`) for the keys under a prefix that were deleted and not recreated, newest
+// first. Each also has the index, `time` and `cause` of its `write`. `isTruncated` means that older deletes exist.
+export async function readDeleted(prefix, { progress, signal } = {}) {
+  const [steps, seen] = [[], new Set()];
+  let count = 0;
+  for await (const { Index: write, Keys, Names } of deletingWrites(prefix, signal)) {
+    if (Keys === Names.length && Names.every((name) => seen.has(name))) continue;
+    if (count++ === DELETES_MAX) return { steps, isTruncated: true };
+    try {
+      for await (const { Changes } of pagesOfChanges(prefix, write, signal)) {
+        for (const change of Changes.filter(({ Key, New }) => New === null && !seen.has(Key))) {
+          seen.add(change.Key);
+          if (!change.Current) steps.push({ ...stepOf(change), write, time: change.Time, cause: change.By });
+        }
+        progress?.(steps.length);
+      }
+    } catch (error) {
+      if (error.status !== 410) throw error; // otherwise the write has just left the history
+    }
   }
-  const deleted = new Set();
-  for await (const { kind, Key: key } of eventsUpToNow(prefix, `?index=${since}`)) {
-    if (["set", "purged", "delete"].includes(kind)) deleted.delete(key);
-    if (kind === "delete") deleted.add(key);
-  }
-  return [...deleted].reverse();
+  return { steps, isTruncated: false };
+}
+
+// Returns one option for each delete, which selects it and the later ones. The default is the latest delete of
+// a whole folder, because keys that were deleted before it were not part of that folder.
+function scopesOf(steps) {
+  const preferred = (steps.find(({ cause }) => cause === "delete-tree") ?? steps.at(-1)).write;
+  return steps.flatMap(({ write, time }, at) => (steps[at + 1]?.write === write ? [] : make(
+    "option", { value: write, selected: write === preferred },
+    `${time ? new Date(time).toLocaleString() : `Index ${write}`} · ${counted(at + 1, "key")}`)));
+}
+
+// Offers to restore the listed steps. `done` is called after the keys were written.
+export async function restoreAll(prefix, listed, done) {
+  const keys = new Set(listed.map(({ key }) => key));
+  const plan = (steps) => skipDenied(prefix, steps.filter(({ key }) => keys.has(key))
+    .map((step) => ({ ...step, skip: step.skip || (step.cause === "expire" ? "its TTL expired" : "") })));
+  review({
+    title: `Restore deleted keys${prefix && ` in ${prefix}`}`,
+    text: "Each key gets its last value, flags and TTL. A key that exists again stays as it is.",
+    verb: "Restore",
+    scopes: scopesOf(listed),
+    steps: await plan(listed),
+    total: listed.length,
+    read: async (options) => plan((await readDeleted(prefix, options)).steps),
+    keepsLater: true,
+    done,
+  });
 }

@@ -1,4 +1,4 @@
-// The dialog that compares two revisions of a key side by side.
+// Compares two values side by side, and shows the dialog that does so for the revisions of a key.
 
 import { $, make } from "./dom.js";
 import { asBytes, sameBytes } from "./encoding.js";
@@ -52,24 +52,38 @@ function notesOn(before, after) {
   return [
     sameBytes(asBytes(before), asBytes(after)) ? "The values are identical." : before.bytes || after.bytes ? "Binary values are compared up to 4 KiB." : "",
     before.flags === after.flags ? "" : `The flags changed from ${before.flags} to ${after.flags}.`,
+    before.ttl === after.ttl ? "" : `The TTL changed from ${before.ttl ?? "none"} to ${after.ttl ?? "none"}.`,
     before.lineEnd === after.lineEnd ? "" : `The line endings changed from ${endOf(before)} to ${endOf(after)}.`,
   ];
 }
 
-function draw() {
-  const [before, after] = ["diff-from", "diff-to"].map((id) => revisions[$(id).value]);
-  const isErased = before.isPurged || after.isPurged;
-  const notes = isErased ? ["One of these values was erased from the history."] : notesOn(before.content, after.content);
+function compare(before, after, notes) {
   const rows = [];
-  for (const row of isErased ? [] : rowsOf(linesOf(before.content), linesOf(after.content))) {
+  for (const row of rowsOf(linesOf(before), linesOf(after))) {
     if (rows.length === ROWS_MAX) {
       notes.push(`Only the first ${ROWS_MAX.toLocaleString()} lines are shown.`);
       break;
     }
     rows.push(row);
   }
+  return { rows, note: notes.join(" ").trim() };
+}
+
+// Returns an element that compares two contents. One of them is null if the key did not exist.
+export function diffTable(before, after) {
+  const only = before ?? after;
+  const facts = [only.flags === "0" ? "" : `Flags: ${only.flags}.`, only.ttl ? `TTL: ${only.ttl}.` : ""];
+  const { rows, note } = compare(before, after, before && after ? notesOn(before, after) : facts);
+  const columns = make("colgroup", {}, ...Array.from({ length: 4 }, () => make("col")));
+  return make("div", {}, make("div", { className: "diff", tabIndex: 0 }, make("table", {}, columns, make("tbody", {}, ...rows))), make("p", { className: "small" }, note));
+}
+
+function draw() {
+  const [before, after] = ["diff-from", "diff-to"].map((id) => revisions[$(id).value]);
+  const { rows, note } = before.isPurged || after.isPurged ? { rows: [], note: "One of these values was erased from the history." }
+    : compare(before.content, after.content, notesOn(before.content, after.content));
   $("diff").replaceChildren(...rows);
-  $("diff-note").textContent = notes.join(" ").trim();
+  $("diff-note").textContent = note;
 }
 
 // Compares the revision at position `at` of a key's history with the one before it. `labelOf` describes a revision.

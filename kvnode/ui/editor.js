@@ -3,14 +3,15 @@
 
 import { allowed, may } from "./permissions.js";
 import { Watcher } from "./watch.js";
-import { keyHashOf } from "./keys.js";
-import { apiRequest, deleteKey, keyPath, readKey, secret, withStale, writeKey } from "./api.js";
+import { describeBreakage } from "./code-editor.js";
+import { apiRequest, deleteKey, keyHashOf, keyPath, readKey, secret, withStale, writeKey } from "./api.js";
 import { loadHistory, purgeHistory, readHistory } from "./history.js";
 import { $, counted, make, perform, saveFile, toast } from "./dom.js";
 import { asBytes, asDuration } from "./encoding.js";
 import { timeOf } from "./timestamps.js";
 import { forgetUndo, offerUndo } from "./undo.js";
 import { drawValue, isSameValue, NO_TEXT, putValue, replaceValue, startValue, typedValue } from "./value.js";
+import { readReach } from "./writes.js";
 
 const BLANK = { index: 0, lock: 0, session: "", ttl: "", flags: "0", size: 0, ...NO_TEXT };
 
@@ -216,6 +217,8 @@ async function save() {
   let written = null;
   let problem = "";
   try {
+    const breakage = began.index ? await describeBreakage(name, began, sent) : "";
+    if (breakage && !confirm(`${breakage}\n\nSave ${name} anyway?`)) throw new Error("Not saved.");
     written = await write(name, began, sent);
     if (!written) {
       problem = creating ? "Not saved: this key already exists."
@@ -242,13 +245,18 @@ async function save() {
 }
 
 async function remove() {
-  const notes = [isDirty() ? "Your unsaved changes will be lost." : "", base.session ? "A session holds its lock." : ""];
-  if (!confirm([`Delete ${key}?`, ...notes].join(" ").trim())) return;
-  const [name, entry, text] = [key, base, typedValue()];
+  const [name, entry, text, wasDirty] = [key, base, typedValue(), isDirty()];
+  const isKept = await readReach(name).then(({ Undoable }) => entry.size < Undoable.Bytes && Undoable.Keys > 0, () => true);
+  const notes = [
+    wasDirty && "Your unsaved changes will be lost.",
+    entry.session ? "A session holds its lock, so Undo will not restore it."
+      : !isKept && "The history will not keep its value, so this can be undone only until you close this page.",
+  ];
+  if (!confirm([`Delete ${name}?`, ...notes].filter(Boolean).join(" "))) return;
   try {
     const deleted = await deleteKey(name, entry);
     const showAgain = () => { if (!isDirty()) location.hash = keyHashOf(name); };
-    if (deleted) offerUndo(`Deleted ${name}.`, name, [{ ...entry, name }], showAgain);
+    if (deleted) offerUndo(`Deleted ${name}.`, { name, index: deleted, entries: [{ ...entry, name }], show: showAgain });
     else toast(`Not deleted: another client changed ${name}.`, true);
     if (key !== name) return; // another key has been opened since
     if (!deleted) await refreshKey();

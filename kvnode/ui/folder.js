@@ -1,10 +1,11 @@
 // Exports, copies, moves and deletes all keys under a prefix. Copy, move and delete first show the number of
 // keys.
 
-import { apiRequest, getJson, canBeWritten, keyPath, readPage } from "./api.js";
+import { apiRequest, getJson, keyPath, readPage } from "./api.js";
 import { $, counted, saveFile, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
-import { offerUndo } from "./undo.js";
+import { offerUndo, stepFromCopy } from "./undo.js";
+import { keepsDelete } from "./writes.js";
 
 const PAGE_KEYS = 500;
 const UNDO_KEYS_MAX = 5000; // the largest folder that is kept in memory for Undo
@@ -12,7 +13,7 @@ const UNDO_BYTES_MAX = 64 * 1024 * 1024;
 
 const WORDS = { delete: "Delete", copy: "Copy", move: "Move" };
 
-let task = null; // the latest operation: `action` (a key of WORDS), `prefix`, and the `count` shown to the user
+let task = null; // the latest operation: `action` (a key of WORDS), `prefix`, the `count` shown to the user, and `kept`
 let whenDone = () => {}; // called with the prefix to navigate to
 
 const countKeys = (prefix) => getJson(`${keyPath(prefix)}?keys&count`);
@@ -49,10 +50,18 @@ async function exportFolder(prefix) {
   }
 }
 
+// Tells whether a delete can be undone. `kept` is the result of `keepsDelete`.
+function undoNote({ kept, count }) {
+  if (kept === "yes") return "You can undo this under Changes, for as long as the history keeps it.";
+  const [reason, result] = kept === "no" ? ["The history will not keep this delete", "It cannot be undone"]
+    : ["The history may not keep this delete", "It may be impossible to undo"];
+  return `${reason}. ${result}${count <= UNDO_KEYS_MAX ? " after you close this page" : ""}. Export the folder first to keep a copy.`;
+}
+
 async function open(action, prefix) {
   const mine = task = { action, prefix, count: 0 };
   try {
-    mine.count = await countKeys(prefix);
+    [mine.count, mine.kept] = await Promise.all([countKeys(prefix), action === "delete" && keepsDelete(prefix).catch(() => "maybe")]);
   } catch (error) {
     toast(error.message, true);
     return;
@@ -63,6 +72,8 @@ async function open(action, prefix) {
   $("folder-text").textContent = action === "delete" ? `${keys} under ${prefix} will be deleted.`
     : action === "copy" ? `Copies ${keys} under ${prefix} atomically, without their locks.`
       : `Moves ${keys} under ${prefix} atomically. Locked keys cannot be moved.`;
+  $("folder-undo").textContent = action === "delete" && mine.count ? undoNote(mine) : "";
+  $("folder-undo").className = `callout ${mine.kept === "yes" ? "" : "critical"}`;
   $("target-field").hidden = $("overwrite-field").hidden = action === "delete";
   $("target").disabled = action === "delete";
   $("target").value = prefix;
@@ -94,18 +105,22 @@ async function readForUndo(prefix) {
 
 async function deleteAll(mine) {
   const { prefix } = mine;
-  const entries = await readForUndo(prefix);
+  const entries = mine.count <= UNDO_KEYS_MAX ? await readForUndo(prefix) : null;
   const count = entries?.length ?? await countKeys(prefix);
+  const kept = count > mine.count ? await keepsDelete(prefix).catch(() => "maybe") : mine.kept;
+  const wasWarned = mine.kept !== "yes" && mine.count > UNDO_KEYS_MAX;
   if (!isShown(mine)) return; // cancelled before anything was deleted
   const notes = [
     count > mine.count ? `The folder now contains ${counted(count, "key")}.` : "",
-    entries ? "" : "The folder is too large for Undo. Export it first to keep a copy.",
-    entries?.every(({ name }) => canBeWritten(name)) === false ? "Undo cannot restore some keys because of their names." : "",
+    entries || kept === "yes" || wasWarned ? "" : "The folder is too large for Undo. Export it first to keep a copy.",
+    entries?.some((entry) => stepFromCopy(entry).skip) ? "Undo will not restore some keys, because of their locks or their names." : "",
   ].filter(Boolean);
   if (notes.length && !confirm(`${notes.join(" ")} Delete ${prefix} now?`)) return;
-  const notify = (text) => (entries ? offerUndo(text, prefix, entries, () => whenDone(prefix)) : toast(text));
+  let index = 0;
+  const notify = (text) => (entries || (index && kept !== "no")
+    ? offerUndo(text, { name: prefix, index, entries, count, show: () => whenDone(prefix) }) : toast(text));
   try {
-    await apiRequest("DELETE", `${keyPath(prefix)}?recurse`);
+    index = Number((await apiRequest("DELETE", `${keyPath(prefix)}?recurse`)).headers.get("X-Kvnode-Index"));
   } catch (error) {
     const isKnown = error.status < 500; // otherwise the outcome is unknown; Undo is safe, as it skips existing keys
     if (!isKnown) notify(`The keys under ${prefix} may or may not have been deleted.`);

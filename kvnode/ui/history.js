@@ -1,12 +1,13 @@
 // The history of a key: who changed it and when. Revisions can be compared, loaded into the editor, or erased.
 
-import { apiRequest, exactFlags, keyPath } from "./api.js";
+import { apiRequest, exactFlags, keyPath, routePath } from "./api.js";
 import { showDiff } from "./diff.js";
 import { $, button, counted, make, redraw } from "./dom.js";
 import { asContent, decodeBase64 } from "./encoding.js";
 import { may } from "./permissions.js";
 import { ownToken } from "./sign-in.js";
 import { dateOf, timeOf } from "./timestamps.js";
+import { describeReach, readReach } from "./writes.js";
 
 // Returns a key's revisions, newest first. `content` is null for a delete and for an erased value.
 export async function readHistory(key, limit) {
@@ -17,19 +18,15 @@ export async function readHistory(key, limit) {
     const flags = entry && allFlags.shift();
     return { index, by: by ?? "before", time, author, isPurged, content: entry && !isPurged ? { ...asContent(decodeBase64(entry.Value)), flags } : null };
   });
-  return {
-    revisions,
-    more: response.headers.has("X-Kvnode-More"),
-    oldest: response.headers.get("X-Kvnode-Oldest-Index"),
-  };
+  return { revisions, more: response.headers.has("X-Kvnode-More") };
 }
 
-export const purgeHistory = (key) => apiRequest("DELETE", keyPath(key).replace("../v1/kv/", "../history/"));
+export const purgeHistory = (key) => apiRequest("DELETE", routePath("history", key));
 
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
 
 // Returns the description of a token if it can be read, and otherwise the start of its accessor ID.
-async function describeAuthor(accessor) {
+export async function describeAuthor(accessor) {
   if (may.readAcls && !descriptions.has(accessor)) {
     descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}`)
       .then((response) => response.json()).then(({ Description }) => Description).catch(() => ""));
@@ -64,12 +61,11 @@ export async function loadHistory(key, use) {
   }
   const mine = latest = { key };
   try {
-    const { revisions, more, oldest } = await readHistory(key, 50);
+    const [{ revisions, more }, reach] = await Promise.all([readHistory(key, 50), readReach(key).then(describeReach, () => "")]);
     await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author); }));
     if (latest !== mine) return;
     redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use)));
-    $("past-note").textContent = more ? "Older revisions are not shown."
-      : Number(oldest) ? `The retained history starts at index ${oldest}.` : "";
+    $("past-note").textContent = more ? "Older revisions are not shown." : reach;
   } catch (error) {
     if (latest === mine) $("past-note").textContent = error.message;
   }

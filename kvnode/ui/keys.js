@@ -1,9 +1,10 @@
 // The left-hand list, which shows the keys and subfolders of one folder, or search results.
 
+import { loadRecent } from "./changes.js";
 import { allowed } from "./permissions.js";
 import { loadPreviews, previewOf, refreshPreviews, startPreviews } from "./previews.js";
 import { Watcher } from "./watch.js";
-import { apiRequest, hashOf, keyPath } from "./api.js";
+import { apiRequest, hashOf, keyHashOf, keyPath } from "./api.js";
 import { $, make, redraw, toast } from "./dom.js";
 
 const PAGE_KEYS = 500; // names rendered initially and per "Show more"
@@ -15,13 +16,11 @@ let prefix = null; // the listed folder: empty, or ending with a slash
 let index = 0; // the index of the response that `names` came from; 0 before the first response
 let names = []; // the keys and subfolders of the folder
 let isTruncated = false; // whether `names` was truncated at NAMES_MAX
-let found = null; // search results (`names` and a `note`) that replace the list; see `search.js`
+let found = null; // search results (`names`, a `note` and optionally `detailsOf`) that replace the list; see `search.js`
 let shown = PAGE_KEYS;
 let current = null; // the open key
 let access = {}; // the token's permissions for the folder; see `loadKeys`
 
-// Returns the URL fragment of a key. `?key` distinguishes a key that ends with a slash from the folder.
-export const keyHashOf = (key) => hashOf(key) + (key.endsWith("/") ? "?key" : "");
 const isFolder = (name) => name.endsWith("/") && name !== prefix && found === null;
 export const linkOf = (name) => (isFolder(name) ? hashOf(name) : keyHashOf(name));
 
@@ -43,6 +42,7 @@ function drawCrumbs() {
   }
   $("crumbs").replaceChildren(...crumbs);
   $("create").hidden = !access.writesAny;
+  $("restore-all").hidden = !access.writesAny;
   $("folder-copy").hidden = prefix === "" || !access.readsAll || !access.writesSomewhere;
   $("folder-move").hidden = $("folder-delete").hidden = prefix === "" || !access.writesAll;
 }
@@ -64,7 +64,8 @@ function draw() {
       href: linkOf(name),
       className: isFolder(name) ? "folder" : "",
     }, make("span", { className: "name" }, name.slice(prefix.length) || "(the prefix itself)"));
-    if (!isFolder(name)) {
+    if (found?.detailsOf) link.append(...found.detailsOf(name));
+    else if (!isFolder(name)) {
       link.dataset.key = name;
       link.append(...previewOf(name));
     }
@@ -74,6 +75,7 @@ function draw() {
   $("more").hidden = matches.length <= visible.length;
   $("more").textContent = `Show more (${(matches.length - visible.length).toLocaleString()} hidden)`;
   $("folder").hidden = !index;
+  $("folder-tools").hidden = found !== null; // they act on the whole folder, not on the listed keys
   $("keys-note").textContent = note(matches.length);
   $("first").hidden = !index || prefix !== "" || names.length > 0 || !access.readsAll;
   $("choose").hidden = !$("first").hidden;
@@ -121,6 +123,7 @@ export async function loadKeys(level = prefix) {
     [prefix, index, names, isTruncated, found, shown] = [level, 0, [], false, null, PAGE_KEYS];
     $("search").reset();
     refreshPreviews(true);
+    $("recent").hidden = true;
   }
   try {
     const [response, [readsAll, writesAll, writesAny, writesSomewhere]] = await Promise.all([
@@ -136,6 +139,7 @@ export async function loadKeys(level = prefix) {
   drawCrumbs();
   draw();
   watchKeys();
+  loadRecent(prefix);
 }
 
 // Keeps the list up to date as other clients create and delete keys. A long list is refreshed less often.

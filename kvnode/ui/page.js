@@ -1,8 +1,8 @@
 // The frame and the building blocks of the views that consist of tables.
 //
 // Such a view is an async function that returns a page: a `title`, a `body` function that returns elements, and
-// optionally a `parent` link, a `badge`, `actions`, a `note` and the label of a `filter` field. A page that
-// `isCostly` is not polled.
+// optionally a `parent` link, a `badge`, `actions`, a `note` and the label of a `filter` field, whose text
+// Enter passes to `onEnter`. A page that `isCostly` is not polled.
 
 import { $, make, redraw } from "./dom.js";
 
@@ -71,4 +71,7 @@ export function clearPage(title) {
   drawPage({ title, body: () => [] });
 }
 
-export const startPage = () => $("page-filter").addEventListener("input", () => redraw($("page-body"), ...page.body()));
+export function startPage() {
+  $("page-filter").addEventListener("input", () => redraw($("page-body"), ...page.body()));
+  $("page-filter").addEventListener("keydown", ({ key, target }) => { if (key === "Enter") page.onEnter?.(target.value.trim()); });
+}

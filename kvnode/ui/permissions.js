@@ -12,6 +12,7 @@ const GENERAL = {
   readAllServices: "service:read:all:",
   readAllNodes: "node:read:all:",
   readAllSessions: "session:read:all:",
+  readAllKeys: "key:read:all:",
   readAnyKey: "key:read:any:",
   readAnyService: "service:read:any:",
   readAnyNode: "node:read:any:",

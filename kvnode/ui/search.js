@@ -1,71 +1,143 @@
-// Finding keys: the folder filter, the search in subfolders, and the list of recently deleted keys.
+// Finding keys: the folder filter, the search in subfolders and values, and the list of deleted keys.
 
-import { readDeleted } from "./deleted.js";
+import { readDeleted, restoreAll } from "./deleted.js";
 import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
-import { hashOf, readPage } from "./api.js";
-import { $, toast } from "./dom.js";
+import { apiRequest, hashOf, readPage, routePath } from "./api.js";
+import { $, counted, make, toast } from "./dom.js";
+import { dateOf } from "./timestamps.js";
+import { describeReach, readReach } from "./writes.js";
 
 const PAGE_NAMES = 10_000; // per request
+const PAGE_MATCHES = 500;
 const FOUND_MAX = 5000; // a search stops after this many matches
+const CONTEXT_CHARACTERS = 12; // before a match, so that it stays visible in a narrow column
 
-let running = null; // identifies the current search; starting another one cancels it
+let running = null; // aborts the current search
+let deleted = null; // while deleted keys are listed: their `steps` and a `note`
 
-// Starts a search. Returns a function that reports whether it is still current; call it after every await.
+// Ends the current search, and returns the signal of a new one. Check it after every await.
 function begin() {
-  const [mine, level] = [running = {}, listedPrefix()];
-  $("deleted").ariaPressed = "false";
-  return () => running === mine && listedPrefix() === level;
+  running?.abort();
+  running = new AbortController();
+  return running.signal;
+}
+
+const stateOf = (after, hits) => (after === null ? "." : hits.length < FOUND_MAX ? "; searching…" : "; stopped at the result limit.");
+
+async function searchNames(level, wanted, hits, signal) {
+  for (let [after, read] = ["", 0]; after !== null && hits.length < FOUND_MAX;) {
+    const page = await readPage(level, { after, limit: PAGE_NAMES, names: true });
+    if (signal.aborted) return;
+    hits.push(...page.found.filter((name) => name.slice(level.length).toLowerCase().includes(wanted.toLowerCase())));
+    read += page.found.length;
+    after = page.next;
+    listFound({ names: hits, note: `${hits.length.toLocaleString()} of ${read.toLocaleString()} keys match${stateOf(after, hits)}` });
+  }
+}
+
+function excerptOf({ Number: number, Before, Match, After }) {
+  const before = [...Before.trimStart()];
+  const start = (before.length > CONTEXT_CHARACTERS ? "…" : "") + before.slice(-CONTEXT_CHARACTERS).join("");
+  return [make("span", { className: "preview match" }, ...$("values").checked ? [start, make("mark", {}, Match), After] : []), make("span", { className: "size" }, `line ${number}`)];
+}
+
+async function searchValues(level, wanted, hits, signal) {
+  const pattern = encodeURIComponent(wanted.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&"));
+  const path = `${routePath("search", level)}?pattern=${pattern}&ignore_case&only=values&limit=${PAGE_MATCHES}`;
+  const lines = new Map();
+  for (let [after, missed] = ["", 0]; after !== null && hits.length < FOUND_MAX;) {
+    const response = await apiRequest("GET", path + (after && `&after=${after}`), { signal });
+    if (!response.ok) throw new Error("this node is running an older version.");
+    for (const { Key, Lines: [line] } of await response.json()) {
+      if (line) hits.push(Key);
+      else missed += 1;
+      lines.set(Key, line);
+    }
+    if (signal.aborted) return;
+    after = response.headers.get("X-Kvnode-Next-After");
+    listFound({
+      names: hits,
+      detailsOf: (name) => excerptOf(lines.get(name)),
+      note: `Found in ${counted(hits.length, "value")}${stateOf(after, hits)}${missed ? ` Too large to search for this text: ${counted(missed, "value")}.` : ""}`,
+    });
+  }
 }
 
 async function search() {
-  const isWanted = begin();
-  const [level, wanted, hits] = [listedPrefix(), $("filter").value.toLowerCase(), []];
-  if (!$("deep").checked || !wanted) {
-    listFound(null);
+  if (deleted) {
+    listDeleted();
     return;
   }
-  let [after, read] = ["", 0];
+  const [signal, wanted, hits] = [begin(), $("filter").value, []];
+  const find = $("in-values").checked ? searchValues : $("deep").checked && searchNames;
   try {
-    while (after !== null && hits.length < FOUND_MAX) {
-      const page = await readPage(level, { after, limit: PAGE_NAMES, names: true });
-      if (!isWanted()) return;
-      hits.push(...page.found.filter((name) => name.slice(level.length).toLowerCase().includes(wanted)));
-      read += page.found.length;
-      after = page.next;
-      listFound({
-        names: hits,
-        note: `${hits.length.toLocaleString()} of ${read.toLocaleString()} keys match`
-          + (after === null ? "." : hits.length < FOUND_MAX ? "; searching…" : "; stopped at the result limit."),
-      });
-    }
+    if (find && wanted) await find(listedPrefix(), wanted, hits, signal);
+    else listFound(null);
   } catch (error) {
-    if (isWanted()) listFound({ names: hits, note: `Search failed: ${error.message}` });
+    if (!signal.aborted) listFound({ names: hits, note: `Search failed: ${error.message}` });
   }
 }
 
-async function showDeleted() {
-  const leave = $("deleted").ariaPressed === "true";
-  $("search").reset();
-  const isWanted = begin();
-  listFound(null);
-  if (leave) return;
+// --- deleted keys ----------------------------------------------------------------------------------------
+
+function matchingDeleted() {
+  const [wanted, { length }] = [$("filter").value.toLowerCase(), listedPrefix()];
+  return deleted.steps.filter(({ key }) => key.slice(length).toLowerCase().includes(wanted));
+}
+
+function listDeleted() {
+  const times = new Map(matchingDeleted().map(({ key, time }) => [key, time]));
+  const all = counted(deleted.steps.length, "deleted key");
+  const count = times.size < deleted.steps.length ? `${times.size.toLocaleString()} of ${all} match.` : `${all}.`;
+  $("restore-all").disabled = !times.size;
+  $("restore-all").textContent = times.size < deleted.steps.length ? "Restore these…" : "Restore all…";
+  listFound({
+    names: [...times.keys()],
+    detailsOf: (name) => (times.get(name) ? [dateOf(times.get(name))] : []),
+    note: deleted.steps.length ? `${count} ${deleted.note}` : deleted.note,
+  });
+}
+
+function setDeleted(state) {
+  deleted = state;
+  $("deleted").ariaPressed = String(Boolean(state));
+  $("keys-view").classList.toggle("deleted", Boolean(state));
+}
+
+async function loadDeleted() {
+  const [signal, prefix] = [begin(), listedPrefix()];
+  const show = (steps, note) => {
+    if (signal.aborted) return;
+    setDeleted({ steps, note });
+    listDeleted();
+  };
+  const progress = (count) => show([], `Reading the history: ${counted(count, "deleted key")} so far…`);
+  progress(0);
   try {
-    const deleted = await readDeleted(listedPrefix());
-    if (!isWanted()) return;
-    $("deleted").ariaPressed = "true";
-    listFound({
-      names: deleted,
-      note: deleted.length ? "Recently deleted keys. Open one to restore it." : "No keys were deleted here recently.",
-    });
+    const [{ steps, isTruncated }, reach] = await Promise.all([readDeleted(prefix, { progress, signal }), readReach(prefix)]);
+    show(steps, [
+      steps.length ? "" : "No deleted keys here.",
+      isTruncated ? "Older deletes are not listed; open a subfolder to find them." : describeReach(reach),
+      reach.IsFiltered ? "Your token may not read every key here, so some may be hidden." : "",
+    ].join(" ").trim());
   } catch (error) {
-    toast(error.message, true);
+    show([], error.message);
   }
 }
+
+function toggleDeleted() {
+  const leave = deleted !== null;
+  $("search").reset();
+  if (leave) listFound(null);
+  else loadDeleted();
+}
+
+// --- input -------------------------------------------------------------------------------------------------
 
 let timer;
 function onType() {
   clearTimeout(timer);
-  if ($("deep").checked) timer = setTimeout(search, 200);
+  if ($("deep").checked || $("in-values").checked) timer = setTimeout(search, 200);
   else search();
 }
 
@@ -74,14 +146,19 @@ function openMatch() {
   const [typed, prefix, matches] = [$("filter").value, listedPrefix(), listedNames()];
   const exact = matches.find((name) => name === prefix + typed);
   if (exact || matches.length === 1) location.hash = linkOf(exact ?? matches[0]);
-  else if (typed.includes("/")) location.hash = hashOf(prefix + typed);
+  else if (typed.includes("/") && !$("in-values").checked) location.hash = hashOf(prefix + typed);
   else toast(!matches.length ? "No matching keys." : `${matches.length.toLocaleString()} names match. Refine the filter or select one.`);
 }
 
 export function startSearch() {
   $("filter").addEventListener("input", onType);
-  $("deep").addEventListener("change", search);
+  for (const id of ["deep", "in-values"]) $(id).addEventListener("change", search);
   $("search").addEventListener("submit", (event) => { event.preventDefault(); openMatch(); });
-  $("search").addEventListener("reset", begin); // fires when another folder is opened
-  $("deleted").addEventListener("click", showDeleted);
+  $("search").addEventListener("reset", () => { // also fires when another folder is opened
+    clearTimeout(timer);
+    begin();
+    setDeleted(null);
+  });
+  $("deleted").addEventListener("click", toggleDeleted);
+  $("restore-all").addEventListener("click", () => restoreAll(listedPrefix(), matchingDeleted(), () => deleted && toggleDeleted()));
 }

@@ -1,9 +1,8 @@
 // The locks view, which lists sessions with their locks, releases locks and destroys sessions.
 
-import { apiRequest, getJson, keyPath } from "./api.js";
+import { apiRequest, getJson, keyPath, keyHashOf } from "./api.js";
 import { nodeHash } from "./catalog.js";
 import { button, make, perform } from "./dom.js";
-import { keyHashOf } from "./keys.js";
 import { code, filtered, link, quiet, table } from "./page.js";
 import { allowed, may } from "./permissions.js";
 import { timeOf } from "./timestamps.js";

@@ -10,7 +10,7 @@ const UNITS = [["day", 86_400], ["hour", 3600], ["minute", 60]];
 const known = new Map(); // time by index; null if the node does not know it
 const words = new Intl.RelativeTimeFormat("en", { numeric: "always" });
 
-function ago(time) {
+export function ago(time) {
   const seconds = (Date.now() - time) / 1000;
   const [unit, length] = UNITS.find(([, least]) => seconds >= least) ?? [];
   return unit ? words.format(-Math.floor(seconds / length), unit) : "just now";

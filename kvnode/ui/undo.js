@@ -1,14 +1,14 @@
 // The undo stack for deletes. The latest delete is offered until it is undone or dismissed, or until its key is
 // recreated.
 
-import { writeKey } from "./api.js";
-import { $, counted, toast } from "./dom.js";
+import { $, toast } from "./dom.js";
+import { asBytes, encodeBase64 } from "./encoding.js";
+import { applySteps, describeEffect, isOpen, readLimits, readUndo, stepOf } from "./restore.js";
+import { reviewWrite } from "./review.js";
 
 const OFFERS_MAX = 10; // each can be as large as the limits in `folder.js` allow
-const WRITES_AT_A_TIME = 4;
 
-const offers = []; // { text, verb, name, entries, show }
-let restoring = 0; // the number of restores in progress
+const offers = []; // { text, verb, deletion }
 
 function draw() {
   const offer = offers.at(-1);
@@ -19,59 +19,62 @@ function draw() {
   $("undo-do").textContent = offer.verb;
 }
 
-// Offers to restore the `entries` of the deleted key or folder `name`. `show` is called after the restore.
-export function offerUndo(text, name, entries, show, verb = "Undo") {
-  offers.push({ text, verb, name, entries, show });
+// Offers to undo the `deletion` of the key or folder `name`. It has the `index` of the delete if that is known,
+// and a copy of the `entries` or else their `count`. `show` is called after the restore.
+export function offerUndo(text, deletion, verb = "Undo") {
+  offers.push({ text, verb, deletion });
   if (offers.length > OFFERS_MAX) offers.shift();
   draw();
 }
 
 // Removes the offers that would restore only this key, because it has been recreated.
 export function forgetUndo(key) {
-  const useful = offers.filter(({ entries }) => entries.some(({ name }) => name !== key));
+  const useful = offers.filter(({ deletion }) => deletion.entries?.some(({ name }) => name !== key) ?? true);
   offers.splice(0, offers.length, ...useful);
   draw();
 }
 
+// Returns the step that restores an entry of `readKey` or `readPage`.
+export const stepFromCopy = (entry) => stepOf({
+  Key: entry.name, New: null, Old: { Value: encodeBase64(asBytes(entry)), Flags: entry.flags, TTL: entry.ttl, Session: entry.session },
+});
+
+// Returns the steps from the history, which knows of erased values, or from the copy if the history lacks them.
+async function stepsOf({ name, index, entries }) {
+  try {
+    const steps = index ? await readUndo(name, index) : [];
+    if (steps.length) return steps;
+  } catch (error) {
+    if (![403, 410].includes(error.status)) throw error;
+  }
+  return entries.map(stepFromCopy);
+}
+
 // Restores deleted entries, skipping keys that have been recreated since.
-async function restore({ name, entries, show }) {
-  const [waiting, failed] = [[...entries], []];
-  let [written, problem] = [0, ""];
-  const work = async () => {
-    for (let entry = waiting.pop(); entry; entry = waiting.pop()) {
-      try {
-        if (await writeKey(entry.name, { ...entry, index: 0, session: "" }, entry)) written += 1;
-      } catch (error) {
-        failed.push(entry);
-        problem = error.message;
-      }
-    }
-  };
-  restoring += 1;
-  await Promise.all(Array.from({ length: WRITES_AT_A_TIME }, work));
-  restoring -= 1;
-  const left = entries.length - written - failed.length;
-  const isKey = entries.length === 1 && entries[0].name === name;
-  const back = isKey ? `Restored ${name}` : `Restored ${counted(written, "key")} under ${name}`;
-  const notes = [left ? `skipped ${counted(left, "existing key")}` : "",
-    entries.some(({ session }) => session) ? "locks were not reacquired" : ""].filter(Boolean);
-  if (failed.length) {
-    offerUndo(`Could not restore ${isKey ? name : `${counted(failed.length, "key")} under ${name}`}. ${problem}`,
-      name, failed, show, "Try again");
-  } else if (isKey && left) toast(`Not restored: ${name} already exists.`, true);
-  else toast([back, ...notes].join("; ") + ".");
-  if (written) show();
+async function restore(deletion) {
+  const { name, entries, show } = deletion;
+  try {
+    const steps = await stepsOf(deletion);
+    const effect = await applySteps(steps.filter((step) => isOpen(step) && !step.isConflict), await readLimits(), { skipsRaces: true });
+    const existing = [...steps.filter(({ isConflict }) => isConflict), ...effect.raced].map(({ key }) => ({ key, skip: "it exists again" }));
+    const skipped = [...steps.filter(({ skip }) => skip), ...existing];
+    if (effect.restored) show();
+    if (effect.problem) throw new Error(`${effect.restored ? describeEffect(effect) : ""} ${effect.problem}`.trim());
+    toast(effect.restored && steps.length === 1 && entries[0]?.name === name ? `Restored ${name}.` : describeEffect(effect, skipped), skipped.length > 0);
+  } catch (error) {
+    offerUndo(`Could not restore ${name}. ${error.message}`, deletion, "Try again");
+  }
 }
 
 export function startUndo() {
   $("undo-do").addEventListener("click", () => {
-    const offer = offers.pop();
+    const { text, deletion } = offers.pop();
     draw();
-    restore(offer);
+    if (deletion.entries) restore(deletion);
+    else reviewWrite(deletion.name, deletion.index, deletion.count, text);
   });
   $("undo-close").addEventListener("click", () => {
     offers.length = 0;
     draw();
   });
-  window.addEventListener("beforeunload", (event) => { if (restoring) event.preventDefault(); });
 }

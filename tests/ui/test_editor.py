@@ -154,6 +154,7 @@ async def test_large_value_can_be_edited(site: Site) -> None:
     await site.tab.press("End", 35, modifiers=2)
     await site.tab.press("Backspace", 8)
     await site.wait_for_text("Invalid JSON")
+    site.tab.accepts_dialogs = True
     await site.wait_for_text("line 30000")
     assert await site.tab.run("document.getElementById('value').offsetHeight < innerHeight")
     await site.save()

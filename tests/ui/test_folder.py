@@ -74,6 +74,7 @@ async def test_folder_delete_can_be_undone(site: Site) -> None:
     await site.open("a/")
     await site.tab.click("#folder-delete")
     await site.wait_for_text("2 keys under")
+    await site.wait_for_text("You can undo this under Changes")
     assert await names(site) == ["a/x", "a/y/z", "b"]
     await site.tab.click("#folder-do")
     await site.wait_for_text("Deleted 2 keys")
@@ -176,7 +177,7 @@ async def test_deleted_keys_are_listed_and_can_be_restored(site: Site) -> None:
     await site.put("again", "new")
     await site.open()
     await site.tab.click("#deleted")
-    await site.wait_for_text("Recently deleted keys.")
+    await site.wait_for_text("2 deleted keys.")
     listed = "[...document.querySelectorAll('#keys .name')].map((link) => link.textContent)"
     assert await site.tab.run(listed) == ["b", "a/x"]
     await site.tab.click("#keys a[href$='a/x']")

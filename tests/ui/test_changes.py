@@ -1,0 +1,208 @@
+"""Browser tests of recent changes, Undo and "Restore all"."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+
+from kvnode.client.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
+from tests.support.processes import running_cluster
+from tests.ui.conftest import Site
+
+pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
+
+
+async def write(site: Site, values: dict[str, str | None]) -> int:
+    """Set and delete keys in one transaction, and return its index."""
+    operations = [
+        {"KV": {"Key": site.prefix + key, "Verb": "delete" if value is None else "set",
+                "Value": b64encode((value or "").encode()).decode()}}
+        for key, value in values.items()
+    ]  # fmt: skip
+    async with site.nodes.session.put(f"{site.url}/v1/txn", json=operations) as response:
+        assert response.status == 200, await response.text()
+        return int(response.headers["X-Kvnode-Index"])
+
+
+async def delete(site: Site, path: str, route: str = "v1/kv") -> None:
+    async with site.nodes.session.delete(f"{site.url}/{route}/{site.prefix}{path}") as response:
+        assert response.status == 200, await response.text()
+
+
+async def review(site: Site, index: int) -> None:
+    await site.tab.open(f"{site.url}/ui/#changes/{site.prefix}")
+    await site.tab.click(f"[aria-label='Review or undo write {index}']")
+
+
+async def values(site: Site, keys: str) -> list[str | None]:
+    return [await site.value(key) for key in keys.split()]
+
+
+async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site) -> None:
+    tab, markup = site.tab, "<img src=x>"
+    await site.put("a", markup, "ttl=1h&flags=18446744073709551615")
+    await site.put("b", "two")
+    index = await write(site, {"a": "wrong", "b": None, markup: "new"})
+    await tab.set_viewport(320)
+    await review(site, index)
+    await site.wait_for_text("The history reaches back to")
+    await site.wait_for_text("This will restore 2 keys and delete 1 key")
+    await site.wait_for_text("The TTL changed from 1h0m0s to none.")
+    assert markup in await tab.texts("#review-keys .removed")
+    assert await tab.run("document.querySelector('main img, dialog img')") is None
+    assert await tab.run("document.documentElement.scrollWidth <= 320")
+    await tab.click("#review-do")
+    await site.wait_for_text("Restored 2 keys and deleted 1 key.")
+    assert await values(site, f"a b {quote(markup)}") == [markup, "two", None]
+    entry = await site.entry("a")
+    assert entry is not None
+    assert (entry["Flags"], entry["TTL"]) == (2**64 - 1, "1h0m0s")
+
+
+@pytest.mark.parametrize(("choice", "expected"), [("keep", "later"), ("overwrite", "old")])
+async def test_conflict_needs_a_choice(site: Site, choice: str, expected: str) -> None:
+    await write(site, {"a": "old", "b": "old"})
+    await review(site, await write(site, {"a": "wrong", "b": "wrong"}))
+    await site.wait_for_text("This will restore 2 keys.")
+    await site.put("a", "later")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Nothing was written.")
+    await site.wait_for_text("1 key changed again")
+    assert await site.tab.run("document.getElementById('review-do').disabled")
+    assert await values(site, "a b") == ["later", "wrong"]
+    await site.tab.click(f"[value={choice}]")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Restored")
+    assert await values(site, "a b") == [expected, "old"]
+
+
+async def test_change_just_before_the_write_is_not_overwritten(site: Site) -> None:
+    await review(site, await write(site, {"a": "wrong", "b": "wrong"}))
+    await site.hold("method === 'PUT'")
+    await site.tab.click("#review-do")
+    await site.tab.until("window.go")
+    await site.put("a", "later")
+    await site.tab.run("window.go()")
+    await site.wait_for_text("Nothing changed.")
+    assert await values(site, "a b") == ["later", "wrong"]
+
+
+async def test_locks_and_erased_values_are_skipped_and_named(site: Site) -> None:
+    await site.put("lock", "old", f"flags={LOCK_FLAGS}")
+    await site.put("semaphore", "old", f"flags={SEMAPHORE_FLAGS}")
+    await write(site, {"plain": "old", "secret": "old"})
+    index = await write(
+        site, {"held": "new", "lock": None, "semaphore": None, "plain": None, "secret": None}
+    )
+    async with site.nodes.session.put(f"{site.url}/v1/session/create") as response:
+        session = (await response.json())["ID"]
+    await site.put("held", "new", f"acquire={session}")
+    await review(site, index)
+    await site.wait_for_text("This will restore 2 keys.")
+    await delete(site, "secret", "history")  # the browser already has its value
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Restored 1 key.")
+    (skipped,) = await site.tab.texts("#review-skipped-keys")
+    assert skipped.replace(site.prefix, "").splitlines() == [
+        "held: a session holds it",
+        "lock: it belongs to a lock or semaphore",
+        "secret: its value was erased",
+        "semaphore: it belongs to a lock or semaphore",
+    ]
+    assert await values(site, "held lock semaphore plain secret") == [
+        "new",
+        None,
+        None,
+        "old",
+        None,
+    ]
+    await site.nodes.session.put(f"{site.url}/v1/session/destroy/{session}")
+
+
+async def test_move_is_undone_whole_from_the_list_next_to_its_target(site: Site) -> None:
+    await site.put("old/x", "one")
+    await site.put("new/", "", f"move={site.prefix}old/&recurse")
+    await site.open("new/")
+    await site.tab.click("#recent-writes button")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Restored 1 key and deleted 1 key.")
+    assert await values(site, "old/x new/x") == ["one", None]
+
+
+async def test_deleted_folder_is_filtered_and_restored_as_it_was(site: Site) -> None:
+    tab = site.tab
+    await write(site, {"earlier": "old", "a1": "old", "a2": "old", "b": "old", "again": "old"})
+    await delete(site, "earlier")
+    await delete(site, "?recurse")
+    await site.put("again", "new")
+    await site.open()
+    await tab.click("#deleted")
+    await site.wait_for_text("4 deleted keys.")
+    assert await tab.texts("#folder button") == ["Deleted", "Restore all…"]
+    await tab.type("#filter", "A2")
+    await site.wait_for_text("1 of 4 deleted keys match.")
+    assert await tab.texts("#keys .name") == ["a2"]
+    await tab.press("Backspace", 8)
+    await tab.press("Backspace", 8)
+    await tab.click("#restore-all")
+    await site.wait_for_text("This will restore 3 keys.")
+    await site.put("b", "new")
+    await tab.click("#review-do")
+    await site.wait_for_text("Restored 2 keys.")
+    assert await values(site, "earlier a1 a2 b again") == [None, "old", "old", "new", "new"]
+
+
+async def test_delete_that_the_history_will_not_keep_is_announced(
+    site: Site, tmp_path: Path
+) -> None:
+    async with running_cluster(tmp_path, 1, flags=["--history-entries-max=0"]) as nodes:
+        await nodes.ready()
+        site.nodes = nodes
+        await site.put("a/x", "one", "flags=7")
+        await site.open("a/")
+        await site.wait_for_text("The history is off")
+        await site.tab.click("#folder-delete")
+        await site.wait_for_text("It cannot be undone after you close this page.")
+        await site.tab.click("#folder-do")
+        await site.tab.click("#undo-do")
+        await site.wait_for_text("Restored 1 key")
+        assert await site.value("a/x") == "one"
+        await site.tab.open("about:blank")
+
+
+async def test_values_are_searched(site: Site) -> None:
+    await write(site, {"a/b": "port=1\nhost=<b>DB.1</b>", "c": "dbx1", "db.1": "-"})
+    await site.open()
+    await site.tab.click("#in-values")
+    await site.tab.type("#filter", "db.1")
+    await site.wait_for_text("Found in 1 value.")
+    assert await site.tab.texts("#keys a > *") == ["a/b", "host=<b>DB.1</b>", "line 2"]
+    assert await site.tab.texts("#keys mark, #folder-delete") == ["DB.1"]
+
+
+@pytest.mark.parametrize(
+    ("key", "stored", "typed", "is_asked"),
+    [
+        ("a", '{"a": 1}', "a: 1", True),
+        ("a.yaml", "a: 1", "a: b: c", True),
+        ("b.json", "{,}", "{,,}", False),
+        ("c", "plain", "{,}", False),
+    ],
+)
+async def test_only_breaking_a_valid_value_needs_a_confirmation(
+    site: Site, key: str, stored: str, typed: str, is_asked: bool
+) -> None:
+    await site.put(key, stored)
+    await site.open(key)
+    await site.tab.paste("#value", typed)
+    if is_asked:
+        await site.tab.click("#save")
+        assert "but the new one is not" in await site.tab.next_dialog()
+        await site.wait_for_text("Not saved.")
+        assert await site.value(key) == stored
+        site.tab.accepts_dialogs = True
+    await site.save()
+    assert await site.value(key) == typed
