@@ -21,6 +21,7 @@ _PARTS: Final = {
     "kv rollback": "changes:rollback",
     "kv changes": "changes:changes",
     "kv export": "import_export:export",
+    "kv grep": "grep:grep",
     "kv import": "import_export:import_",
     "kv txn": "txn:txn",
     "kv watch": "watch:watch",

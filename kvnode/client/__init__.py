@@ -65,6 +65,7 @@ if TYPE_CHECKING:
         Skipped,
     )
     from kvnode.client.routes import Reply
+    from kvnode.client.search import KeyMatch, LineMatch
     from kvnode.client.sync import SyncChangeFeed, SyncIterator, SyncKvnodeClient
     from kvnode.client.sync_handles import (
         SyncLiveConfigHandle,
@@ -85,7 +86,9 @@ __all__ = [
     "HealthCheck",
     "History",
     "KVPair",
+    "KeyMatch",
     "KvnodeClient",
+    "LineMatch",
     "LiveConfig",
     "LiveConfigHandle",
     "Lock",
@@ -123,6 +126,7 @@ _MODULES = {
     "live_config": "LiveConfig",
     "registration": "Registration",
     "routes": "Reply",
+    "search": "KeyMatch LineMatch",
     "sync": "SyncChangeFeed SyncIterator SyncKvnodeClient",
     "sync_handles": "SyncLiveConfigHandle SyncLockHandle SyncServiceHandle SyncSessionHandle",
     "tls": "ClientTls",

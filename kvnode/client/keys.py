@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from base64 import b64decode
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 from urllib.parse import unquote_to_bytes
 
 from kvnode.client import results
@@ -29,6 +29,7 @@ from kvnode.errors import NotNow
 
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.feed import ChangeFeed
+    from kvnode.client.search import KeyMatch
 
 _BASE64_PREFIX = b"\0base64:"
 """Marks a key in ``X-Kvnode-Next-After`` that is in base64, because percent-encoding was too long."""
@@ -238,6 +239,36 @@ class Keys:
         )
         reply = await self.requester.read_from_kvnode("pagination", kv_path(prefix), query)
         return Page(items=results.parse_keys(reply.body), next_after=_next_after(reply))
+
+    async def search(
+        self,
+        pattern: str,
+        prefix: str = "",
+        *,
+        ignore_case: bool = False,
+        only: Literal["names", "values"] | None = None,
+        limit: int = 100,
+        after: str | None = None,
+        consistency: Consistency = "default",
+    ) -> Page[KeyMatch]:
+        """Return up to ``limit`` keys whose name or value matches an RE2 expression. Requires kvnode.
+
+        The work for one page is limited, so it can be empty. Continue until ``next_after`` is None.
+        """
+        from kvnode.client.search import parse_matches
+
+        await self.requester.require_kvnode("searching")
+        path = "/search/" + kv_path(prefix).removeprefix("/v1/kv/")
+        query = make_query(
+            consistency,
+            pattern=pattern,
+            ignore_case=ignore_case,
+            only=only,
+            limit=limit,
+            after=after,
+        )
+        reply = await self.requester.request("GET", path, query, safe=True)
+        return Page(items=parse_matches(reply.body), next_after=_next_after(reply))
 
     async def count(
         self, prefix: str = "", *, separator: str = "", consistency: Consistency = "default"

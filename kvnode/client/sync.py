@@ -277,6 +277,7 @@ class SyncKvnodeClient:
     delete = _blocking(KvnodeClient.delete)
     delete_tree = _blocking(KvnodeClient.delete_tree)
     roll_back = _blocking(KvnodeClient.roll_back)
+    search = _blocking(KvnodeClient.search)
     purge_history = _blocking(KvnodeClient.purge_history)
 
     sessions = _blocking(KvnodeClient.sessions)

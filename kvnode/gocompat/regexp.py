@@ -6,6 +6,8 @@ pattern can compile to a large program. ``PatternBudget`` therefore limits the p
 
 from __future__ import annotations
 
+import re
+import sys
 from functools import lru_cache
 from typing import Any, Final
 
@@ -55,6 +57,29 @@ class Pattern:
         return self.size * limits.text_bytes(text)
 
 
+class LinePattern:
+    """A regular expression for bytes that matches within one line, as in grep."""
+
+    __slots__ = ("_search", "length_max", "size")
+
+    def __init__(self, source: str) -> None:
+        """Compile a pattern. Use ``line_pattern``, which checks the limits."""
+        compiled = _program(source, _MEMORY_BYTES, by_line=True)
+        self._search = compiled.search
+        self.size: int = compiled.programsize
+        """The number of instructions."""
+        has_loop = re.search(r"[*+]|,}", re.sub(r"\\.", "", source))
+        self.length_max = sys.maxsize if has_loop else self.size + len(source.encode())
+        """An upper limit for the bytes of a match. Without a loop, each byte takes an instruction, or is
+        part of a literal prefix.
+        """
+
+    def find(self, text: bytes, start: int, end: int) -> tuple[int, int] | None:
+        """Return the span of the first match in a range. Anchors see the text around the range."""
+        match = self._search(text, start, end)
+        return None if match is None else (match.start(), match.end())
+
+
 class PatternBudget:
     """Compiles the patterns of one request, and limits their total cost."""
 
@@ -88,13 +113,31 @@ def parse_pattern(source: str) -> Pattern:
     return _compile(source, _MEMORY_BYTES)
 
 
+@lru_cache(maxsize=8)
+def line_pattern(source: str, *, ignore_case: bool) -> LinePattern:
+    """Compile the pattern of a search.
+
+    Raises:
+        ValueError: The pattern is invalid, or exceeds a limit.
+    """
+    PatternBudget().compile(source)
+    pattern = LinePattern(("(?im)" if ignore_case else "(?m)") + source)
+    limits.REGEX_PROGRAM.check(pattern.size)
+    return pattern
+
+
 @lru_cache(maxsize=32)
 def _compile(source: str, memory_bytes: int) -> Pattern:
+    return Pattern(_program(source, memory_bytes))
+
+
+def _program(source: str, memory_bytes: int, *, by_line: bool = False) -> Any:
     options = re2.Options()
     options.log_errors = False
     options.max_mem = memory_bytes
+    options.never_nl = options.never_capture = by_line
     try:
-        return Pattern(re2.compile(source, options))
+        return re2.compile(source, options)
     except (re2.error, UnicodeEncodeError) as error:
         cause = error.args[0] if error.args else error
         text = cause.decode("utf-8", "replace") if isinstance(cause, bytes) else str(cause)

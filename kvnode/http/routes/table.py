@@ -27,6 +27,7 @@ from kvnode.http.routes.queries import QueryRoutes
 from kvnode.http.routes.quotas import QuotaRoutes
 from kvnode.http.routes.registration import RegistrationRoutes
 from kvnode.http.routes.root_key import RootKeyRoutes
+from kvnode.http.routes.search import SearchRoute
 from kvnode.http.routes.session import SessionRoutes
 from kvnode.http.routes.snapshot import SnapshotRoutes
 from kvnode.http.routes.times import TimesRoute
@@ -68,6 +69,7 @@ def build_routes(
         *usage.routes(),
         *PurgeRoute(settings).routes(),
         *WriteLogRoute(settings).routes(),
+        *SearchRoute(settings).routes(),
         *TimesRoute(context.changed_at).routes(),
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),
