@@ -4,6 +4,7 @@ key prefix.
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import Any
@@ -39,6 +40,20 @@ class Site:
 
     async def value(self, key: str) -> str | None:
         return await self.nodes.get(self.nodes.nodes[0], self.prefix + key)
+
+    async def write(self, values: dict[str, str | None]) -> int:
+        """Set and delete keys in one transaction, and return its index."""
+        operations = [
+            {"KV": {"Key": self.prefix + key, "Verb": "delete" if value is None else "set",
+                    "Value": b64encode((value or "").encode()).decode()}}
+            for key, value in values.items()
+        ]  # fmt: skip
+        async with self.nodes.session.put(f"{self.url}/v1/txn", json=operations) as response:
+            assert response.status == 200, await response.text()
+            return int(response.headers["X-Kvnode-Index"])
+
+    async def values(self, keys: str) -> list[str | None]:
+        return [await self.value(key) for key in keys.split()]
 
     async def open(self, key: str = "", base: str = "") -> None:
         """Open the UI at a key or folder, and wait until it has loaded."""

@@ -242,3 +242,15 @@ async def test_read_only_operator_cannot_change_acls_or_download_snapshots(site:
     await tab.click("main td button")
     await tab.wait_for_text("View token")
     assert await tab.texts("#acl-box button") == ["Cancel"]
+
+
+async def test_undo_writes_only_the_keys_that_the_token_may_change(site: Site) -> None:
+    index = await site.write({"hidden": "new", "mine": "new", "theirs": "new"})
+    rules = f'key "{site.prefix}mine" {{ policy = "write" }} key "{site.prefix}theirs" {{ policy = "read" }}'
+    await sign_in(site, (await token_for(site, rules))["SecretID"], f"#changes/{site.prefix}")
+    await site.tab.click(f"[aria-label='Review or undo write {index}']")
+    await site.wait_for_text("neither shown nor undone")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Deleted 1 key.")
+    await site.wait_for_text("theirs: your token may not change it")
+    assert await site.values("hidden mine theirs") == ["new", None, "new"]

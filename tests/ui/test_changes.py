@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from base64 import b64encode
 from pathlib import Path
 from urllib.parse import quote
 
@@ -15,18 +14,6 @@ from tests.ui.conftest import Site
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
 
-async def write(site: Site, values: dict[str, str | None]) -> int:
-    """Set and delete keys in one transaction, and return its index."""
-    operations = [
-        {"KV": {"Key": site.prefix + key, "Verb": "delete" if value is None else "set",
-                "Value": b64encode((value or "").encode()).decode()}}
-        for key, value in values.items()
-    ]  # fmt: skip
-    async with site.nodes.session.put(f"{site.url}/v1/txn", json=operations) as response:
-        assert response.status == 200, await response.text()
-        return int(response.headers["X-Kvnode-Index"])
-
-
 async def delete(site: Site, path: str, route: str = "v1/kv") -> None:
     async with site.nodes.session.delete(f"{site.url}/{route}/{site.prefix}{path}") as response:
         assert response.status == 200, await response.text()
@@ -37,15 +24,11 @@ async def review(site: Site, index: int) -> None:
     await site.tab.click(f"[aria-label='Review or undo write {index}']")
 
 
-async def values(site: Site, keys: str) -> list[str | None]:
-    return [await site.value(key) for key in keys.split()]
-
-
 async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site) -> None:
     tab, markup = site.tab, "<img src=x>"
     await site.put("a", markup, "ttl=1h&flags=18446744073709551615")
     await site.put("b", "two")
-    index = await write(site, {"a": "wrong", "b": None, markup: "new"})
+    index = await site.write({"a": "wrong", "b": None, markup: "new"})
     await tab.set_viewport(320)
     await review(site, index)
     await site.wait_for_text("The history reaches back to")
@@ -56,7 +39,7 @@ async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site)
     assert await tab.run("document.documentElement.scrollWidth <= 320")
     await tab.click("#review-do")
     await site.wait_for_text("Restored 2 keys and deleted 1 key.")
-    assert await values(site, f"a b {quote(markup)}") == [markup, "two", None]
+    assert await site.values(f"a b {quote(markup)}") == [markup, "two", None]
     entry = await site.entry("a")
     assert entry is not None
     assert (entry["Flags"], entry["TTL"]) == (2**64 - 1, "1h0m0s")
@@ -64,38 +47,38 @@ async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site)
 
 @pytest.mark.parametrize(("choice", "expected"), [("keep", "later"), ("overwrite", "old")])
 async def test_conflict_needs_a_choice(site: Site, choice: str, expected: str) -> None:
-    await write(site, {"a": "old", "b": "old"})
-    await review(site, await write(site, {"a": "wrong", "b": "wrong"}))
+    await site.write({"a": "old", "b": "old"})
+    await review(site, await site.write({"a": "wrong", "b": "wrong"}))
     await site.wait_for_text("This will restore 2 keys.")
     await site.put("a", "later")
     await site.tab.click("#review-do")
     await site.wait_for_text("Nothing was written.")
     await site.wait_for_text("1 key changed again")
     assert await site.tab.run("document.getElementById('review-do').disabled")
-    assert await values(site, "a b") == ["later", "wrong"]
+    assert await site.values("a b") == ["later", "wrong"]
     await site.tab.click(f"[value={choice}]")
     await site.tab.click("#review-do")
     await site.wait_for_text("Restored")
-    assert await values(site, "a b") == [expected, "old"]
+    assert await site.values("a b") == [expected, "old"]
 
 
 async def test_change_just_before_the_write_is_not_overwritten(site: Site) -> None:
-    await review(site, await write(site, {"a": "wrong", "b": "wrong"}))
+    await review(site, await site.write({"a": "wrong", "b": "wrong"}))
     await site.hold("method === 'PUT'")
     await site.tab.click("#review-do")
     await site.tab.until("window.go")
     await site.put("a", "later")
     await site.tab.run("window.go()")
     await site.wait_for_text("Nothing changed.")
-    assert await values(site, "a b") == ["later", "wrong"]
+    assert await site.values("a b") == ["later", "wrong"]
 
 
 async def test_locks_and_erased_values_are_skipped_and_named(site: Site) -> None:
     await site.put("lock", "old", f"flags={LOCK_FLAGS}")
     await site.put("semaphore", "old", f"flags={SEMAPHORE_FLAGS}")
-    await write(site, {"plain": "old", "secret": "old"})
-    index = await write(
-        site, {"held": "new", "lock": None, "semaphore": None, "plain": None, "secret": None}
+    await site.write({"plain": "old", "secret": "old"})
+    index = await site.write(
+        {"held": "new", "lock": None, "semaphore": None, "plain": None, "secret": None}
     )
     async with site.nodes.session.put(f"{site.url}/v1/session/create") as response:
         session = (await response.json())["ID"]
@@ -112,7 +95,7 @@ async def test_locks_and_erased_values_are_skipped_and_named(site: Site) -> None
         "secret: its value was erased",
         "semaphore: it belongs to a lock or semaphore",
     ]
-    assert await values(site, "held lock semaphore plain secret") == [
+    assert await site.values("held lock semaphore plain secret") == [
         "new",
         None,
         None,
@@ -129,12 +112,12 @@ async def test_move_is_undone_whole_from_the_list_next_to_its_target(site: Site)
     await site.tab.click("#recent-writes button")
     await site.tab.click("#review-do")
     await site.wait_for_text("Restored 1 key and deleted 1 key.")
-    assert await values(site, "old/x new/x") == ["one", None]
+    assert await site.values("old/x new/x") == ["one", None]
 
 
 async def test_deleted_folder_is_filtered_and_restored_as_it_was(site: Site) -> None:
     tab = site.tab
-    await write(site, {"earlier": "old", "a1": "old", "a2": "old", "b": "old", "again": "old"})
+    await site.write({"earlier": "old", "a1": "old", "a2": "old", "b": "old", "again": "old"})
     await delete(site, "earlier")
     await delete(site, "?recurse")
     await site.put("again", "new")
@@ -152,7 +135,7 @@ async def test_deleted_folder_is_filtered_and_restored_as_it_was(site: Site) -> 
     await site.put("b", "new")
     await tab.click("#review-do")
     await site.wait_for_text("Restored 2 keys.")
-    assert await values(site, "earlier a1 a2 b again") == [None, "old", "old", "new", "new"]
+    assert await site.values("earlier a1 a2 b again") == [None, "old", "old", "new", "new"]
 
 
 async def test_delete_that_the_history_will_not_keep_is_announced(
@@ -174,7 +157,7 @@ async def test_delete_that_the_history_will_not_keep_is_announced(
 
 
 async def test_values_are_searched(site: Site) -> None:
-    await write(site, {"a/b": "port=1\nhost=<b>DB.1</b>", "c": "dbx1", "db.1": "-"})
+    await site.write({"a/b": "port=1\nhost=<b>DB.1</b>", "c": "dbx1", "db.1": "-"})
     await site.open()
     await site.tab.click("#in-values")
     await site.tab.type("#filter", "db.1")
@@ -206,3 +189,36 @@ async def test_only_breaking_a_valid_value_needs_a_confirmation(
         site.tab.accepts_dialogs = True
     await site.save()
     assert await site.value(key) == typed
+
+
+@pytest.mark.soak
+async def test_restore_of_fifty_thousand_keys_can_be_stopped_and_continued(
+    site: Site, tmp_path: Path
+) -> None:
+    tab = site.tab
+    async with running_cluster(tmp_path, 1) as site.nodes:
+        await site.nodes.ready()
+        for first in range(0, 50_000, 125):
+            await site.write({f"a/{number}": f"{number}" for number in range(first, first + 125)})
+        await site.open("a/")
+        await tab.click("#folder-delete")
+        await site.wait_for_text("You can undo this")
+        await tab.click("#folder-do")
+        await site.wait_for_text("Deleted 50,000 keys")
+        await tab.until(f"location.hash === '#/{site.prefix}'")
+        await tab.click("#deleted")
+        await site.wait_for_text("50,000 deleted keys.")
+        await tab.click("#restore-all")
+        await site.hold("method === 'PUT'")
+        await tab.click("#review-do")
+        await site.wait_for_text("Written 0 of 50,000 keys")
+        await tab.click("#review-close")
+        await tab.run("window.go()")
+        await site.wait_for_text("keys left.")
+        await tab.click("#review-do")
+        await tab.until("document.getElementById('review-do').hidden")
+        address = f"{site.url}/v1/kv/{site.prefix}?keys&count"
+        async with site.nodes.session.get(address) as response:
+            assert await response.json() == 50_000
+        assert await site.values("a/0 a/49999") == ["0", "49999"]
+        await tab.open("about:blank")

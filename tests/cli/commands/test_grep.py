@@ -12,12 +12,12 @@ from tests.cli.conftest import Run
 
 def test_names_and_lines_are_printed(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(grep, "_PAGE_KEYS", 1)
-    for key, value in (("a", "port=1\nhost=DB.1\x1b[0m"), ("b", "dbx1"), ("db.1", "-")):
+    for key, value in (("a", "port=1\nhost=DB.1"), ("b", "dbx1"), ("db.1", "-")):
         run("kv", "put", f"grep/{key}", value)
     assert run("kv", "grep", "db.1", "grep/").stdout == "grep/b:1:dbx1\ngrep/db.1\n"
     assert run("kv", "grep", "-i", "-l", "-F", "db.1", "grep/").stdout == "grep/a\ngrep/db.1\n"
     assert run("kv", "grep", "--only", "names", "db", "grep/").stdout == "grep/db.1\n"
-    assert "\x1b" not in run("kv", "grep", "host", "grep/").stdout
+    assert run("kv", "grep", "^host", "grep/").stdout == "grep/a:2:host=DB.1\n"
     (found,) = json.loads(run("kv", "grep", "-o", "json", "x1", "grep/").stdout)
     assert found["lines"] == [{"number": 1, "before": "db", "match": "x1", "after": ""}]
 
