@@ -8,6 +8,7 @@ import os
 import random
 import socket
 import time
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import replace
@@ -40,21 +41,16 @@ from kvnode.agent.tasks.acl_gaps import AclGaps, acl_mode
 from kvnode.agent.tasks.address_hints import persist_hints
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
-from kvnode.agent.tasks.catalog_entry import CatalogEntry
+from kvnode.agent.tasks.catalog_entry import keep_node_meta
 from kvnode.agent.tasks.change_times import ChangeTimes
 from kvnode.agent.tasks.cluster_address import Handover, resolve_hosts
 from kvnode.agent.tasks.configured_services import ConfiguredServices
-from kvnode.agent.tasks.kubernetes_services import KubernetesServices
+from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.agent.tasks.leader_label import LeaderLabel
 from kvnode.agent.tasks.loop_monitor import LoopMonitor
-from kvnode.agent.tasks.metrics import (
-    DiskCollector,
-    MemoryCollector,
-    RaftCollector,
-    TransportCollector,
-)
+from kvnode.agent.tasks.metrics import NodeCollector, engine_of
 from kvnode.agent.tasks.outage import OutageMonitor
-from kvnode.agent.tasks.recent_activity import RecentActivity
+from kvnode.agent.tasks.recent_activity import SAMPLES_MAX, sample_activity
 from kvnode.agent.tasks.replica_log import ReplicaLog
 from kvnode.agent.tasks.report import report
 from kvnode.agent.tasks.saved_registrations import SavedRegistrations
@@ -66,7 +62,7 @@ from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.journal import ThreadJournal
-from kvnode.disk.rocks import RocksEngine, RocksEngineFactory
+from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.rocks.scrub import EngineVerifier
 from kvnode.disk.scrub import scrub_log
 from kvnode.disk.worker import ThreadWorker
@@ -143,20 +139,16 @@ class Agent:
         self._observer = observer
         self._stack = AsyncExitStack()
         """Stops the components in reverse order."""
-        self._services: ConfiguredServices | None = None
         self._registrations: SavedRegistrations | None = None
         self._process = process
         self._replica: Replica | None = None
-        self._data_dir: DataDir | None = None
-        self._security: Security | None = None
         self._outage: OutageMonitor | None = None
-        self._http: HttpServer | None = None
         self._access: AccessControl | None = None
         self._dns_addresses: list[Address] = []
         self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
         self._started = asyncio.Event()
-        self._activity = RecentActivity()
+        self._activity: deque[dict[str, Any]] = deque(maxlen=SAMPLES_MAX)
 
     async def run(self) -> int:
         """Run the node until it is told to stop, and return the exit code.
@@ -169,30 +161,30 @@ class Agent:
         loop.set_exception_handler(self._process.callback_failed)
         self._process.take_signals(loop, self._begin_reload)
         async with self._stack:
-            self._security = security = Security(self._config)
-            with self._startup_probes(security) as progress:
+            self._security = Security(self._config)
+            with self._startup_probes() as progress:
                 await wait_for_free_space(self._config.data_dir, progress, self._process.stop)
                 if self._process.stop.is_set():
                     return 0
                 disk = await self._open_disk(progress)
                 bootstrap = self._decide_bootstrap(disk.data_dir)
                 files = file_bounds(raise_file_limit())
-                transport = self._build_transport(disk, security, files, bootstrap.expect)
+                transport = self._build_transport(disk, files, bootstrap.expect)
                 api = self._build_kubernetes_client()
                 replica = self._build_replica(disk, transport, api, bootstrap)
                 self._access = AccessControl.if_enabled(replica, self._config)
                 ownership = Ownership(self._config)
-                monitors = self._build_monitors(replica, security, files)
-                http = self._build_http(
-                    disk, replica, transport, security, files, monitors, ownership
-                )
-            await self._keep_running(security.watch(), "certificates")
+                monitors = self._build_monitors(replica, files)
+                http = self._build_http(disk, replica, transport, files, monitors, ownership)
+            await self._keep_running(self._security.watch(), "certificates")
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
             await self._start(replica, transport, http)
-            await self._start_dns(replica, self._stack)
+            await self._start_dns(replica)
             await self._start_monitors(monitors)
-            await self._keep_running(self._activity.run(replica, http.recorder), "activity")
+            await self._keep_running(
+                sample_activity(self._activity, replica, http.recorder), "activity"
+            )
             _start_scrubber(disk, replica)
             await self._start_registrations(disk.data_dir, replica, monitors.checks)
             await self._start_tasks(replica, api, ownership)
@@ -208,16 +200,15 @@ class Agent:
         return 0
 
     @contextmanager
-    def _startup_probes(self, security: Security) -> Iterator[Callable[[str], None]]:
+    def _startup_probes(self) -> Iterator[Callable[[str], None]]:
         """Serve probes on the HTTP port, and yield the function that reports the startup's progress."""
-        config = self._config
-        probes = StartupProbeServer(
-            config.node_name, config.client, config.http_port, security.http
-        )
+        config, tls = self._config, self._security.http
+        probes = StartupProbeServer(config.node_name, config.client, config.http_port, tls)
 
         def progress(step: str) -> None:
-            probes.report(step)
-            systemd.starting(step)
+            if self._replica is None:  # snapshots are also read later
+                probes.report(step)
+                systemd.starting(step)
 
         with closing(probes):
             probes.open()
@@ -239,15 +230,12 @@ class Agent:
         progress("reading the log")
         core, recovered = data_dir.open_journal()
         progress("opening the state")
-        snapshots = ReportingSnapshotStore(OsFileSystem(), data_dir.snapshots_path)
-        snapshots.report = progress
+        snapshots = ReportingSnapshotStore(data_dir.snapshots_path, progress)
         journal = ThreadJournal(core, loop)
         stack.callback(journal.close)
         return _Disk(data_dir, worker, journal, recovered, snapshots)
 
-    def _build_transport(
-        self, disk: _Disk, security: Security, files: FileBounds, expect: int
-    ) -> TcpTransport:
+    def _build_transport(self, disk: _Disk, files: FileBounds, expect: int) -> TcpTransport:
         config, record, recovered = self._config, disk.data_dir.record, disk.recovered
         hello = Hello(
             protocol=PROTOCOL,
@@ -271,11 +259,10 @@ class Agent:
             bind_host=config.bind,
             bind_port=config.peer_port,
             resolve=resolver(config),
-            tls=security.peers,
-            secrets=security.secrets,
+            tls=self._security.peers,
+            secrets=lambda: self._security.secrets,
             settings=TransportSettings(accepted_max=files.peers, handshakes_max=files.handshakes),
         )
-        security.on_secrets = partial(setattr, transport, "secrets")
         self._stack.push_async_callback(transport.close)
         self._stack.push_async_callback(self._discovery.close)
         return transport
@@ -328,7 +315,6 @@ class Agent:
             on_fatal=self._process.fail,
             trace=ReplicaLog(loop.time).write,
         )
-        snapshots.report = None
         # A restore replaces the engine, so the one to close is looked up at the end. The workers may
         # still be using it, so they stop first.
         stack.callback(lambda: replica.store.close())
@@ -339,15 +325,15 @@ class Agent:
         stack.callback(sweeper.close)
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
-        self._logs.name_of = partial(_name_of, replica)
+        self._logs.name_nodes_with(partial(_name_of, replica))
         return replica
 
-    def _build_monitors(self, replica: Replica, security: Security, files: FileBounds) -> _Monitors:
+    def _build_monitors(self, replica: Replica, files: FileBounds) -> _Monitors:
         config = self._config
         return _Monitors(
             self._stack.enter_context(closing(LoopMonitor())),
             ChangeTimes(replica),
-            AclGaps(config, lambda: security.secrets, lambda: replica.status().members),
+            AclGaps(config, lambda: self._security.secrets, lambda: replica.status().members),
             CheckRunner(replica, config.node_name, files.probes),
             CatalogCounter(lambda: replica.store),
         )
@@ -357,12 +343,11 @@ class Agent:
         disk: _Disk,
         replica: Replica,
         transport: TcpTransport,
-        security: Security,
         files: FileBounds,
         monitors: _Monitors,
         ownership: Ownership,
     ) -> HttpServer:
-        config, data_dir, journal = self._config, disk.data_dir, disk.journal
+        config, security = self._config, self._security
         space = replica.storage.disk_space.monitor
         stall_monitor, times, gaps, checks, catalog_counter = monitors
         volume_size = volume_bytes(config.data_dir)
@@ -376,7 +361,7 @@ class Agent:
                     config,
                     http_connections_max=min(config.http_connections_max, files.clients),
                     handshakes_max=files.http_handshakes,
-                    spool_dir=data_dir.spool_path,
+                    spool_dir=disk.data_dir.spool_path,
                     spool_reserve_bytes=replica.node.volume.thresholds.upload,
                 ),
                 pod_addresses=self._discovery.lookup,
@@ -387,20 +372,13 @@ class Agent:
                 leave=partial(self._leave, replica),
                 follow_log=self._logs.follow,
                 changed_at=times.find,
-                activity=self._activity.samples,
+                activity=self._activity,
                 local_health=checks.local,
                 ownership=ownership,
                 collectors=(
                     checks,
                     catalog_counter,
-                    RaftCollector(replica),
-                    DiskCollector(
-                        journal, data_dir, space, lambda: _engine_of(replica).size_bytes()
-                    ),
-                    MemoryCollector(
-                        lambda: {"log": replica.raft.log.bytes, **_engine_of(replica).memory()}
-                    ),
-                    TransportCollector(transport.metrics),
+                    NodeCollector(replica, disk.journal, disk.data_dir, transport.metrics),
                     stall_monitor,
                     security,
                     gaps,
@@ -429,9 +407,8 @@ class Agent:
         services = ConfiguredServices(replica, name, data_dir.path, self._definitions, scripts)
         self._services = services
         await self._keep_running(services.run(), "configured services")
-        if (
-            not config.kubernetes_statefulset
-        ):  # a pod that returns after a scale-down has no clients
+        # A pod that returns after a scale-down has no clients.
+        if not config.kubernetes_statefulset:
             self._registrations = SavedRegistrations(replica, name, data_dir.path, services)
             await self._keep_running(self._registrations.run(), "saved registrations")
 
@@ -439,7 +416,6 @@ class Agent:
         self, replica: Replica, api: ApiServer | None, ownership: Ownership
     ) -> None:
         config, services = self._config, self._services
-        assert services is not None, "started before"
         if ownership.hosts:
             handover = Handover(replica, config.node_name, ownership, services.service_ids)
             await self._keep_running(handover.run(), "handover")
@@ -447,8 +423,8 @@ class Agent:
                 resolve_hosts(ownership.hosts, resolver(config)), "cluster hosts"
             )
         if config.node_meta or config.node_id:
-            entry = CatalogEntry(replica, config.node_name, config.node_meta, config.node_id)
-            await self._keep_running(entry.run(), "catalog entry")
+            entry = keep_node_meta(replica, config.node_name, config.node_meta, config.node_id)
+            await self._keep_running(entry, "catalog entry")
         if api is not None:
             self._outage = OutageMonitor(api, replica.status)
             await self._keep_running(self._outage.run(), "outage monitor")
@@ -456,8 +432,7 @@ class Agent:
             label = LeaderLabel(api, lambda: replica.is_leader)
             await self._keep_running(label.run(), "leader label")
         if api is not None and config.kubernetes_services:
-            service_sync = KubernetesServices(api, replica)
-            await self._keep_running(service_sync.run(), "kubernetes services")
+            await self._keep_running(sync_services(api, replica), "kubernetes services")
 
     async def _keep_running(self, work: Coroutine[Any, Any, None], name: str) -> None:
         await self._stack.enter_async_context(background(work, name))
@@ -482,9 +457,8 @@ class Agent:
         work = asyncio.create_task(heal(self._config, error), name="heal")
         stop = asyncio.create_task(self._process.stop.wait(), name="stop")
         await asyncio.wait((work, stop), return_when=asyncio.FIRST_COMPLETED)
-        for task in (work, stop):
-            if not task.done():
-                task.cancel()
+        work.cancel()
+        stop.cancel()
         await asyncio.wait((work, stop))
         return not work.cancelled() and work.result()
 
@@ -515,7 +489,7 @@ class Agent:
             index=replica.status().last_index,
         )
 
-    async def _start_dns(self, replica: Replica, parts: AsyncExitStack) -> None:
+    async def _start_dns(self, replica: Replica) -> None:
         """Start the DNS server. If its port is in use, the node logs a warning and runs without DNS."""
         config = self._config
         if config.dns_port < 0:
@@ -524,7 +498,7 @@ class Agent:
         try:
             visible = self._access.dns_store if self._access else lambda: replica.store
             dns = DnsServer(replica, DnsSettings.of(config), visible)
-            parts.push_async_callback(dns.close)
+            self._stack.push_async_callback(dns.close)
             with _listen_errors("--dns-port", host, config.dns_port):
                 await dns.start(host, config.dns_port)
             self._dns_addresses = await listen_addresses(host, dns.port)
@@ -572,8 +546,7 @@ class Agent:
 
     def _notes(self) -> dict[str, str]:
         """Return notes for the readiness report, where a failing discovery shows before it does harm."""
-        failed = self._discovery.failed
-        return {"discovery": self._discovery.problem} if failed else {}
+        return {"discovery": self._discovery.problem} if self._discovery.failed else {}
 
     def _begin_reload(self) -> None:
         task = self._loop.create_task(self._reload(), name="reload")
@@ -612,16 +585,13 @@ class Agent:
         self._logs.set_level(loaded.config.log_level)
         if self._access is not None:
             self._access.agent_tokens.configure(loaded.config)
-        if self._http is not None:
-            self._http.access_log.configure(loaded.config.access_log)
-            self._http.clients.configure(loaded.config)
+        self._http.access_log.configure(loaded.config.access_log)
+        self._http.clients.configure(loaded.config)
         problems = [problem] if problem else []
-        if self._security is not None:
-            await self._security.poll(again=True)
-            problems += self._security.problems
-        if self._services is not None:
-            self._services.change(loaded.definitions)
-            problems += await self._services.wait(self._config.request_timeout_s)
+        await self._security.poll(again=True)
+        problems += self._security.problems
+        self._services.change(loaded.definitions)
+        problems += await self._services.wait(self._config.request_timeout_s)
         _LOG.info("settings_reloaded", log_level=loaded.config.log_level, problem=problem)
         return problems
 
@@ -641,7 +611,6 @@ class Agent:
 
         The next startup might not detect the corruption, so it is recorded first (RC-71).
         """
-        assert self._data_dir is not None, "opened before the engine"
         self._data_dir.mark_corrupt(error)
         with suppress(RuntimeError):  # the loop is closed: the node has stopped already
             self._loop.call_soon_threadsafe(self._fail_corrupt, error)
@@ -666,19 +635,12 @@ def _listen_errors(flag: str, host: str, port: int) -> Iterator[None]:
 def _start_scrubber(disk: _Disk, replica: Replica) -> None:
     log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
     store = EngineVerifier()
-    replica.storage.scrubber.start(lambda: chain(log(), store.scrub(_engine_of(replica))))
-
-
-def _engine_of(replica: Replica) -> RocksEngine:
-    engine = replica.store.engine
-    assert isinstance(engine, RocksEngine)
-    return engine
+    replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
 
 
 def _name_of(replica: Replica, node_id: str) -> str:
-    known = replica.raft.membership.member(NodeId(node_id)) or replica.members.book.hello_of(
-        NodeId(node_id)
-    )
+    node = NodeId(node_id)
+    known = replica.raft.membership.member(node) or replica.members.book.hello_of(node)
     return known.name if known is not None else ""
 
 

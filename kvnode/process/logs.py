@@ -15,12 +15,13 @@ import logging
 import os
 import sys
 from collections import UserString, deque
-from collections.abc import AsyncGenerator, Callable, MutableMapping
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, TextIO, cast
 
 import structlog
+from structlog.typing import EventDict
 
 _MULTILINE_FIELDS = ("event", "exception", "stack")
 _LEVELS = {
@@ -53,11 +54,10 @@ class _Tee:
     def write(self, text: str) -> int:
         for stream in (sys.stderr, self.file):
             if stream is not None:
-                try:
+                # A full disk or a closed pipe: there is nowhere to report it.
+                with suppress(OSError, ValueError):
                     stream.write(text)
                     stream.flush()
-                except (OSError, ValueError):
-                    continue  # a full disk or a closed pipe: there is nowhere to report it
         return len(text)
 
     def flush(self) -> None:
@@ -115,8 +115,7 @@ class Logs:
                 it.
         """
         self._node = node
-        self.name_of: Callable[[str], str] = lambda _node_id: ""
-        """Returns the name for a node ID, or "" if it is unknown. Lines with an ID also get the name."""
+        self._name_of: Callable[[str], str] = lambda _node_id: ""
         self._tee = _Tee()
         self._path = _file_path(file) if file else None
         self.problem = self.reopen()
@@ -157,6 +156,10 @@ class Logs:
         logging.root.handlers[:] = [handler]
         self.set_level(level)
 
+    def name_nodes_with(self, name_of: Callable[[str], str]) -> None:
+        """Add the node's name to lines with a node ID. ``name_of`` returns "" for an unknown ID."""
+        self._name_of = name_of
+
     def set_level(self, level: str) -> None:
         """Set the minimum level, including for existing loggers."""
         self._level = _LEVELS[level]
@@ -178,9 +181,7 @@ class Logs:
         """Open or reopen the log file, as after a rotation. Return an error message, or "" on success."""
         if self._path is None:
             return ""
-        old, self._tee.file = self._tee.file, None
-        if old is not None:
-            old.close()
+        self.close()
         try:
             self._path.parent.mkdir(parents=True, exist_ok=True)
             self._tee.file = self._path.open("a", encoding="utf-8")
@@ -212,9 +213,7 @@ class Logs:
             self._followers.remove(follower)
             self._configure()
 
-    def _show_followers(
-        self, _logger: Any, method: str, event: MutableMapping[str, Any]
-    ) -> MutableMapping[str, Any]:
+    def _show_followers(self, _logger: Any, method: str, event: EventDict) -> EventDict:
         """Pass an event to the followers, then drop it if it is below the log's own level."""
         number = _LEVEL_NUMBERS.get(str(event.get("level", method)), logging.INFO)
         self._show(number, event)
@@ -232,7 +231,7 @@ class Logs:
             self._show(record.levelno, event)
         return record.levelno >= self._level
 
-    def _show(self, number: int, event: MutableMapping[str, Any]) -> None:
+    def _show(self, number: int, event: EventDict) -> None:
         is_audit = str(event.get("event")).startswith(("access_", ACCESS_EVENT))
         if number >= logging.INFO and not is_audit and "timestamp" in event:
             # An exception would keep its frames alive.
@@ -243,23 +242,19 @@ class Logs:
 
     def close(self) -> None:
         """Close the log file."""
-        if self._tee.file is not None:
-            self._tee.file.close()
-            self._tee.file = None
+        file, self._tee.file = self._tee.file, None
+        if file is not None:
+            file.close()
 
-    def _add_names(
-        self, _logger: Any, _method: str, event: MutableMapping[str, Any]
-    ) -> MutableMapping[str, Any]:
+    def _add_names(self, _logger: Any, _method: str, event: EventDict) -> EventDict:
         event.setdefault("node", self._node)
         for field in _NODE_ID_FIELDS:
-            if (node_id := event.get(field)) and (name := self.name_of(str(node_id))):
+            if (node_id := event.get(field)) and (name := self._name_of(str(node_id))):
                 event.setdefault(f"{field}_name", name)
         return event
 
 
-def _quote_unprintable(
-    _logger: Any, _method: str, event: MutableMapping[str, Any]
-) -> MutableMapping[str, Any]:
+def _quote_unprintable(_logger: Any, _method: str, event: EventDict) -> EventDict:
     """Keep control characters in fields from reaching a terminal.
 
     The text renderer prints a ``str`` without spaces verbatim, but other objects with ``repr``.
@@ -270,9 +265,7 @@ def _quote_unprintable(
     return event
 
 
-def _lead_with_summary(
-    _logger: Any, _method: str, event: MutableMapping[str, Any]
-) -> MutableMapping[str, Any]:
+def _lead_with_summary(_logger: Any, _method: str, event: EventDict) -> EventDict:
     """Move the time, the level and the event's name to the front, so that JSON lines can be skimmed."""
     return {name: event[name] for name in _LEADING_FIELDS if name in event} | dict(event)
 
@@ -285,7 +278,7 @@ def _file_path(given: str) -> Path:
     return path
 
 
-def _line(event: MutableMapping[str, Any], *, as_json: bool) -> bytes:
+def _line(event: EventDict, *, as_json: bool) -> bytes:
     """Format an event as one line, as ``consul monitor`` does."""
     shown = {name: value for name, value in event.items() if not name.startswith("_")}
     if as_json:

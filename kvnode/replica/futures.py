@@ -10,6 +10,8 @@ from typing import Any, TypeVar
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReplicaFacade
+from kvnode.store.commands.base import Command
+from kvnode.store.results import Result
 
 T = TypeVar("T")
 
@@ -33,6 +35,11 @@ async def catch_up(replica: ReplicaFacade) -> None:
         KvnodeError: The linearizable read failed, for example because there is no leader.
     """
     await wait_for(partial(replica.read, Consistency.CONSISTENT))
+
+
+async def write_internal(replica: ReplicaFacade, command: Command) -> Result:
+    """Commit a command of the node itself, and return its result. Raises ``KvnodeError`` on failure."""
+    return await wait_for(partial(replica.write_internal, command))
 
 
 async def wait_for(call: Callable[[Done[T]], None]) -> T:

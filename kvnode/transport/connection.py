@@ -7,7 +7,7 @@ tracks its peer and its lane, and passes the contents of frames to its ``Connect
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from ssl import SSLError
 from time import monotonic
 from typing import Any, Protocol, cast
@@ -55,8 +55,8 @@ class ConnectionOwner(Protocol):
     hello: Hello
     settings: TransportSettings
     loop: asyncio.AbstractEventLoop
-    secrets: PeerSecrets
-    """Peer secrets for new connections."""
+    secrets: Callable[[], PeerSecrets]
+    """Returns the peer secrets for new connections."""
     reports: Reports
 
     def opened(self, connection: PeerConnection) -> None:
@@ -182,7 +182,7 @@ class PeerConnection(asyncio.Protocol):
         # The channel binding is the client's Finished message: a MAC over the whole handshake under a
         # key of this connection, also in TLS 1.3. Sessions are not resumed, so it is unique.
         channel = b"" if tls is None else tls.get_channel_binding("tls-unique") or b""
-        self._secret = SecretExchange(self.owner.secrets, dialed=self.dialed, channel=channel)
+        self._secret = SecretExchange(self.owner.secrets(), dialed=self.dialed, channel=channel)
         peer_name = transport.get_extra_info("peername")
         self.host = str(peer_name[0]) if peer_name else "?"
         if sock := transport.get_extra_info("socket"):

@@ -197,7 +197,6 @@ class SnapshotStreamReceiver:
         self._window_bytes = connection.owner.settings.snapshot_window_bytes
         self._waiting: deque[bytes] = deque()
         self._busy = False
-        self._begun = False
         self._over = False
         self._end_seen = False
         self._end_given = False
@@ -224,7 +223,6 @@ class SnapshotStreamReceiver:
             self.connection.close(f"snapshot rejected: {rejection}")
             self._finished(self, False)
         else:
-            self._begun = True
             self._send((framing.SNAPSHOT_ACCEPTED, True, ""))
 
     def on_frame(self, frame: tuple[Any, ...]) -> None:
@@ -303,7 +301,7 @@ class SnapshotStreamReceiver:
         self._waiting.clear()
         self._send((framing.SNAPSHOT_DONE, False, text[:200]))
         self.connection.close(text)
-        if self._begun and not self._end_given:
+        if not self._end_given:
             self._handler.on_snapshot_end(self.sender, False, _ignore)
         self._finished(self, False)
 

@@ -46,8 +46,6 @@ from kvnode.transport.secret import PeerSecrets
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import SnapshotStreamReceiver
 
-NO_SECRETS = PeerSecrets()
-
 
 class TcpTransport:
     """A ``kvnode.ports.Transport`` over TCP. It belongs to one event loop and is not thread-safe.
@@ -55,7 +53,7 @@ class TcpTransport:
     Attributes:
         handler: The driver; see ``attach``. Without one, the transport can only query addresses.
         metrics: Counters.
-        secrets: The peer secrets. A change applies to new connections only.
+        secrets: Returns the current peer secrets. A change applies to new connections only.
         tls: The TLS configuration, or None.
         port: The bound port, set by ``start``.
     """
@@ -70,8 +68,7 @@ class TcpTransport:
         settings: TransportSettings | None = None,
         resolve: Resolve | None = None,
         tls: PeerTls | None = None,
-        secrets: PeerSecrets = NO_SECRETS,
-        loop: asyncio.AbstractEventLoop | None = None,
+        secrets: Callable[[], PeerSecrets] = PeerSecrets,
     ) -> None:
         """Create the transport. It does not listen until ``start`` is called.
 
@@ -84,13 +81,12 @@ class TcpTransport:
             settings: Limits and timeouts.
             resolve: Resolves host names. The default runs ``getaddrinfo`` in threads.
             tls: The TLS configuration, or None for plaintext connections.
-            secrets: The peer secrets to prove and to accept.
-            loop: The event loop. Defaults to the running one.
+            secrets: Returns the peer secrets to prove and to accept.
 
         Raises:
             LocalProtocolError: Peers would reject ``hello``, for example because a string is too long.
         """
-        self.loop = loop or asyncio.get_running_loop()
+        self.loop = asyncio.get_running_loop()
         self.handler: TransportHandler | None = None
         self.settings = settings or TransportSettings()
         self.rng = rng or random.Random()

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.agent.tasks import catalog_entry
 from kvnode.agent.tasks.background import background
-from kvnode.agent.tasks.catalog_entry import CatalogEntry
+from kvnode.agent.tasks.catalog_entry import keep_node_meta
 from kvnode.catalog.serializers import node_meta
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Deregister
@@ -23,9 +23,9 @@ ALL = {"consul-network-segment": "", "why": "a:b", "zone": "a"}
 @pytest.fixture
 async def replica(virtual_time: None) -> AsyncIterator[ObservedReplica]:
     replica = ObservedReplica()
-    entry = CatalogEntry(replica, NODE, ("zone:a", "why:a:b"))
+    entry = keep_node_meta(replica, NODE, ("zone:a", "why:a:b"))
     replica.write_error = NoLeader("nobody leads", took_effect="no")
-    async with background(entry.run(), "catalog entry"):
+    async with background(entry, "catalog entry"):
         yield replica
 
 

@@ -87,17 +87,16 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
     path = tmp_path / "secret"
     path.write_text(ONE)
     security = Security(config(f"--peer-secret-file={path}", files=files))
-    reported = []
-    security.on_secrets = reported.append
     await security.poll()
-    assert (metrics(security)["kvnode_tls_reloads_total", "certificate"], reported) == (0, [])
+    assert metrics(security)["kvnode_tls_reloads_total", "certificate"] == 0
+    assert metrics(security)["kvnode_tls_reloads_total", "peer_secret"] == 0
     before = security.http()
     files.issue()
     path.write_text(f"{TWO}\n{ONE}\n")
     with capture_logs() as logs:
         await security.poll()
     assert security.http() is not before
-    assert [secrets.proving for secrets in reported] == [TWO.encode()]
+    assert security.secrets.proving == TWO.encode()
     assert [entry["event"] for entry in logs] == ["certificate_reloaded", "peer_secret_reloaded"]
     assert TWO not in str(logs)
     files.break_key()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,7 @@ import pytest
 
 from kvnode.agent.tasks import kubernetes_services
 from kvnode.agent.tasks.background import background
-from kvnode.agent.tasks.kubernetes_services import KubernetesServices
+from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register
@@ -128,7 +129,7 @@ async def test_rejected_service_does_not_block_others(monkeypatch: pytest.Monkey
             lambda: [one.name for one in replica.store.catalog().services(NODE)] == [*names]
         )
 
-    async with background(KubernetesServices(api, replica).run(), "copies"):
+    async with background(sync_services(api, replica), "copies"):
         await until_services_are("Good")
         written = len(replica.commands)
         api.services.append("of another shape")
@@ -193,10 +194,10 @@ async def test_many_services_are_compared_over_several_iterations(
     monkeypatch.setattr(kubernetes_services, "PAGE_SIZE", 50)
     replica, counted = ObservedReplica(), Counted()
     api: Any = Lists(*[service(f"s{number}", externalIPs=["192.0.2.1"]) for number in range(ROWS)])
-    copies = KubernetesServices(api, replica)
-    await copies._sync()
+    sync = partial(kubernetes_services._sync, api, replica)
+    await sync()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
-    await measure(counted, copies._sync)
+    await measure(counted, sync)
     assert counted.most <= ROWS_MAX < counted.all
     assert len(replica.commands) == ROWS

@@ -74,7 +74,7 @@ def test_a_line_is_written_in_one_piece(logs: Logs, monkeypatch: pytest.MonkeyPa
 
 async def test_peer_name_is_logged_with_its_id(logs: Logs) -> None:
     """Operators know pod names, not node IDs."""
-    logs.name_of = {"6f1c": "kvnode-2"}.get  # type: ignore[assignment]
+    logs.name_nodes_with(lambda node_id: "kvnode-2" if node_id == "6f1c" else "")
     async with aclosing(logs.follow("info", as_json=True)) as lines:
         task = await begin(lines)
         _LOG.info("peer_lost", peer="6f1c", to="elsewhere")

@@ -311,7 +311,7 @@ def test_tls_and_secret_on_uvloop(net_tools, node_files):
                 rng=random.Random(1),
                 settings=net_tools.settings,
                 tls=made,
-                secrets=secrets,
+                secrets=lambda: secrets,
             )
             node.attach(net_tools.Recorder())
             await node.start()

@@ -158,7 +158,7 @@ def both_up(a, b):
 
 
 async def test_nodes_with_the_same_secret_connect(net):
-    a, b = await net.pair(secrets=secret(ONE))
+    a, b = await net.pair(secrets=lambda: secret(ONE))
     assert await net.request(a, "b", "m", 5) == (("m", 5), None)
     assert (await net.request_address(a, b.address))[1] is None
     assert (await net.request_address(a, a.address))[1] is None, "a request to itself works too"
@@ -176,7 +176,10 @@ async def test_nodes_with_the_same_secret_connect(net):
 )
 async def test_nodes_with_different_secrets_do_not_connect(net, ours, theirs, hint):
     with capture_logs() as logs:
-        a, b = await net.start("a", secrets=ours), await net.start("b", secrets=theirs)
+        a, b = (
+            await net.start("a", secrets=lambda: ours),
+            await net.start("b", secrets=lambda: theirs),
+        )
         a.set_peers({"b": (b.address,)})
         await net.until(lambda: b.metrics.secret_refused)
         value, error = await net.request_address(a, b.address)
@@ -202,7 +205,7 @@ async def test_secret_can_be_enabled_and_rotated_without_downtime(net):
     )  # fmt: skip
     for step in steps:
         for node in (a, b):
-            node.secrets = step
+            node.secrets = lambda step=step: step
             assert (await net.request_address(a, b.address))[1] is None
             assert (await net.request_address(b, a.address))[1] is None
     assert a.metrics.secret_refused == b.metrics.secret_refused == 0
@@ -237,7 +240,7 @@ class FakeListener:
 async def test_removal_without_a_proof_is_ignored(net):
     """RC-47: only a peer that has proved the secret can make a node give up its data."""
     gone = refused_frame(RejectReason.REMOVED, "gone", net.hello("b"))
-    a = await net.start("a", secrets=secret(ONE))
+    a = await net.start("a", secrets=lambda: secret(ONE))
     async with FakeListener(gone) as fake:
         a.set_peers({"b": (fake.address,)})
         await net.until(lambda: len(fake.got) >= 3)
@@ -250,7 +253,7 @@ async def test_removal_without_a_proof_is_ignored(net):
 
 async def test_dialer_rejects_a_listener_that_skips_the_proof(net):
     """The listener sends a bare HELLO, like a node without a secret."""
-    a = await net.start("a", secrets=secret(ONE, "allow-none"))
+    a = await net.start("a", secrets=lambda: secret(ONE, "allow-none"))
     async with FakeListener(hello_frame(net.hello("b"), Lane.FAST)) as fake:
         a.set_peers({"b": (fake.address,)})
         await net.until(lambda: a.metrics.secret_refused)
@@ -259,8 +262,8 @@ async def test_dialer_rejects_a_listener_that_skips_the_proof(net):
 
 async def test_removal_with_a_proof_is_accepted(net):
     """The REFUSED frame itself is wrapped in a proof."""
-    a = await net.start("a", secrets=secret(ONE))
-    b = await net.start("b", secrets=secret(ONE))
+    a = await net.start("a", secrets=lambda: secret(ONE))
+    b = await net.start("b", secrets=lambda: secret(ONE))
     b.recorder.is_removed = lambda node_id: node_id == "a"
     a.set_peers({"b": (b.address,)})
     await net.until(lambda: a.recorder.removed)
@@ -278,7 +281,7 @@ async def test_removal_with_a_proof_is_accepted(net):
     ],
 )
 async def test_client_without_the_secret_is_rejected(net, frames):
-    a = await net.start("a", secrets=secret(ONE))
+    a = await net.start("a", secrets=lambda: secret(ONE))
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
     for frame in frames:
         writer.write(pack_frame(frame))
@@ -291,7 +294,7 @@ async def test_client_without_the_secret_is_rejected(net, frames):
 
 async def test_old_version_gets_a_readable_rejection(net):
     """It sends HELLO first and gets a plain REFUSED frame, which it can parse."""
-    a = await net.start("a", secrets=secret(ONE))
+    a = await net.start("a", secrets=lambda: secret(ONE))
     reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
     writer.write(pack_frame(hello_frame(net.hello("b"), Lane.BULK)))
     length = int.from_bytes(await reader.readexactly(4), "big")

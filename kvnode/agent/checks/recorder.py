@@ -8,7 +8,6 @@ and the write is retried.
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from math import inf
 from typing import Final
 
@@ -16,7 +15,7 @@ from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import wait_for
+from kvnode.replica.futures import write_internal
 from kvnode.store.commands.catalog import UpdateCheck
 from kvnode.store.encoding.catalog import Check
 
@@ -89,7 +88,7 @@ class ResultRecorder:
             command = UpdateCheck(
                 check.node, check.check_id, check.type, check.status, check.output
             )
-            result = await wait_for(partial(self._replica.write_internal, command))
+            result = await write_internal(self._replica, command)
             while self._replica.store.data_index < result.index:  # noqa: ASYNC110  # a follower lags
                 await asyncio.sleep(APPLY_POLL_S)
         if self._unsaved.get(key) is check:

@@ -112,12 +112,8 @@ def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]
         else:
             snapshots = FileSnapshotStore(files, f"{path}/snapshots")
             found = recover(log, _BlockingJournal(journal), engines, snapshots)
-            store, base, entries, term = (
-                found.store,
-                found.base,
-                found.entries,
-                found.hard_state.term,
-            )
+            store, base, entries = found.store, found.base, found.entries
+            term = found.hard_state.term
             stack.callback(store.close)
             if store.is_discarded:
                 raise BadRequest(

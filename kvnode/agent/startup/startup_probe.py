@@ -20,6 +20,7 @@ from typing import Any
 
 from aiohttp import web
 
+from kvnode.disk.files import OsFileSystem
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import NO_LEADER
 from kvnode.http.server.server import listen
@@ -142,15 +143,16 @@ class StartupProbeServer:
 
 
 class ReportingSnapshotStore(FileSnapshotStore):
-    """Reports how much of a snapshot has been read, while ``report`` is set."""
+    """Reports how much of a snapshot has been read."""
 
-    report: Callable[[str], None] | None = None
+    def __init__(self, path: str, report: Callable[[str], None]) -> None:
+        super().__init__(OsFileSystem(), path)
+        self._report = report
 
     def read(self, handle: str) -> Iterator[bytes]:
         """Yield the chunks of a snapshot and report the progress."""
         total = 0
         for chunk in super().read(handle):
             total += len(chunk)
-            if self.report is not None:
-                self.report(f"loading a snapshot, {total >> 20} MiB so far")
+            self._report(f"loading a snapshot, {total >> 20} MiB so far")
             yield chunk

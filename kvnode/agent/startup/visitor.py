@@ -38,7 +38,7 @@ async def visitor_transport(config: Config) -> AsyncIterator[TcpTransport]:
     )
     security = Security(config)
     transport = TcpTransport(
-        hello, resolve=resolver(config), tls=security.peers, secrets=security.secrets
+        hello, resolve=resolver(config), tls=security.peers, secrets=lambda: security.secrets
     )
     try:
         yield transport

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from functools import partial
 from typing import Final
 
 import structlog
@@ -15,7 +14,7 @@ from kvnode.errors import KvnodeError
 from kvnode.net.addresses import Address
 from kvnode.net.cluster_hosts import ClusterHosts
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import catch_up, wait_for
+from kvnode.replica.futures import catch_up, write_internal
 from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.handover import HANDOVER_ITEMS_MAX, HandOver
 from kvnode.store.encoding.catalog import MEMBER_SERVICE, fold
@@ -80,18 +79,11 @@ class Handover:
             services = await _collect(self._movable_services(view))
             sessions = await _collect(self._own_sessions(view))
         for start in range(0, max(len(services), len(sessions)), HANDOVER_ITEMS_MAX):
-            service_ids, session_ids = [
-                tuple(
-                    [
-                        each
-                        for each in ids[start : start + HANDOVER_ITEMS_MAX]
-                        if fold(each) not in kept
-                    ]
-                )
-                for ids in (services, sessions)
-            ]
-            await self._write(HandOver(self._node, service_ids, session_ids))
-        await self._write(HandOver(self._node, is_last=True))
+            part = slice(start, start + HANDOVER_ITEMS_MAX)
+            service_ids = tuple(each for each in services[part] if fold(each) not in kept)
+            session_ids = tuple(each for each in sessions[part] if fold(each) not in kept)
+            await write_internal(self._replica, HandOver(self._node, service_ids, session_ids))
+        await write_internal(self._replica, HandOver(self._node, is_last=True))
         _LOG.info("registrations_handed_over")
 
     def _movable_services(self, view: View) -> Iterator[str | None]:
@@ -107,9 +99,6 @@ class Handover:
     def _own_sessions(self, view: View) -> Iterator[str | None]:
         for session in view.each_session():
             yield session.session_id if session and session.node == self._node else None
-
-    async def _write(self, command: HandOver) -> None:
-        await wait_for(partial(self._replica.write_internal, command))
 
 
 async def _collect(ids: Iterator[str | None]) -> list[str]:

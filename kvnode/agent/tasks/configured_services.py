@@ -24,7 +24,7 @@ from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, KvnodeError, LevelTooLow
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import catch_up, wait_for
+from kvnode.replica.futures import catch_up, write_internal
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import fold
@@ -151,7 +151,7 @@ class ConfiguredServices:
                     waiting.remove(pending)
                     continue
             try:
-                result = await wait_for(partial(self._replica.write_internal, command))
+                result = await write_internal(self._replica, command)
             except LevelTooLow as error:  # retried after the upgrade; the others need not wait
                 level_error = LevelTooLow(f"{_describe(definition)}: {error}")
                 continue
@@ -173,7 +173,7 @@ class ConfiguredServices:
                 if kind == "service"
                 else Deregister(self._node, check_id=row_id)
             )
-            await wait_for(partial(self._replica.write_internal, removal))
+            await write_internal(self._replica, removal)
             owned.remove((kind, row_id))
             self._configured.discard((kind, row_id))
         await asyncio.to_thread(self._write_configured_ids, owned | _ids_of(waiting))

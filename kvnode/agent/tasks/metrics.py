@@ -1,9 +1,10 @@
-"""Prometheus collectors for the disk, memory, Raft and the peer transport. Values are read at each scrape."""
+"""The metrics of the disk, memory, Raft and the peer transport. Values are read at each scrape."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -11,149 +12,11 @@ from prometheus_client.registry import Collector
 from kvnode.agent.settings import volume_bytes
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.journal import ThreadJournal
+from kvnode.disk.rocks import RocksEngine
 from kvnode.errors import KvnodeError
 from kvnode.http.metrics import histogram_family
 from kvnode.replica.replica import Replica
-from kvnode.space.monitor import DiskSpaceMonitor
 from kvnode.transport.metrics import TransportMetrics
-
-
-class DiskCollector(Collector):
-    """Exports the log's syncs, the size of the data and the volume's free space."""
-
-    def __init__(
-        self,
-        journal: ThreadJournal,
-        data_dir: DataDir,
-        space: DiskSpaceMonitor,
-        store_bytes: Callable[[], int],
-    ) -> None:
-        self._store_bytes = store_bytes
-        self._journal = journal
-        self._data_dir = data_dir
-        self._space = space
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield the current disk metrics."""
-        yield CounterMetricFamily(
-            "kvnode_log_syncs", "Syncs of the Raft log to disk.", value=self._journal.syncs
-        )
-        yield histogram_family(
-            "kvnode_log_sync_duration_seconds",
-            "Time to write a batch to the Raft log and sync it to disk.",
-            self._journal.sync_durations,
-        )
-        yield GaugeMetricFamily(
-            "kvnode_store_size_bytes",
-            "Size of RocksDB's table files and write buffers, including data that awaits compaction.",
-            value=self._store_bytes(),
-        )
-        yield GaugeMetricFamily(
-            "kvnode_log_calls_pending",
-            "Raft log operations that wait for the disk.",
-            value=self._journal.pending(),
-        )
-        yield GaugeMetricFamily(
-            "kvnode_log_spare_missing",
-            "1 while the volume has no space for the log's next segment.",
-            value=float(self._journal.spare_missing),
-        )
-        yield GaugeMetricFamily(
-            "kvnode_volume_full",
-            "1 while the volume is full and the log accepts no entries.",
-            value=float(self._space.is_full),
-        )
-        with suppress(KvnodeError, OSError):  # a failing volume must not fail the scrape
-            free, size = self._data_dir.free_bytes(), volume_bytes(self._data_dir.path)
-            yield GaugeMetricFamily(
-                "kvnode_volume_free_bytes", "Free space on the data volume.", value=free
-            )
-            yield GaugeMetricFamily(
-                "kvnode_volume_size_bytes", "Size of the data volume.", value=size
-            )
-
-
-class RaftCollector(Collector):
-    """Exports commit latency, leader changes, pending and rejected requests, scrubbing and clock skew."""
-
-    def __init__(self, replica: Replica) -> None:
-        self._replica = replica
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield the current Raft metrics."""
-        statistics, pending = (
-            self._replica.dispatch.driver.statistics,
-            self._replica.requests.pending,
-        )
-        yield histogram_family(
-            "kvnode_raft_commit_duration_seconds",
-            "Time from appending a batch of entries to committing it. Observed by the leader.",
-            statistics.commit_durations,
-        )
-        yield CounterMetricFamily(
-            "kvnode_raft_leader_changes",
-            "Elections of a new leader that this node has seen.",
-            value=statistics.leader_changes,
-        )
-        yield CounterMetricFamily(
-            "kvnode_raft_writes_failed",
-            "Accepted writes that failed for a temporary reason, such as a timeout or a lost leader.",
-            value=pending.writes_failed,
-        )
-        yield GaugeMetricFamily(
-            "kvnode_volume_low",
-            "1 while the free space is below the reserve, so that writes other than deletes are rejected.",
-            value=float(bool(self._replica.write_refusal)),
-        )
-        yield GaugeMetricFamily(
-            "kvnode_raft_history_conflict",
-            "1 while this node knows of a second cluster, or of a member with a different history.",
-            value=float(bool(self._replica.history_conflict)),
-        )
-        yield GaugeMetricFamily(
-            "kvnode_raft_requests_pending",
-            "Reads and writes that wait for a leader, a commit or the store.",
-            value=pending.count,
-        )
-        scrubber = self._replica.storage.scrubber
-        yield CounterMetricFamily(
-            "kvnode_scrub_passes",
-            "Background verifications of this node's files that found no corruption.",
-            value=scrubber.passes,
-        )
-        yield CounterMetricFamily(
-            "kvnode_scrub_bytes",
-            "Bytes read by background verification.",
-            value=scrubber.bytes_read,
-        )
-        yield GaugeMetricFamily(
-            "kvnode_scrub_corrupt",
-            "1 if background verification has found a corrupt file.",
-            value=float(bool(scrubber.problem)),
-        )
-        yield GaugeMetricFamily(
-            "kvnode_clock_skew_seconds",
-            "How far this node's clock is ahead of the median of its own and the voters' clocks.",
-            value=self._replica.wall_clock.skew_s,
-        )
-
-
-class MemoryCollector(Collector):
-    """Exports the size of the log and the caches. The rest of the process's memory belongs to Python."""
-
-    def __init__(self, parts: Callable[[], Mapping[str, int]]) -> None:
-        """``parts`` returns the size of each component in bytes."""
-        self._parts = parts
-
-    def collect(self) -> Iterator[Metric]:
-        """Yield the memory gauge."""
-        memory = GaugeMetricFamily(
-            "kvnode_memory_bytes",
-            "Memory used by the retained log, RocksDB and the row cache.",
-            labels=("part",),
-        )
-        yield _filled(memory, self._parts().items())
-
 
 _PER_PEER = (
     ("frames_out", "Frames sent to the peer."),
@@ -179,18 +42,133 @@ _TOTALS = (
 )
 
 
-class TransportCollector(Collector):
-    """Exports the counters of the peer transport."""
+@dataclass(eq=False)
+class NodeCollector(Collector):
+    """Exports the metrics of the components that have no collector of their own."""
 
-    def __init__(self, metrics: TransportMetrics) -> None:
-        self._metrics = metrics
+    replica: Replica
+    journal: ThreadJournal
+    data_dir: DataDir
+    transport: TransportMetrics
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the totals and the per-peer metrics."""
+        """Yield the current metrics."""
+        yield from self._raft()
+        yield from self._disk()
+        yield self._memory()
+        yield from self._peers()
+
+    def _disk(self) -> Iterator[Metric]:
+        """Yield the log's syncs, the size of the data and the volume's free space."""
+        yield CounterMetricFamily(
+            "kvnode_log_syncs", "Syncs of the Raft log to disk.", value=self.journal.syncs
+        )
+        yield histogram_family(
+            "kvnode_log_sync_duration_seconds",
+            "Time to write a batch to the Raft log and sync it to disk.",
+            self.journal.sync_durations,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_store_size_bytes",
+            "Size of RocksDB's table files and write buffers, including data that awaits compaction.",
+            value=engine_of(self.replica).size_bytes(),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_log_calls_pending",
+            "Raft log operations that wait for the disk.",
+            value=self.journal.pending(),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_log_spare_missing",
+            "1 while the volume has no space for the log's next segment.",
+            value=float(self.journal.spare_missing),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_volume_full",
+            "1 while the volume is full and the log accepts no entries.",
+            value=float(self.replica.storage.disk_space.monitor.is_full),
+        )
+        with suppress(KvnodeError, OSError):  # a failing volume must not fail the scrape
+            free, size = self.data_dir.free_bytes(), volume_bytes(self.data_dir.path)
+            yield GaugeMetricFamily(
+                "kvnode_volume_free_bytes", "Free space on the data volume.", value=free
+            )
+            yield GaugeMetricFamily(
+                "kvnode_volume_size_bytes", "Size of the data volume.", value=size
+            )
+
+    def _raft(self) -> Iterator[Metric]:
+        """Yield commit latency, leader changes, pending and rejected requests, scrubbing and clock skew."""
+        statistics = self.replica.dispatch.driver.statistics
+        pending = self.replica.requests.pending
+        yield histogram_family(
+            "kvnode_raft_commit_duration_seconds",
+            "Time from appending a batch of entries to committing it. Observed by the leader.",
+            statistics.commit_durations,
+        )
+        yield CounterMetricFamily(
+            "kvnode_raft_leader_changes",
+            "Elections of a new leader that this node has seen.",
+            value=statistics.leader_changes,
+        )
+        yield CounterMetricFamily(
+            "kvnode_raft_writes_failed",
+            "Accepted writes that failed for a temporary reason, such as a timeout or a lost leader.",
+            value=pending.writes_failed,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_volume_low",
+            "1 while the free space is below the reserve, so that writes other than deletes are rejected.",
+            value=float(bool(self.replica.write_refusal)),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_raft_history_conflict",
+            "1 while this node knows of a second cluster, or of a member with a different history.",
+            value=float(bool(self.replica.history_conflict)),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_raft_requests_pending",
+            "Reads and writes that wait for a leader, a commit or the store.",
+            value=pending.count,
+        )
+        scrubber = self.replica.storage.scrubber
+        yield CounterMetricFamily(
+            "kvnode_scrub_passes",
+            "Background verifications of this node's files that found no corruption.",
+            value=scrubber.passes,
+        )
+        yield CounterMetricFamily(
+            "kvnode_scrub_bytes",
+            "Bytes read by background verification.",
+            value=scrubber.bytes_read,
+        )
+        yield GaugeMetricFamily(
+            "kvnode_scrub_corrupt",
+            "1 if background verification has found a corrupt file.",
+            value=float(bool(scrubber.problem)),
+        )
+        yield GaugeMetricFamily(
+            "kvnode_clock_skew_seconds",
+            "How far this node's clock is ahead of the median of its own and the voters' clocks.",
+            value=self.replica.wall_clock.skew_s,
+        )
+
+    def _memory(self) -> Metric:
+        """Return the size of the log and the caches. The rest of the process's memory belongs to Python."""
+        parts = {"log": self.replica.raft.log.bytes, **engine_of(self.replica).memory()}
+        memory = GaugeMetricFamily(
+            "kvnode_memory_bytes",
+            "Memory used by the retained log, RocksDB and the row cache.",
+            labels=("part",),
+        )
+        return _filled(memory, parts.items())
+
+    def _peers(self) -> Iterator[Metric]:
+        """Yield the totals and the per-peer metrics of the transport."""
         for name, text in _TOTALS:
-            value = float(getattr(self._metrics, name))
+            value = float(getattr(self.transport, name))
             yield CounterMetricFamily(f"kvnode_peers_{name}", text, value=value)
-        peers = sorted(self._metrics.peers.items())
+        peers = sorted(self.transport.peers.items())
         for name, text in _PER_PEER:
             family = CounterMetricFamily(f"kvnode_peer_{name}", text, labels=("peer",))
             yield _filled(family, ((node, getattr(found, name)) for node, found in peers))
@@ -198,6 +176,13 @@ class TransportCollector(Collector):
             "kvnode_peer_rtt_seconds", "Round-trip time of the last ping, or 0.", labels=("peer",)
         )
         yield _filled(rtt, ((node, found.rtt_s) for node, found in peers))
+
+
+def engine_of(replica: Replica) -> RocksEngine:
+    """Return the replica's current storage engine, which a restore replaces."""
+    engine = replica.store.engine
+    assert isinstance(engine, RocksEngine)
+    return engine
 
 
 def _filled(

@@ -12,7 +12,7 @@ from kvnode.process.histogram import quantile
 from kvnode.replica.facade import ReplicaFacade, Status
 
 INTERVAL_S: Final = 3
-_SPAN_S: Final = 15 * 60
+SAMPLES_MAX: Final = 15 * 60 // INTERVAL_S
 
 
 class _Reading(NamedTuple):
@@ -21,25 +21,20 @@ class _Reading(NamedTuple):
     status: Status
 
 
-class RecentActivity:
-    """Samples the node's counters.
+async def sample_activity(
+    samples: deque[dict[str, Any]], replica: ReplicaFacade, requests: RequestCounters
+) -> None:
+    """Append a sample of the node's counters every ``INTERVAL_S`` until cancelled.
 
-    Attributes:
-        samples: Oldest first. Each has its Unix ``time``, and the values of each graph by series name.
+    Each sample has its Unix ``time``, and the values of each graph by series name.
     """
-
-    def __init__(self) -> None:
-        self.samples: deque[dict[str, Any]] = deque(maxlen=_SPAN_S // INTERVAL_S)
-
-    async def run(self, replica: ReplicaFacade, requests: RequestCounters) -> None:
-        """Take a sample every ``INTERVAL_S`` until cancelled."""
-        clock = asyncio.get_running_loop().time
-        before = _Reading(clock(), requests.client_traffic(), replica.status())
-        while True:
-            await asyncio.sleep(INTERVAL_S)
-            after = _Reading(clock(), requests.client_traffic(), replica.status())
-            self.samples.append(_sample(before, after))
-            before = after
+    clock = asyncio.get_running_loop().time
+    before = _Reading(clock(), requests.client_traffic(), replica.status())
+    while True:
+        await asyncio.sleep(INTERVAL_S)
+        after = _Reading(clock(), requests.client_traffic(), replica.status())
+        samples.append(_sample(before, after))
+        before = after
 
 
 def _sample(before: _Reading, after: _Reading) -> dict[str, Any]:

@@ -11,7 +11,6 @@ import asyncio
 import zlib
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,7 +24,7 @@ from kvnode.disk.files import OsFileSystem
 from kvnode.errors import BadRequest, CorruptLog, KvnodeError
 from kvnode.replica import codec
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import catch_up, wait_for
+from kvnode.replica.futures import catch_up, write_internal
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import (
@@ -108,10 +107,8 @@ class SavedRegistrations:
             with suppress(KvnodeError):  # the log reports a full or failed volume
                 with closing(self._replica.store.view()) as view:
                     catalog = view.catalog()
-                    index, created = (
-                        catalog.index(SERVICE_INDEX, CHECK_INDEX),
-                        self._create_index(catalog),
-                    )
+                    index = catalog.index(SERVICE_INDEX, CHECK_INDEX)
+                    created = self._create_index(catalog)
                     if index == self._index or not created:
                         return
                     latest = _Saved(status.node_id, created, await self._encode(catalog))
@@ -167,9 +164,8 @@ class SavedRegistrations:
             if self._is_superseded(command):
                 continue
             try:
-                result = await wait_for(partial(self._replica.write_internal, command))
-                is_refused = isinstance(result.value, Refused)
-                problem = result.value.key.decode("utf-8", "replace") if is_refused else ""
+                value = (await write_internal(self._replica, command)).value
+                problem = value.key.decode("utf-8", "replace") if isinstance(value, Refused) else ""
             except BadRequest as error:
                 problem = str(error)
             if problem:

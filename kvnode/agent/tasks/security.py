@@ -53,8 +53,6 @@ class Security(Collector):
         self._log_limiter = LogLimiter(60.0, total_per_interval=5)
         self.http_refused = 0
         """The number of failed handshakes on the HTTP port."""
-        self.on_secrets: Callable[[PeerSecrets], None] = lambda _: None
-        """Called with the new secrets after a reload."""
         self._certificate: Reloader[Contexts] | None = None
         if config.tls_cert_file:
             files = tls_files(config)
@@ -109,7 +107,6 @@ class Security(Collector):
                 self._warn_after = float("-inf")
                 self._log_certificate("certificate_reloaded")
             if await asyncio.to_thread(self._secrets.refresh, again=again):
-                self.on_secrets(self._secrets.value)
                 _LOG.info("peer_secret_reloaded", accepted=len(self._secrets.value.accepted))
         self._warn()
 
@@ -167,7 +164,9 @@ class Security(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the TLS metrics. A node without a certificate or a secret file has none."""
         certificate = self._certificate
+        watched: list[tuple[str, Reloader[Contexts] | Reloader[PeerSecrets]]] = []
         if certificate is not None:
+            watched.append(("certificate", certificate))
             now, leaf = self._clock(), certificate.value.leaf
             yield GaugeMetricFamily(
                 "kvnode_tls_certificate_expiry_seconds",
@@ -185,9 +184,6 @@ class Security(Collector):
                 "HTTP connections that failed the TLS handshake or did not use TLS.",
                 value=self.http_refused,
             )
-        watched: list[tuple[str, Reloader[Contexts] | Reloader[PeerSecrets]]] = []
-        if certificate is not None:
-            watched.append(("certificate", certificate))
         if self._config.peer_secret_file:
             watched.append(("peer_secret", self._secrets))
         reloads = CounterMetricFamily(

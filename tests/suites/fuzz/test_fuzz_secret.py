@@ -73,7 +73,7 @@ class Watcher:
     def __init__(self, secrets: PeerSecrets) -> None:
         self.hello = OURS
         self.settings = TransportSettings()
-        self.secrets = secrets
+        self.secrets = lambda: secrets
         self.reports = Reports(lambda: 0.0)
         self.through: list[str] = []
 
