@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
@@ -15,7 +14,7 @@ from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 
-Values = Sequence[str] | None
+Values = list[str] | None
 _IDENTIFIED_BY: Final = {"ServiceIdentities": "ServiceName"}
 
 
@@ -24,14 +23,10 @@ def repeatable(name: str, metavar: str, text: str) -> Any:
     return typer.Option(name, metavar=metavar, help=f"{text}; repeatable.")
 
 
-PolicyIds = Annotated[list[str] | None, repeatable("--policy-id", "ID", "Policy to link")]
-PolicyNames = Annotated[list[str] | None, repeatable("--policy-name", "NAME", "Policy to link")]
-RoleIds = Annotated[list[str] | None, repeatable("--role-id", "ID", "Role to link")]
-RoleNames = Annotated[list[str] | None, repeatable("--role-name", "NAME", "Role to link")]
-Services = Annotated[
-    list[str] | None, repeatable("--service-identity", "NAME[:DC,…]", "Service identity")
-]
-Nodes = Annotated[list[str] | None, repeatable("--node-identity", "NAME:DC", "Node identity")]
+PolicyIds = Annotated[Values, repeatable("--policy-id", "ID", "Policy to link")]
+PolicyNames = Annotated[Values, repeatable("--policy-name", "NAME", "Policy to link")]
+Services = Annotated[Values, repeatable("--service-identity", "NAME[:DC,…]", "Service identity")]
+Nodes = Annotated[Values, repeatable("--node-identity", "NAME:DC", "Node identity")]
 Template = Annotated[
     str,
     typer.Option(
@@ -61,33 +56,48 @@ AppendTemplateFile = Annotated[
         help="File with templated policies to add.",
     ),
 ]
-Variables = Annotated[
-    list[str] | None, repeatable("--var", "KEY:VALUE", "Variable of the templated policy")
-]
+Variables = Annotated[Values, repeatable("--var", "KEY:VALUE", "Variable of the templated policy")]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Grants:
-    """The values of the options."""
+    """The options that link policies, roles and identities."""
 
-    policy_ids: Values = None
-    policy_names: Values = None
-    services: Values = None
-    nodes: Values = None
-    templates: Sequence[Item] = ()
-    role_ids: Values = None
-    role_names: Values = None
+    policy_names: PolicyNames = None
+    policy_ids: PolicyIds = None
+    role_names: Annotated[Values, repeatable("--role-name", "NAME", "Role to link")] = None
+    role_ids: Annotated[Values, repeatable("--role-id", "ID", "Role to link")] = None
+    services: Services = None
+    nodes: Nodes = None
 
-    async def fields(self, kv: KvnodeClient) -> dict[str, list[Item]]:
+    async def fields(self, kv: KvnodeClient, templated: list[Item]) -> dict[str, list[Item]]:
         """Return the API's fields for the options that were given. Links are resolved to IDs."""
         fields = {
             "Policies": await _links(kv, "policy", self.policy_ids, self.policy_names),
             "Roles": await _links(kv, "role", self.role_ids, self.role_names),
             "ServiceIdentities": [_service(text) for text in self.services or ()],
             "NodeIdentities": [_node(text) for text in self.nodes or ()],
-            "TemplatedPolicies": list(self.templates),
+            "TemplatedPolicies": templated,
         }
         return {name: links for name, links in fields.items() if links}
+
+
+@dataclass(frozen=True)
+class AddedGrants(Grants):
+    """The options that add links to a token."""
+
+    policy_names: Annotated[Values, repeatable("--append-policy-name", "NAME", "Policy to add")] = (
+        None
+    )
+    policy_ids: Annotated[Values, repeatable("--append-policy-id", "ID", "Policy to add")] = None
+    role_names: Annotated[Values, repeatable("--append-role-name", "NAME", "Role to add")] = None
+    role_ids: Annotated[Values, repeatable("--append-role-id", "ID", "Role to add")] = None
+    services: Annotated[
+        Values, repeatable("--append-service-identity", "NAME[:DC,…]", "Service identity to add")
+    ] = None
+    nodes: Annotated[
+        Values, repeatable("--append-node-identity", "NAME:DC", "Node identity to add")
+    ] = None
 
 
 def appended(current: Item, added: dict[str, list[Item]]) -> Item:

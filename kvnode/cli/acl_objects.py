@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated, Final
 
@@ -36,13 +37,29 @@ class Format(StrEnum):
 FormatOption = Annotated[
     Format, typer.Option("--output", "--format", "-o", case_sensitive=False, help="Output format.")
 ]
-Meta = Annotated[bool, typer.Option("--meta", help="Also print the hash and the indexes.")]
 Id = Annotated[str, typer.Option("--id", metavar="ID", help="ID, or a unique prefix of it.")]
 Name = Annotated[str, typer.Option("--name", metavar="NAME", help="Unique name of the object.")]
 Description = Annotated[
     str | None, typer.Option("--description", help="Free text that describes the object.")
 ]
 NoMerge = Annotated[bool, typer.Option("--no-merge", help="Clear the fields that are not given.")]
+
+
+@dataclass(frozen=True)
+class Display:
+    """The options that decide how objects are printed."""
+
+    meta: Annotated[bool, typer.Option("--meta", help="Also print the hash and the indexes.")] = (
+        False
+    )
+    output: FormatOption = Format.text
+
+    def show(self, kind: AclKind, item: Item) -> None:
+        """Print one object."""
+        if self.output is Format.json:
+            emit_json(item)
+        else:
+            emit_text(format_object(kind, item, meta=self.meta))
 
 
 def id_of(kind: AclKind, item: Item) -> str:
@@ -82,23 +99,13 @@ async def find(kv: KvnodeClient, kind: AclKind, object_id: str = "", name: str =
     return found
 
 
-def show(kind: AclKind, item: Item, output: Format, *, meta: bool) -> None:
-    """Print one object."""
-    if output is Format.json:
-        emit_json(item)
-    else:
-        emit_text(format_object(kind, item, meta=meta))
-
-
-def show_list(
-    cluster: Cluster, kind: AclKind, output: Format, *, meta: bool, **filters: str
-) -> None:
+def show_list(cluster: Cluster, kind: AclKind, display: Display, **filters: str) -> None:
     """Print all objects of a kind."""
     items = cluster.call(lambda kv: kv.acl_list(kind, **filters))
-    if output is Format.json:
+    if display.output is Format.json:
         emit_json(items)
     elif items:
-        emit_text(format_list(kind, items, meta=meta))
+        emit_text(format_list(kind, items, meta=display.meta))
 
 
 def update(

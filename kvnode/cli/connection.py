@@ -2,6 +2,7 @@
 
 A command with a parameter ``cluster: Cluster`` gets ``--http-addr``, ``--timeout`` and the TLS and ACL
 options in its place. The options and environment variables have the same meaning as in Consul's CLI.
+A parameter of such a command whose type is another dataclass stands for one option per field.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
 from typing import Annotated, Any, TypeVar, get_type_hints
 
 import typer
@@ -243,11 +244,10 @@ def add_cluster_options(app: typer.Typer) -> None:
 
 def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Replace a command's ``cluster`` parameter with the options. Its own options take precedence."""
-    own = inspect.signature(function).parameters
-    if "cluster" not in own:
+    if "cluster" not in inspect.signature(function).parameters:
         return function
-    hints = get_type_hints(function, include_extras=True)
-    parameters = [p.replace(annotation=hints[n]) for n, p in own.items() if n != "cluster"]
+    own = {p.name: p for p in _parameters(function) if p.name != "cluster"}
+    parameters = [option for parameter in own.values() for option in _expanded(parameter)]
     parameters += [
         inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default, annotation=hint)
         for name, (hint, default) in CONNECTION_OPTIONS.items()
@@ -261,9 +261,30 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
         cluster = Cluster.from_environment(_environment(given["context"]), given["timeout"])
         if "datacenter" not in own:
             cluster.require_datacenter(given["datacenter"])
-        return function(cluster, **{name: given[name] for name in own if name != "cluster"})
+        return function(cluster, **{name: _value(p, given) for name, p in own.items()})
 
     command.__name__, command.__doc__ = function.__name__, function.__doc__
     command.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
     command.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     return command
+
+
+def _parameters(function: Any) -> list[inspect.Parameter]:
+    """Return the parameters of a function or a dataclass, with evaluated annotations."""
+    hints = get_type_hints(function, include_extras=True)
+    own = inspect.signature(function).parameters.values()
+    return [p.replace(annotation=hints[p.name], kind=p.KEYWORD_ONLY) for p in own]
+
+
+def _expanded(parameter: inspect.Parameter) -> list[inspect.Parameter]:
+    """Return the options that a dataclass stands for, or any other parameter itself."""
+    if not is_dataclass(parameter.annotation):
+        return [parameter]
+    fields = _parameters(parameter.annotation)
+    return [field.replace(name=f"{parameter.name}_{field.name}") for field in fields]
+
+
+def _value(parameter: inspect.Parameter, given: dict[str, Any]) -> Any:
+    values = [given[option.name] for option in _expanded(parameter)]
+    group: Any = parameter.annotation
+    return group(*values) if is_dataclass(parameter.annotation) else values[0]

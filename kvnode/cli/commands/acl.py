@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.acl_objects import Format, FormatOption, show
+from kvnode.cli.acl_objects import Display, Format, FormatOption
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message
@@ -42,7 +42,7 @@ def bootstrap(
             f"{error}; a management token exists. If it is lost, write the reset index to the file "
             "acl-bootstrap-reset in this node's data directory, and try again"
         )
-    show("token", reply.json(), output, meta=False)
+    Display(output=output).show("token", reply.json())
 
 
 @app.command("set-agent-token")

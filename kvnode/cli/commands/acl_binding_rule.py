@@ -8,7 +8,7 @@ import typer
 
 from kvnode.cli import acl_objects as objects
 from kvnode.cli.acl_grants import repeatable
-from kvnode.cli.acl_objects import Description, Format, FormatOption, Id, Meta, NoMerge
+from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Id, NoMerge
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import key_values
@@ -36,14 +36,14 @@ Selector = Annotated[
 @app.command("create")
 def create(
     cluster: Cluster,
+    *,
     method: Method,
     bind_name: BindName,
     bind_type: BindType = "service",
     bind_vars: BindVars = None,
     selector: Selector = None,
     description: Description = None,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Create a binding rule.
 
@@ -53,22 +53,19 @@ def create(
         AuthMethod=method, BindType=bind_type, BindName=bind_name, Selector=selector,
         BindVars=key_values("--bind-vars", bind_vars) or None, Description=description,
     )  # fmt: skip
-    created = cluster.call(lambda kv: kv.acl_create("binding-rule", fields))
-    objects.show("binding-rule", created, output, meta=meta)
+    display.show("binding-rule", cluster.call(lambda kv: kv.acl_create("binding-rule", fields)))
 
 
 @app.command("read")
-def read(
-    cluster: Cluster, rule_id: Id, meta: Meta = False, output: FormatOption = Format.text
-) -> None:
+def read(cluster: Cluster, rule_id: Id, display: Display) -> None:
     """Print a binding rule."""
-    found = cluster.call(lambda kv: objects.find(kv, "binding-rule", rule_id))
-    objects.show("binding-rule", found, output, meta=meta)
+    display.show("binding-rule", cluster.call(lambda kv: objects.find(kv, "binding-rule", rule_id)))
 
 
 @app.command("update")
 def update(
     cluster: Cluster,
+    *,
     rule_id: Id,
     bind_name: BindName = "",
     bind_type: BindType = "",
@@ -76,8 +73,7 @@ def update(
     selector: Selector = None,
     description: Description = None,
     no_merge: NoMerge = False,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Change a binding rule."""
     fields = objects.given(
@@ -90,8 +86,7 @@ def update(
             {"AuthMethod": old["AuthMethod"], "BindType": "service"} if no_merge else old
         ) | fields
 
-    updated = objects.update(cluster, "binding-rule", rule_id, "", change)
-    objects.show("binding-rule", updated, output, meta=meta)
+    display.show("binding-rule", objects.update(cluster, "binding-rule", rule_id, "", change))
 
 
 @app.command("delete")
@@ -101,9 +96,7 @@ def delete(cluster: Cluster, rule_id: Id, output: FormatOption = Format.text) ->
 
 
 @app.command("list")
-def list_(
-    cluster: Cluster, method: Method = "", meta: Meta = False, output: FormatOption = Format.text
-) -> None:
+def list_(cluster: Cluster, *, method: Method = "", display: Display) -> None:
     """List the binding rules, optionally of one auth method."""
     filters = {"authmethod": method} if method else {}
-    objects.show_list(cluster, "binding-rule", output, meta=meta, **filters)
+    objects.show_list(cluster, "binding-rule", display, **filters)

@@ -2,91 +2,78 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Annotated
 
 import typer
 
 from kvnode.cli import acl_objects as objects
 from kvnode.cli.acl_grants import repeatable
-from kvnode.cli.acl_objects import Description, Format, FormatOption, Id, Meta, Name, NoMerge
+from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
 
 app = typer.Typer(help="Manage policies, which contain rules.", no_args_is_help=True)
 
-Rules = Annotated[
-    str | None,
-    typer.Option("--rules", help="Rules in HCL or JSON; - reads stdin and @FILE reads a file."),
-]
-Datacenters = Annotated[
-    list[str] | None,
-    repeatable("--valid-datacenter", "NAME", "Datacenter in which the policy applies"),
-]
 
+@dataclass(frozen=True)
+class _Options:
+    """The options that ``create`` and ``update`` share."""
 
-def _fields(
-    name: str, description: str | None, rules: str | None, datacenters: list[str] | None
-) -> Item:
-    return objects.given(
-        Name=name or None,
-        Description=description,
-        Rules=rules and argument_text(rules),
-        Datacenters=datacenters or None,
-    )
+    description: Description = None
+    rules: Annotated[
+        str | None,
+        typer.Option("--rules", help="Rules in HCL or JSON; - reads stdin and @FILE reads a file."),
+    ] = None
+    datacenters: Annotated[
+        list[str] | None,
+        repeatable("--valid-datacenter", "NAME", "Datacenter in which the policy applies"),
+    ] = None
+
+    def fields(self, name: str) -> Item:
+        """Return the API's fields for the options that were given."""
+        return objects.given(
+            Name=name or None,
+            Description=self.description,
+            Rules=self.rules and argument_text(self.rules),
+            Datacenters=self.datacenters or None,
+        )
 
 
 @app.command("create")
-def create(
-    cluster: Cluster,
-    name: Name,
-    description: Description = None,
-    rules: Rules = None,
-    datacenters: Datacenters = None,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
-) -> None:
+def create(cluster: Cluster, name: Name, options: _Options, display: Display) -> None:
     """Create a policy.
 
     Examples: kvnode acl policy create --name shop --rules 'key_prefix "shop/" { policy = "write" }' ·
     kvnode acl policy create --name shop --rules @shop.hcl
     """
-    fields = _fields(name, description, rules, datacenters)
-    created = cluster.call(lambda kv: kv.acl_create("policy", fields))
-    objects.show("policy", created, output, meta=meta)
+    fields = options.fields(name)
+    display.show("policy", cluster.call(lambda kv: kv.acl_create("policy", fields)))
 
 
 @app.command("read")
-def read(
-    cluster: Cluster,
-    policy_id: Id = "",
-    name: Name = "",
-    meta: Meta = False,
-    output: FormatOption = Format.text,
-) -> None:
+def read(cluster: Cluster, *, policy_id: Id = "", name: Name = "", display: Display) -> None:
     """Print a policy with its rules."""
-    found = cluster.call(lambda kv: objects.find(kv, "policy", policy_id, name))
-    objects.show("policy", found, output, meta=meta)
+    display.show("policy", cluster.call(lambda kv: objects.find(kv, "policy", policy_id, name)))
 
 
 @app.command("update")
 def update(
     cluster: Cluster,
+    *,
     policy_id: Id = "",
     name: Name = "",
-    description: Description = None,
-    rules: Rules = None,
-    datacenters: Datacenters = None,
+    options: _Options,
     no_merge: NoMerge = False,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Change a policy. With --id, --name renames it."""
-    fields = _fields(name, description, rules, datacenters)
+    fields = options.fields(name)
     updated = objects.update(
         cluster, "policy", policy_id, name, lambda _, old: fields if no_merge else old | fields
     )
-    objects.show("policy", updated, output, meta=meta)
+    display.show("policy", updated)
 
 
 @app.command("delete")
@@ -98,6 +85,6 @@ def delete(
 
 
 @app.command("list")
-def list_(cluster: Cluster, meta: Meta = False, output: FormatOption = Format.text) -> None:
+def list_(cluster: Cluster, display: Display) -> None:
     """List the policies, without their rules."""
-    objects.show_list(cluster, "policy", output, meta=meta)
+    objects.show_list(cluster, "policy", display)

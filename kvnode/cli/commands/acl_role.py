@@ -6,7 +6,7 @@ import typer
 
 from kvnode.cli import acl_grants as grants
 from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_objects import Description, Format, FormatOption, Id, Meta, Name, NoMerge
+from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.client import KvnodeClient
@@ -17,6 +17,7 @@ app = typer.Typer(help="Manage roles, which are named sets of policies.", no_arg
 @app.command("create")
 def create(
     cluster: Cluster,
+    *,
     name: Name,
     description: Description = None,
     policy_names: grants.PolicyNames = None,
@@ -26,8 +27,7 @@ def create(
     template: grants.Template = "",
     variables: grants.Variables = None,
     template_file: grants.TemplateFile = "",
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Create a role.
 
@@ -35,31 +35,25 @@ def create(
     """
     grants.require_template(variables, template)
     templates = grants.templates(template, template_file, variables)
-    links = grants.Grants(policy_ids, policy_names, services, nodes, templates)
+    links = grants.Grants(policy_names, policy_ids, services=services, nodes=nodes)
 
     async def run(kv: KvnodeClient) -> Item:
-        fields = objects.given(Name=name, Description=description) | await links.fields(kv)
-        return await kv.acl_create("role", fields)
+        fields = objects.given(Name=name, Description=description)
+        return await kv.acl_create("role", fields | await links.fields(kv, templates))
 
-    objects.show("role", cluster.call(run), output, meta=meta)
+    display.show("role", cluster.call(run))
 
 
 @app.command("read")
-def read(
-    cluster: Cluster,
-    role_id: Id = "",
-    name: Name = "",
-    meta: Meta = False,
-    output: FormatOption = Format.text,
-) -> None:
+def read(cluster: Cluster, *, role_id: Id = "", name: Name = "", display: Display) -> None:
     """Print a role."""
-    found = cluster.call(lambda kv: objects.find(kv, "role", role_id, name))
-    objects.show("role", found, output, meta=meta)
+    display.show("role", cluster.call(lambda kv: objects.find(kv, "role", role_id, name)))
 
 
 @app.command("update")
 def update(
     cluster: Cluster,
+    *,
     role_id: Id = "",
     name: Name = "",
     description: Description = None,
@@ -73,8 +67,7 @@ def update(
     template_file: grants.TemplateFile = "",
     append_template_file: grants.AppendTemplateFile = "",
     no_merge: NoMerge = False,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Change a role. Policies and identities are added to its current ones, unless --no-merge is given.
 
@@ -83,15 +76,15 @@ def update(
     grants.require_template(variables, template, append_template)
     replacing = grants.templates(template, template_file, variables)
     adding = grants.templates(append_template, append_template_file, variables)
-    links = grants.Grants(policy_ids, policy_names, services, nodes, adding)
+    links = grants.Grants(policy_names, policy_ids, services=services, nodes=nodes)
     fields = objects.given(
         Name=name or None, Description=description, TemplatedPolicies=replacing or None
     )
 
     async def change(kv: KvnodeClient, old: Item) -> Item:
-        return grants.appended(fields if no_merge else old | fields, await links.fields(kv))
+        return grants.appended(fields if no_merge else old | fields, await links.fields(kv, adding))
 
-    objects.show("role", objects.update(cluster, "role", role_id, name, change), output, meta=meta)
+    display.show("role", objects.update(cluster, "role", role_id, name, change))
 
 
 @app.command("delete")
@@ -103,6 +96,6 @@ def delete(
 
 
 @app.command("list")
-def list_(cluster: Cluster, meta: Meta = False, output: FormatOption = Format.text) -> None:
+def list_(cluster: Cluster, display: Display) -> None:
     """List the roles."""
-    objects.show_list(cluster, "role", output, meta=meta)
+    objects.show_list(cluster, "role", display)

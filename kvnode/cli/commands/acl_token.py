@@ -8,8 +8,7 @@ import typer
 
 from kvnode.cli import acl_grants as grants
 from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_grants import repeatable
-from kvnode.cli.acl_objects import Description, Format, FormatOption, Meta
+from kvnode.cli.acl_objects import Description, Display, Format, FormatOption
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option, go_duration
@@ -27,19 +26,14 @@ Accessor = Annotated[
         help="AccessorID, a unique prefix of it, or anonymous.",
     ),
 ]
-_Many = list[str] | None
 
 
 @app.command("create")
 def create(
     cluster: Cluster,
+    *,
     description: Description = None,
-    policy_names: grants.PolicyNames = None,
-    policy_ids: grants.PolicyIds = None,
-    role_names: grants.RoleNames = None,
-    role_ids: grants.RoleIds = None,
-    services: grants.Services = None,
-    nodes: grants.Nodes = None,
+    links: grants.Grants,
     template: grants.Template = "",
     variables: grants.Variables = None,
     template_file: grants.TemplateFile = "",
@@ -53,8 +47,7 @@ def create(
         str, typer.Option(metavar="UUID", help="SecretID. Default: a random one.")
     ] = "",
     local: Annotated[bool, typer.Option("--local", help="Mark the token as local.")] = False,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Create a token. Its SecretID is printed now and cannot be read later.
 
@@ -63,9 +56,6 @@ def create(
     """
     grants.require_template(variables, template)
     templates = grants.templates(template, template_file, variables)
-    links = grants.Grants(
-        policy_ids, policy_names, services, nodes, templates, role_ids, role_names
-    )
     fields = objects.given(
         AccessorID=accessor or None,
         SecretID=secret or None,
@@ -75,7 +65,7 @@ def create(
     )
 
     async def run(kv: KvnodeClient) -> Item:
-        granted = await links.fields(kv)
+        granted = await links.fields(kv, templates)
         if not granted:
             fail(
                 "a token needs a permission: pass --policy-name, --role-name, --service-identity, "
@@ -84,19 +74,19 @@ def create(
             )
         return await kv.acl_create("token", fields | granted)
 
-    objects.show("token", cluster.call(run), output, meta=meta)
+    display.show("token", cluster.call(run))
 
 
 @app.command("read")
 def read(
     cluster: Cluster,
+    *,
     accessor: Accessor = "",
     own: Annotated[bool, typer.Option("--self", help="Read the token of this command.")] = False,
     expanded: Annotated[
         bool, typer.Option("--expanded", help="Also print its roles and policies. Needs acl:read.")
     ] = False,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Print a token. The secret is shown only with --self.
 
@@ -111,44 +101,25 @@ def read(
         return dict(reply.json()) | token
 
     found = cluster.call(run)
-    objects.show("token", found, output, meta=meta)
-    if output is not Format.json:
+    display.show("token", found)
+    if display.output is not Format.json:
         for role in found.get("ExpandedRoles") or ():
-            objects.show("role", role, output, meta=meta)
+            display.show("role", role)
         for policy in found.get("ExpandedPolicies") or ():
-            objects.show("policy", policy, output, meta=meta)
+            display.show("policy", policy)
 
 
 @app.command("update")
 def update(
     cluster: Cluster,
+    *,
     accessor: Accessor = "",
     description: Description = None,
-    policy_names: grants.PolicyNames = None,
-    policy_ids: grants.PolicyIds = None,
-    role_names: grants.RoleNames = None,
-    role_ids: grants.RoleIds = None,
-    services: grants.Services = None,
-    nodes: grants.Nodes = None,
+    replacing: grants.Grants,
     template: grants.Template = "",
     variables: grants.Variables = None,
     template_file: grants.TemplateFile = "",
-    more_policy_names: Annotated[
-        _Many, repeatable("--append-policy-name", "NAME", "Policy to add")
-    ] = None,
-    more_policy_ids: Annotated[
-        _Many, repeatable("--append-policy-id", "ID", "Policy to add")
-    ] = None,
-    more_role_names: Annotated[
-        _Many, repeatable("--append-role-name", "NAME", "Role to add")
-    ] = None,
-    more_role_ids: Annotated[_Many, repeatable("--append-role-id", "ID", "Role to add")] = None,
-    more_services: Annotated[
-        _Many, repeatable("--append-service-identity", "NAME[:DC,…]", "Service identity to add")
-    ] = None,
-    more_nodes: Annotated[
-        _Many, repeatable("--append-node-identity", "NAME:DC", "Node identity to add")
-    ] = None,
+    adding: grants.AddedGrants,
     more_template: grants.AppendTemplate = "",
     more_template_file: grants.AppendTemplateFile = "",
     # Consul's deprecated spellings of the --append options.
@@ -158,8 +129,7 @@ def update(
         bool, typer.Option("--merge-service-identities", hidden=True)
     ] = False,
     merge_nodes: Annotated[bool, typer.Option("--merge-node-identities", hidden=True)] = False,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    display: Display,
 ) -> None:
     """Change a token. --policy-name and similar options replace the links of their kind.
 
@@ -167,13 +137,7 @@ def update(
     """
     grants.require_template(variables, template, more_template)
     templates = grants.templates(template, template_file, variables)
-    replacing = grants.Grants(
-        policy_ids, policy_names, services, nodes, templates, role_ids, role_names
-    )
-    adding = grants.Grants(
-        more_policy_ids, more_policy_names, more_services, more_nodes,
-        grants.templates(more_template, more_template_file, variables), more_role_ids, more_role_names,
-    )  # fmt: skip
+    more_templates = grants.templates(more_template, more_template_file, variables)
     is_merged = {
         "Policies": merge_policies,
         "Roles": merge_roles,
@@ -182,22 +146,18 @@ def update(
     }
 
     async def change(kv: KvnodeClient, old: Item) -> Item:
-        links = await replacing.fields(kv)
+        links = await replacing.fields(kv, templates)
         retained = {name: old[name] for name in old if name not in links or is_merged.get(name)}
         del retained["SecretID"]
         token = grants.appended(retained | objects.given(Description=description), links)
-        return grants.appended(token, await adding.fields(kv))
+        return grants.appended(token, await adding.fields(kv, more_templates))
 
-    objects.show("token", objects.update(cluster, "token", accessor, "", change), output, meta=meta)
+    display.show("token", objects.update(cluster, "token", accessor, "", change))
 
 
 @app.command("clone")
 def clone(
-    cluster: Cluster,
-    accessor: Accessor = "",
-    description: Description = None,
-    meta: Meta = False,
-    output: FormatOption = Format.text,
+    cluster: Cluster, *, accessor: Accessor = "", description: Description = None, display: Display
 ) -> None:
     """Create a token with the permissions of another one."""
 
@@ -205,7 +165,7 @@ def clone(
         original = await objects.find(kv, "token", accessor)
         return await kv.acl_clone_token(original["AccessorID"], description=description or "")
 
-    objects.show("token", cluster.call(run), output, meta=meta)
+    display.show("token", cluster.call(run))
 
 
 @app.command("delete")
@@ -215,6 +175,6 @@ def delete(cluster: Cluster, accessor: Accessor = "", output: FormatOption = For
 
 
 @app.command("list")
-def list_(cluster: Cluster, meta: Meta = False, output: FormatOption = Format.text) -> None:
+def list_(cluster: Cluster, display: Display) -> None:
     """List the tokens, without their secrets."""
-    objects.show_list(cluster, "token", output, meta=meta)
+    objects.show_list(cluster, "token", display)
