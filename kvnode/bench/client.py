@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable
 from random import Random
+from time import monotonic
 from typing import Final, NamedTuple, assert_never
 from urllib.parse import quote
 
@@ -39,14 +39,7 @@ class BenchClient:
     """
 
     def __init__(
-        self,
-        number: int,
-        plan: BenchPlan,
-        *,
-        results: Results,
-        keys: KeyTracker,
-        fixtures: Fixtures,
-        clock: Callable[[], float],
+        self, number: int, plan: BenchPlan, results: Results, keys: KeyTracker, fixtures: Fixtures
     ) -> None:
         """Create the client without connecting."""
         self.number = number
@@ -56,7 +49,6 @@ class BenchClient:
         self._watcher = BenchConnection(plan, results, number + 1)
         self._keys = keys
         self._fixtures = fixtures
-        self._clock = clock
 
     def close(self) -> None:
         """Close the connections."""
@@ -135,14 +127,14 @@ class BenchClient:
 
     async def _watch(self, key: int) -> Reply:
         """Put a value while a blocking query waits for it."""
-        began, watcher, path = self._clock(), self._watcher, self._path(key) + "?raw"
+        began, watcher, path = monotonic(), self._watcher, self._path(key) + "?raw"
         if not await watcher.is_open():
             return Reply(NO_RESPONSE, RequestOutcome.REFUSED)
         seen = _classify_read(await watcher.request("GET", path))
         if seen.outcome is not _ANSWERED:
             return Reply(seen.response, RequestOutcome.REFUSED)  # nothing was written
         pending = watcher.request("GET", f"{path}&index={seen.response.consul_index}")
-        setup_s = self._clock() - began
+        setup_s = monotonic() - began
         put, value = self._keys.next_value()
         written = await self._put(key, put, value)
         if written.outcome is not _ANSWERED:

@@ -24,22 +24,11 @@ class LostWrite(NamedTuple):
     """A description of the value that was found."""
 
 
-class _Key:
-    """The permitted values of one key. Only one connection writes it, one request at a time."""
-
-    __slots__ = ("acknowledged", "maybe")
-
-    def __init__(self) -> None:
-        self.acknowledged = 0
-        """The number of the last acknowledged put, or 0 if there is none or the key was deleted since."""
-        self.maybe: set[int] = set()
-        """Writes with an unknown outcome (0 is a delete). They are never removed, because one may apply
-        late.
-        """
-
-
 class KeyTracker:
-    """The keys of a benchmark. Every put has a unique number, which is part of its value."""
+    """The keys of a benchmark. Every put has a unique number, which is part of its value.
+
+    Only one connection writes a key, one request at a time.
+    """
 
     def __init__(self, plan: BenchPlan) -> None:
         """Generate the names of the keys."""
@@ -47,7 +36,10 @@ class KeyTracker:
         self.run_id = f"{random.Random(plan.seed or None).getrandbits(32):08x}"
         self.puts = 0
         self._value_bytes = plan.value_bytes
-        self._keys = [_Key() for _ in range(plan.keys)]
+        self._acknowledged = [0] * plan.keys
+        """The number of each key's last acknowledged put, or 0 if there is none or it was deleted since."""
+        self._maybe: set[tuple[int, int]] = set()
+        """The key and put number of each write with an unknown outcome. It stays, as it may apply late."""
 
     def next_value(self) -> tuple[int, bytes]:
         """Return a new put number, and a value that contains it."""
@@ -64,13 +56,12 @@ class KeyTracker:
             outcome: The outcome of the request.
         """
         if outcome is RequestOutcome.ANSWERED:
-            self._keys[key].acknowledged = put
+            self._acknowledged[key] = put
         elif outcome is RequestOutcome.UNKNOWN:
-            self._keys[key].maybe.add(put)
+            self._maybe.add((key, put))
 
     def check(self, key: int, value: bytes | None) -> LostWrite | None:
         """Return ``LostWrite`` if a key's stored value (None if it is missing) is not a permitted one."""
-        state = self._keys[key]
         run_id, _, rest = (value or b"").partition(b"-")
         digits = rest.partition(b"-")[0]
         if value is None:
@@ -79,6 +70,6 @@ class KeyTracker:
             put, found = int(digits), f"write {int(digits)}"
         else:
             put, found = -1, "a value that this run did not write"
-        if put == state.acknowledged or put in state.maybe:
+        if put == self._acknowledged[key] or (key, put) in self._maybe:
             return None
-        return LostWrite(self.names[key], state.acknowledged, found)
+        return LostWrite(self.names[key], self._acknowledged[key], found)

@@ -134,14 +134,7 @@ class Load:
 
     async def _on_each_client(self, work: Callable[[BenchClient], Awaitable[None]]) -> None:
         async def run(number: int) -> None:
-            client = BenchClient(
-                number,
-                self.plan,
-                results=self.results,
-                keys=self.keys,
-                fixtures=self.fixtures,
-                clock=monotonic,
-            )
+            client = BenchClient(number, self.plan, self.results, self.keys, self.fixtures)
             with closing(client):
                 await work(client)
 

@@ -12,6 +12,7 @@ from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.series import Series
 
 _REASONS_MAX = 20
+_UNANSWERED = [outcome for outcome in RequestOutcome if outcome is not RequestOutcome.ANSWERED]
 
 
 @dataclass(slots=True)
@@ -129,11 +130,7 @@ class Results:
                 op.value: {
                     "answered": stats.answered,
                     "per_second": round(stats.answered / seconds, 1) if seconds else 0.0,
-                    **{
-                        outcome.value: stats.unanswered[outcome]
-                        for outcome in RequestOutcome
-                        if outcome is not RequestOutcome.ANSWERED
-                    },
+                    **{outcome.value: stats.unanswered[outcome] for outcome in _UNANSWERED},
                     "latency_ms": stats.times.document(),
                     "histogram": stats.times.bins(),
                 }

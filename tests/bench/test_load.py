@@ -23,7 +23,8 @@ Override = Callable[[web.Request, dict[str, bytes]], web.Response | None]
 
 @pytest.fixture(autouse=True)
 async def bench_clock(virtual_time: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvnode.bench.load.monotonic", asyncio.get_running_loop().time)
+    for module in ("load", "client"):
+        monkeypatch.setattr(f"kvnode.bench.{module}.monotonic", asyncio.get_running_loop().time)
 
 
 class FakeStore:

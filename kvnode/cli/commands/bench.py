@@ -331,16 +331,8 @@ def _print(document: dict[str, Any]) -> None:
         )
         for name, figures in document["operations"].items()
     ]
-    emit_table(
-        (
-            "operation",
-            "answered",
-            "per second",
-            *(f"{column} ms" for column in PERCENTILES),
-            *FAILURES,
-        ),
-        rows,
-    )
+    latencies = [f"{column} ms" for column in PERCENTILES]
+    emit_table(("operation", "answered", "per second", *latencies, *FAILURES), rows)
     total = f"{document['requests']} responses in {document['seconds']:.1f} s"
     total += f", {document['per_second']:,.0f} per second"
     gap = document["longest_gap_ms"]
