@@ -10,7 +10,7 @@ exec (execve(2)).
 from __future__ import annotations
 
 import signal
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
@@ -29,9 +29,9 @@ def take() -> None:
 
 
 @contextmanager
-def held() -> Iterator[None]:
+def held(numbers: Iterable[int] = _HELD) -> Iterator[None]:
     """Block the signals, and restore the previous mask on exit."""
-    before = signal.pthread_sigmask(signal.SIG_BLOCK, _HELD)
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, numbers)
     try:
         yield
     finally:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from kvnode.cli.children import child_guard
 from kvnode.cli.children.child_guard import ChildOutcome, Launch
+from kvnode.process import signals
 
 KILL_GRACE_S: Final = 5.0
 """Default time between SIGTERM and SIGKILL."""
@@ -68,8 +69,9 @@ class Child:
             deadline=deadline,
         )
         ours, theirs = socket.socketpair()
-        with theirs:
-            guard = _start_guard(theirs.fileno(), stdin)
+        with theirs, signals.held(child_guard.BLOCKED):  # the guard inherits the signal mask
+            script = [sys.executable, "-I", "-S", child_guard.__file__, str(theirs.fileno())]
+            guard = subprocess.Popen(script, stdin=stdin, pass_fds=(theirs.fileno(),))  # noqa: ASYNC220
         child = Child(guard, *await asyncio.open_unix_connection(sock=ours))
         try:
             pid = await child._launch(launch)
@@ -149,18 +151,6 @@ class Child:
         except ConnectionError:
             return {}
         return message
-
-
-def _start_guard(channel: int, stdin: Stdin) -> subprocess.Popen[bytes]:
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, child_guard.BLOCKED)  # the guard inherits it
-    try:
-        return subprocess.Popen(
-            [sys.executable, "-I", "-S", child_guard.__file__, str(channel)],
-            stdin=stdin,
-            pass_fds=(channel,),
-        )
-    finally:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _shares_terminal(stdin: Stdin) -> bool:

@@ -20,17 +20,19 @@ import signal
 import subprocess
 import time
 import uuid
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict, dataclass
-from functools import partial
 from pathlib import Path
 from typing import IO
 
+from kvnode.cli.streams import print_message
 from kvnode.errors import KvnodeError
 from kvnode.process.launcher import launch
 
 TOKEN_FILE = "management-token"  # a file name
+_LOCK_FILE = "dev.lock"
+_STATE_FILE = "dev.json"
 _LOOPBACK = "127.0.0.1"
 _TLS_DAYS = 3650
 _STOP_S = 30.0
@@ -193,10 +195,10 @@ def read_token(token_file: str) -> str:
 def running_cluster(data_dir: Path) -> DevClusterState | None:
     """Return the state of the cluster that is running on a directory, or None."""
     try:
-        with _lock_file(data_dir, "r") as file:
+        with (data_dir / _LOCK_FILE).open() as file:
             if _try_lock(file):
                 return None
-            return DevClusterState(**json.loads(_state_path(data_dir).read_text()))
+            return DevClusterState(**json.loads((data_dir / _STATE_FILE).read_text()))
     except FileNotFoundError:
         return None
     except ValueError:
@@ -211,20 +213,17 @@ def lock_directory(plan: DevClusterPlan) -> Iterator[None]:
         AlreadyRunning: Another supervisor holds the lock.
     """
     plan.data_dir.mkdir(parents=True, exist_ok=True)
-    with _lock_file(plan.data_dir, "a") as file:
+    with (plan.data_dir / _LOCK_FILE).open("a") as file:
         if not _try_lock(file):
             raise AlreadyRunning(f"a cluster is already running on {plan.data_dir}")
-        fresh = _state_path(plan.data_dir).with_suffix(".new")
+        state_file = plan.data_dir / _STATE_FILE
+        fresh = state_file.with_suffix(".new")
         fresh.write_text(json.dumps(asdict(state_of(plan))) + "\n")
-        fresh.replace(_state_path(plan.data_dir))
+        fresh.replace(state_file)
         try:
             yield
         finally:
-            _state_path(plan.data_dir).unlink(missing_ok=True)
-
-
-def _lock_file(data_dir: Path, mode: str) -> IO[str]:
-    return (data_dir / "dev.lock").open(mode)
+            state_file.unlink(missing_ok=True)
 
 
 def _try_lock(file: IO[str]) -> bool:
@@ -238,26 +237,14 @@ def _try_lock(file: IO[str]) -> bool:
     return True
 
 
-def _state_path(data_dir: Path) -> Path:
-    return data_dir / "dev.json"
-
-
 # -- the nodes --------------------------------------------------------------------------------------
 
 
-async def supervise(
-    plan: DevClusterPlan,
-    report: Callable[[str], None],
-    ready: Callable[[], None],
-    *,
-    to_files: bool,
-) -> int:
-    """Run the nodes until a signal arrives or all of them have exited.
+async def supervise(plan: DevClusterPlan, *, to_files: bool) -> int:
+    """Run the nodes until a signal arrives or all of them have exited, and print each event.
 
     Args:
         plan: The cluster to run.
-        report: Called with a message for each event.
-        ready: Called once all processes have been started.
         to_files: Write each node's output to ``DIR/NAME.log`` instead of this process's streams.
 
     Returns:
@@ -281,15 +268,14 @@ async def supervise(
     nodes: list[_Node] = []
     try:
         for ordinal in range(plan.nodes):
-            node = _Node(plan, ordinal, report, to_files=to_files)
+            node = _Node(plan, ordinal, to_files=to_files)
             node.down_file.unlink(missing_ok=True)
             node.start()
             nodes.append(node)  # immediately, so that it is stopped if a later start fails
-        ready()
-        await _watch(nodes, stop, changed, report)
+        await _watch(nodes, stop, changed)
     finally:
         # Stop the nodes even if a start failed or this task was cancelled.
-        clean = _stop_all(nodes, report)
+        clean = _stop_all(nodes)
         for number in handlers:
             loop.remove_signal_handler(number)
     return 0 if clean and not any(node.failed for node in nodes) else 1
@@ -305,26 +291,10 @@ def wake(state: DevClusterState) -> None:
     os.kill(state.pid, _WAKE)
 
 
-def _start(plan: DevClusterPlan, ordinal: int, *, to_files: bool) -> subprocess.Popen[bytes]:
-    token = {"KVNODE_ACL_INITIAL_MANAGEMENT": read_token(plan.token_file)} if plan.acls else {}
-    with (plan.data_dir / f"kvnode-{ordinal}.log").open("ab") if to_files else nullcontext() as log:
-        command = ["kvnode", "agent", *agent_argv(plan, ordinal)]
-        return launch(
-            command, os.environ | token, orphan_signal=signal.SIGTERM, stdout=log, stderr=log
-        )
-
-
 class _Node:
     """One node and its process."""
 
-    def __init__(
-        self,
-        plan: DevClusterPlan,
-        ordinal: int,
-        report: Callable[[str], None],
-        *,
-        to_files: bool,
-    ) -> None:
+    def __init__(self, plan: DevClusterPlan, ordinal: int, *, to_files: bool) -> None:
         """Prepare the node without starting it."""
         self.name = f"kvnode-{ordinal}"
         self.down_file = down_file(plan.data_dir, self.name)
@@ -333,12 +303,18 @@ class _Node:
         self.failed = False
         """Whether the process exited unexpectedly."""
         self.is_stopping = False
-        self._run = partial(_start, plan, ordinal, to_files=to_files)
-        self._report = report
+        self._plan, self._ordinal, self._to_files = plan, ordinal, to_files
 
     def start(self) -> None:
         """Start the node's process."""
-        self.process = self._run()
+        plan = self._plan
+        token = {"KVNODE_ACL_INITIAL_MANAGEMENT": read_token(plan.token_file)} if plan.acls else {}
+        command = ["kvnode", "agent", *agent_argv(plan, self._ordinal)]
+        log_file = plan.data_dir / f"{self.name}.log"
+        with log_file.open("ab") if self._to_files else nullcontext() as log:
+            self.process = launch(
+                command, os.environ | token, orphan_signal=signal.SIGTERM, stdout=log, stderr=log
+            )
         self.has_ended = self.failed = self.is_stopping = False
 
     def stop(self) -> None:
@@ -356,21 +332,16 @@ class _Node:
         elif not self.has_ended:
             self.has_ended, self.failed = True, is_wanted
             how = _describe_exit(self.process.returncode)
-            self._report(
+            print_message(
                 f"{self.name} {'exited unexpectedly' if is_wanted else 'was stopped'}: {how}"
             )
             self.down_file.write_text(how)
         elif is_wanted:
             self.start()
-            self._report(f"{self.name} was restarted")
+            print_message(f"{self.name} was restarted")
 
 
-async def _watch(
-    nodes: Sequence[_Node],
-    stop: asyncio.Event,
-    changed: asyncio.Event,
-    report: Callable[[str], None],
-) -> None:
+async def _watch(nodes: Sequence[_Node], stop: asyncio.Event, changed: asyncio.Event) -> None:
     """Supervise the nodes until a signal arrives or none is running."""
     while not all(node.has_ended for node in nodes):
         await changed.wait()
@@ -379,10 +350,10 @@ async def _watch(
             return
         for node in nodes:
             node.reconcile()
-    report("no node is running")
+    print_message("no node is running")
 
 
-def _stop_all(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
+def _stop_all(nodes: Sequence[_Node]) -> bool:
     """Stop the running nodes, and return whether all of them exited with 0."""
     alive = [node for node in nodes if node.process.returncode is None]
     for node in alive:
@@ -393,17 +364,17 @@ def _stop_all(nodes: Sequence[_Node], report: Callable[[str], None]) -> bool:
         try:
             process.wait(deadline - time.monotonic())
         except subprocess.TimeoutExpired:
-            report(f"{node.name} did not stop within {_STOP_S:.0f} s and is killed")
+            print_message(f"{node.name} did not stop within {_STOP_S:.0f} s and is killed")
             process.kill()
             process.wait()
         if process.returncode != 0:
-            report(f"{node.name} did not stop cleanly: {_describe_exit(process.returncode)}")
+            print_message(f"{node.name} did not stop cleanly: {_describe_exit(process.returncode)}")
             clean = False
     return clean
 
 
-def _describe_exit(code: int | None) -> str:
+def _describe_exit(code: int) -> str:
     """Describe an exit status."""
-    if code is not None and code < 0:
+    if code < 0:
         return f"signal {signal.Signals(-code).name}"
     return f"exit code {code}"

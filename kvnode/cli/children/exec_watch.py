@@ -46,6 +46,12 @@ def run_watched(
         keep_background: Leave its background jobs running when it exits by itself.
     """
 
+    async def start(program: Program, present: dict[bytes, bytes]) -> None:
+        try:
+            await program.start({**base, **present})
+        except OSError as error:
+            fail(f"{command[0]}: {error.strerror}", code=127)
+
     async def run() -> int:
         async with cluster.client(patient=False) as kv:
             watcher = KeyWatcher(kv, lasting=True)
@@ -60,7 +66,7 @@ def run_watched(
             if not present:
                 print_message(f"kvnode: warning: no keys under {', '.join(map(repr, prefixes))}")
             program = Program(command, keep_background=keep_background)
-            await _start(program, command, {**base, **present})
+            await start(program, present)
             while await _wait_for_change_or_exit(watcher, program):
                 try:
                     found = await current()
@@ -77,20 +83,11 @@ def run_watched(
                 code = await program.stop()
                 if program.is_ending:
                     return code
-                await _start(program, command, {**base, **present})
+                await start(program, present)
             return await program.ended()
 
     exit_on_sigterm()  # until the program runs
     return asyncio.run(run())
-
-
-async def _start(
-    program: Program, command: Sequence[str], environment: Mapping[bytes, bytes]
-) -> None:
-    try:
-        await program.start(environment)
-    except OSError as error:
-        fail(f"{command[0]}: {error.strerror}", code=127)
 
 
 async def _wait_for_change_or_exit(watcher: KeyWatcher, program: Program) -> bool:

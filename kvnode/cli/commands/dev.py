@@ -16,7 +16,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -82,6 +82,11 @@ DataDir = Annotated[
 ]
 
 
+def _port_option(flag: str, kind: str, more: str = "", *, least: int = 1) -> Any:
+    text = f"{kind} port of kvnode-0; the other nodes use the following ports.{more}"
+    return typer.Option(flag, min=least, max=65535, help=text)
+
+
 @app.callback()
 def dev(
     context: typer.Context,
@@ -95,32 +100,12 @@ def dev(
         ),
     ] = None,
     data_dir: DataDir = DEFAULT_DATA_DIR,
-    http_port: Annotated[
-        int,
-        typer.Option(
-            "--http-port",
-            min=1,
-            max=65535,
-            help="HTTP port of kvnode-0; the other nodes use the following ports.",
-        ),
-    ] = 8500,
-    peer_port: Annotated[
-        int,
-        typer.Option(
-            "--peer-port",
-            min=1,
-            max=65535,
-            help="Peer port of kvnode-0; the other nodes use the following ports.",
-        ),
-    ] = 8300,
+    http_port: Annotated[int, _port_option("--http-port", "HTTP")] = 8500,
+    peer_port: Annotated[int, _port_option("--peer-port", "Peer")] = 8300,
     dns_port: Annotated[
         int | None,
-        typer.Option(
-            "--dns-port",
-            min=-1,
-            max=65535,
-            help="DNS port of kvnode-0; the other nodes use the following ports. -1 disables DNS. "
-            f"Default: {_DNS_PORT} if it is free.",
+        _port_option(
+            "--dns-port", "DNS", f" -1 disables DNS. Default: {_DNS_PORT} if it is free.", least=-1
         ),
     ] = None,
     tls: Annotated[
@@ -270,25 +255,16 @@ def status(data_dir: DataDir = DEFAULT_DATA_DIR, output: OutputOption = Output.t
     if state is None:
         fail(f"nothing is running on {data_dir}")
     responding, peers = asyncio.run(_probe(state.urls, state.ca_file, read_token(state.token_file)))
-    rows = [
-        (
-            name,
-            address,
-            _role(name, peers) if address in responding else _unresponsive_state(data_dir, name),
-        )
-        for name, address in zip(state.names, state.urls, strict=True)
-    ]
+    rows = []
+    for name, address in zip(state.names, state.urls, strict=True):
+        unresponsive = "dead" if down_file(data_dir, name).exists() else "silent"
+        rows.append((name, address, _role(name, peers) if address in responding else unresponsive))
     if output is Output.json:
         emit_json([dict(zip(("name", "url", "role"), row, strict=True)) for row in rows])
     else:
         shown = {"voter": "follower", "learner": "follower"}
         emit_table(("name", "url", "role"), [(*row[:2], shown.get(row[2], row[2])) for row in rows])
     raise typer.Exit(0 if any(role == "leader" for _, _, role in rows) else 1)
-
-
-def _unresponsive_state(data_dir: Path, name: str) -> str:
-    """Return the state of a node that does not respond."""
-    return "dead" if down_file(data_dir, name).exists() else "silent"
 
 
 def _role(name: str, peers: tuple[RaftPeer, ...]) -> str:
@@ -300,16 +276,12 @@ def _role(name: str, peers: tuple[RaftPeer, ...]) -> str:
 
 def _foreground(plan: DevClusterPlan, *, to_files: bool) -> int:
     async def run() -> int:
-        announcer: list[asyncio.Task[None]] = []
-
-        def ready() -> None:
-            announcer.append(asyncio.create_task(_announce(plan), name="announce"))
-
+        # The task first runs once all nodes have been started.
+        announcer = asyncio.create_task(_announce(plan), name="announce")
         try:
-            return await supervise(plan, print_message, ready, to_files=to_files)
+            return await supervise(plan, to_files=to_files)
         finally:
-            for task in announcer:
-                task.cancel()
+            announcer.cancel()
 
     try:
         with lock_directory(plan):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
@@ -12,9 +12,6 @@ from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, pri
 from kvnode.config import SETTINGS, Config
 from kvnode.kubernetes import ApiServer
 from kvnode.kubernetes.jobs import delete_with_job
-
-if TYPE_CHECKING:
-    from kvnode.kubernetes.secrets import CertificateRequest, Secrets
 
 app = typer.Typer(
     help="Commands that the Helm chart's Jobs run inside a pod.", no_args_is_help=True
@@ -119,39 +116,22 @@ def ensure_secrets(
     request = CertificateRequest(tls_secret, f"{tls_secret}-ca", tls_name or (), tls_days)
     is_running = bool(statefulset) and asyncio.run(ApiServer(config).has_pods_without(peer_secret))
     secrets = Secrets(ApiServer(config))
-    done = asyncio.run(
-        _ensure(
-            secrets,
-            request if tls_secret else None,
-            (peer_secret, peer_secret_key),
-            (token_secret, token_key or []),
-            is_running=is_running,
-        )
-    )
+    done: list[str] = []
+
+    def report(result: str) -> None:
+        done.append(result)
+        print_message(result)  # immediately, because a later step may fail
+
+    with asyncio.Runner() as runner:
+        if peer_secret:
+            step = secrets.ensure_peer_secret(peer_secret, peer_secret_key, is_optional=is_running)
+            report(runner.run(step))
+        if token_secret:
+            report(runner.run(secrets.ensure_tokens(token_secret, token_key or [])))
+        if tls_secret:
+            report(runner.run(secrets.ensure_certificate(request)))
     if output is Output.json:
         emit_json({"success": True, "done": done})
-
-
-async def _ensure(
-    secrets: Secrets,
-    request: CertificateRequest | None,
-    peers: tuple[str, str],
-    tokens: tuple[str, list[str]],
-    *,
-    is_running: bool,
-) -> list[str]:
-    """Create the Secrets. Print each result immediately, and return all of them."""
-    done: list[str] = []
-    if peers[0]:
-        done.append(await secrets.ensure_peer_secret(*peers, is_optional=is_running))
-        print_message(done[-1])
-    if tokens[0]:
-        done.append(await secrets.ensure_tokens(*tokens))
-        print_message(done[-1])
-    if request is not None:
-        done.append(await secrets.ensure_certificate(request))
-        print_message(done[-1])
-    return done
 
 
 @app.command("scale-down")

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, finish
+
+if TYPE_CHECKING:
+    from kvnode.tls.authority import CertificatePair
 
 CA_CERT, CA_KEY = "ca.crt", "ca.key"
 _CA_DAYS, _CERT_DAYS = 3650, 365
@@ -49,8 +52,7 @@ def create_ca(
     """
     from kvnode.tls.authority import make_ca
 
-    pair = make_ca(name, days)
-    _write(directory, {CA_CERT: pair.cert}, {CA_KEY: pair.key}, output, force=force)
+    _write(directory, "ca", make_ca(name, days), output, force=force)
 
 
 @cert.command("create")
@@ -104,7 +106,7 @@ def create_cert(
     names = [*(hosts or []), *([] if client else ["localhost", "127.0.0.1"])]
     subject = name if client else (hosts or ["localhost"])[0]
     pair = make_certificate(authority, subject, names, days=days, server=not client)
-    _write(directory, {f"{name}.crt": pair.cert}, {f"{name}.key": pair.key}, output, force=force)
+    _write(directory, name, pair, output, force=force)
 
 
 @app.command("secret")
@@ -123,31 +125,24 @@ def secret(output: OutputOption = Output.text) -> None:
 
 
 def _write(
-    directory: Path,
-    public: dict[str, bytes],
-    private: dict[str, bytes],
-    output: Output,
-    *,
-    force: bool,
+    directory: Path, name: str, pair: CertificatePair, output: Output, *, force: bool
 ) -> None:
-    """Write the files. Existing ones are overwritten only with ``force``.
+    """Write ``NAME.crt`` and ``NAME.key``. Existing files are overwritten only with ``force``.
 
     Raises:
         typer.Exit: A file already exists or cannot be written.
     """
     from kvnode.tls.authority import write_file
 
-    taken = [str(directory / name) for name in (*public, *private) if (directory / name).exists()]
+    cert_file, key_file = directory / f"{name}.crt", directory / f"{name}.key"
+    taken = [str(file) for file in (cert_file, key_file) if file.exists()]
     if taken and not force:
         fail(f"{' and '.join(taken)} already exist; use --force to overwrite them")
     try:
         directory.mkdir(parents=True, exist_ok=True)
         # Write the key first. A node that reloads in between finds a mismatched pair and retries.
-        for name, data in private.items():
-            write_file(directory / name, data, private=True)
-        for name, data in public.items():
-            write_file(directory / name, data, private=False)
+        write_file(key_file, pair.key, private=True)
+        write_file(cert_file, pair.cert, private=False)
     except OSError as error:
         fail(f"{error.filename or directory}: {error.strerror}")
-    written = [str(directory / name) for name in (*public, *private)]
-    finish(output, f"wrote {' and '.join(written)}", files=written)
+    finish(output, f"wrote {cert_file} and {key_file}", files=[str(cert_file), str(key_file)])
