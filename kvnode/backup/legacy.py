@@ -195,10 +195,7 @@ class _Additions:
 
 def _omit(omissions: Omissions, records: Registration, reason: str) -> None:
     for record in records:
-        if isinstance(record, Node):
-            omissions.add("node", reason, record.name)
-        else:
-            omit_record(omissions, record, reason)
+        omit_record(omissions, record, reason)
 
 
 def _batches(items: list[T], rows_of: Callable[[T], list[AclPut]]) -> Iterator[list[T]]:

@@ -337,10 +337,8 @@ class AclReader:
                 self._warnings.append(
                     f"the policy {name[:60]!r} was restored with a mistake: {problems[0][:200]!r}"
                 )
-        description, datacenters = (
-            exact_text(fields, b"Description"),
-            text_list(fields, b"Datacenters"),
-        )
+        description = exact_text(fields, b"Description")
+        datacenters = text_list(fields, b"Datacenters")
         return [put(Policy(policy_id, name, description, rules, datacenters))]
 
     def _role(self, fields: Fields) -> list[AclPut]:

@@ -347,9 +347,11 @@ def omit_records(omissions: Omissions, node: ArchivedNode, reason: str) -> None:
         omit_record(omissions, check, reason)
 
 
-def omit_record(omissions: Omissions, record: Service | Check, reason: str) -> None:
-    """Report a service or a check, unless it is one that every cluster creates for its own members."""
-    if isinstance(record, Service):
+def omit_record(omissions: Omissions, record: Node | Service | Check, reason: str) -> None:
+    """Report a record, unless it is one that every cluster creates for its own members."""
+    if isinstance(record, Node):
+        omissions.add("node", reason, record.name)
+    elif isinstance(record, Service):
         if record.service_id != MEMBER_SERVICE:
             omissions.add("service", reason, f"{record.node}/{record.service_id}")
     elif record.check_id != MEMBER_CHECK:

@@ -129,9 +129,7 @@ def _header(name: str, size: int) -> bytes:
     member = tarfile.TarInfo(name)
     member.size, member.mode = size, 0o600
     # A size of 8 GiB or more does not fit into a USTAR header. The GNU format is widely supported.
-    if size < 1 << 33:
-        return member.tobuf(tarfile.USTAR_FORMAT)
-    return member.tobuf(tarfile.GNU_FORMAT)
+    return member.tobuf(tarfile.USTAR_FORMAT if size < 1 << 33 else tarfile.GNU_FORMAT)
 
 
 def _padded(data: bytes) -> bytes:
@@ -183,7 +181,7 @@ def open_container(
                 raise BadArchive(f"{_FILE}: {name} has {length} bytes")
             small[name] = stream.take(length)
             digests[name] = hashlib.sha256(small[name]).hexdigest()
-        stream.skip(-length % _BLOCK)
+        stream.take(-length % _BLOCK)
     stream.finish()
     for name in (META, STATE, SUMS):
         if name not in digests:
@@ -287,7 +285,7 @@ class _Stream:
         return self._file.tell()
 
     def read(self, size: int) -> bytes:
-        """Return up to ``size`` bytes; the result is empty at the end of the archive."""
+        """Return ``size`` bytes, or fewer at the end of the archive."""
         try:
             return self._file.read(size)
         except EOFError as error:
@@ -302,17 +300,9 @@ class _Stream:
     def take(self, size: int) -> bytes:
         """Return exactly ``size`` bytes."""
         data = self.read(size)
-        while len(data) < size:
-            more = self.read(size - len(data))
-            if not more:
-                raise BadArchive(f"{self.stage}: unexpected EOF")
-            data += more
+        if len(data) < size:
+            raise BadArchive(f"{self.stage}: unexpected EOF")
         return data
-
-    def skip(self, size: int) -> None:
-        """Skip ``size`` bytes."""
-        if size:
-            self.take(size)
 
     def finish(self) -> None:
         """Check that only a little padding follows."""
@@ -378,7 +368,7 @@ class _StateFile(io.BufferedIOBase):
     def _rewound(self) -> _Stream:
         self._archive.seek(0)
         stream = _Stream(self._archive)
-        stream.skip(self._start)
+        stream.take(self._start)
         return stream
 
     def _unpack(self) -> None:

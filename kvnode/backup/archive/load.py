@@ -10,6 +10,7 @@ The limits of the HTTP API do not apply here, because every record that any rele
 
 from __future__ import annotations
 
+import heapq
 import itertools
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -126,12 +127,8 @@ def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
     for record in reader.records():
         first_pass.record(record)
     positions = _sorted_positions(state) if first_pass.out_of_order else None
-    acls, catalog, queries = (
-        first_pass.acls.finish(),
-        first_pass.catalog.finish(),
-        first_pass.queries.finish(),
-    )
-    sessions = first_pass.sessions
+    acls, catalog = first_pass.acls.finish(), first_pass.catalog.finish()
+    sessions, queries = first_pass.sessions, first_pass.queries.queries
     tables: Iterable[Iterable[Any]] = itertools.chain(
         (sessions, acls.records, queries),
         (table for node in catalog for table in ([node.node], node.services, node.checks)),
@@ -196,19 +193,7 @@ class _FirstPass:
             self._key(fields)
         elif kind == records.TABLE_INDEX:
             self.acls.add_index(fields)
-        else:
-            self._collect(kind, fields)
-
-    def _skip(self, kind: int) -> None:
-        if kind == records.TOMBSTONE:
-            return  # the index of every read is at least that of the restore
-        self.skipped[kind] += 1
-        if kind not in _INTERNAL:
-            self.omissions.add(_name(kind), "kvnode does not have this feature of Consul")
-
-    def _collect(self, kind: int, fields: Fields) -> None:
-        """Read a record into its scratch table."""
-        if kind == records.REGISTER:
+        elif kind == records.REGISTER:
             self.catalog.add(fields)
         elif kind == records.SESSION:
             self._add_session(fields)
@@ -216,6 +201,13 @@ class _FirstPass:
             self.queries.add(fields, is_from_kvnode=self.catalog.is_from_kvnode)
         else:
             self.acls.add(kind, fields)
+
+    def _skip(self, kind: int) -> None:
+        if kind == records.TOMBSTONE:
+            return  # the index of every read is at least that of the restore
+        self.skipped[kind] += 1
+        if kind not in _INTERNAL:
+            self.omissions.add(_name(kind), "kvnode does not have this feature of Consul")
 
     def _add_session(self, fields: Fields) -> None:
         session = _session(fields)
@@ -332,10 +324,11 @@ def _pieces(
 ) -> Iterator[bytes]:
     rows: list[Row] = []
     size = 0
-    keys = _keys(state, check.sessions, positions, newest)
+    keys: Iterable[Row] = _keys(state, check.sessions, positions, newest)
     if name:
         fields = {b"Key": name, b"Value": value, b"CreateIndex": newest, b"ModifyIndex": newest}
-        keys = _with_key(keys, _row(fields, {}, newest))
+        others = (row for row in keys if row[0] != KV + name)
+        keys = heapq.merge(others, [_row(fields, {}, newest)])
     for row in itertools.chain(before, _sessions(check), _delays(check), keys):
         length = len(row[0]) + len(row[1])
         if rows and size + length > PIECE_BYTES:
@@ -375,19 +368,6 @@ def _keys(
     for record in Reader(state, frozenset({records.KV})).records():
         if record.fields is not None:
             yield _row(record.fields, sessions, newest)
-
-
-def _with_key(keys: Iterator[Row], new: Row) -> Iterator[Row]:
-    """Insert ``new`` into the sorted rows, replacing a row with the same key."""
-    is_pending = True
-    for row in keys:
-        if is_pending and row[0] >= new[0]:
-            is_pending = False
-            yield new
-        if row[0] != new[0]:
-            yield row
-    if is_pending:
-        yield new
 
 
 def _sorted_positions(state: IO[bytes]) -> list[tuple[bytes, int, int]]:

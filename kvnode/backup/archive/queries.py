@@ -46,7 +46,7 @@ class QueryReader:
     def __init__(self, omissions: Omissions, scratch: Scratch) -> None:
         """Report the queries that cannot be restored to ``omissions``."""
         self._omissions = omissions
-        self._queries: Table[PreparedQuery] = Table(scratch)
+        self.queries: Table[PreparedQuery] = Table(scratch)
         self._names: Table[bool] = Table(scratch)
 
     def add(self, fields: Fields, *, is_from_kvnode: bool) -> None:
@@ -56,7 +56,7 @@ class QueryReader:
             BadArchive: The record cannot be decoded, or its ID occurs twice.
         """
         query_id = text(fields, b"ID")
-        if query_id.encode() in self._queries:
+        if query_id.encode() in self.queries:
             raise BadArchive(f"the prepared query {query_id[:60]!r} occurs twice")
         document = json.loads(exact_json(fields, fields))
         indexes = read_indexes(fields)
@@ -76,7 +76,7 @@ class QueryReader:
             query = self._without_unsupported(query, document["Service"], name)
         if query.has_name:
             self._names[query.name.lower().encode()] = True
-        self._queries[query_id.encode()] = query
+        self.queries[query_id.encode()] = query
 
     def _without_unsupported(
         self, query: PreparedQuery, service: dict[str, Any], name: str
@@ -88,10 +88,6 @@ class QueryReader:
         if targets or service.get("Peer") or service.get("SamenessGroup"):
             self._omissions.add("peer of a prepared query", "kvnode has no cluster peering", name)
         return query._replace(definition=query.definition | {"Token": ""})
-
-    def finish(self) -> Table[PreparedQuery]:
-        """Return the queries."""
-        return self._queries
 
 
 def _conform(value: Any, default: Any) -> Any:
