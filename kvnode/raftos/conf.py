@@ -85,9 +85,8 @@ def _secure_settings(given: Config) -> dict[str, Any]:
     settings = {"peer_secret": secret.hexdigest()}
     if given.acl_enabled:
         return settings
-    if (
-        given.http_port or given.dns_port >= 0
-    ):  # the application has published a port for other clients
+    # The application has published a port for other clients.
+    if given.http_port or given.dns_port >= 0:
         logger.warning("secret_key does not protect the HTTP port; configure acl_enabled")
         return settings
     token = uuid.UUID(bytes=hmac.digest(secret.digest(), b"management token", "sha256")[:16])

@@ -56,9 +56,8 @@ class Node:
         self.process.stop()
         # The task ends by itself, unless the application has left its event loop and will close it next.
         if self._task is not None and not (loop := self._task.get_loop()).is_running():
-            with suppress(
-                RuntimeError, asyncio.CancelledError
-            ):  # the loop is closed, or another one runs
+            # RuntimeError: the loop is closed, or another one runs.
+            with suppress(RuntimeError, asyncio.CancelledError):
                 self._task.cancel()
                 loop.run_until_complete(self._task)
 
