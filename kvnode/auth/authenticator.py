@@ -26,28 +26,22 @@ _REVIEWS_MAX: Final = 32
 _QUEUE_TIMEOUT_S: Final = 15.0
 
 
-class _LoginQueue:
-    """Admits a fixed number of logins to one step. The HTTP server limits how many can wait."""
+@asynccontextmanager
+async def _slot(slots: asyncio.Semaphore) -> AsyncIterator[None]:
+    """Admit a login to one step for the duration of the block. The HTTP server limits how many can wait.
 
-    def __init__(self, concurrency: int) -> None:
-        self._slots = asyncio.Semaphore(concurrency)
-
-    @asynccontextmanager
-    async def slot(self) -> AsyncIterator[None]:
-        """Hold a slot for the duration of the block.
-
-        Raises:
-            Overloaded: No slot became free in time.
-        """
-        try:
-            async with asyncio.timeout(_QUEUE_TIMEOUT_S):
-                await self._slots.acquire()
-        except TimeoutError:
-            raise Overloaded("too many logins are waiting") from None
-        try:
-            yield
-        finally:
-            self._slots.release()
+    Raises:
+        Overloaded: No slot became free in time.
+    """
+    try:
+        async with asyncio.timeout(_QUEUE_TIMEOUT_S):
+            await slots.acquire()
+    except TimeoutError:
+        raise Overloaded("too many logins are waiting") from None
+    try:
+        yield
+    finally:
+        slots.release()
 
 
 class Authenticator:
@@ -55,8 +49,8 @@ class Authenticator:
 
     def __init__(self, settings: Config) -> None:
         self._key_sets = KeySets(partial(fetch_any_keys, settings))
-        self._reviews = _LoginQueue(_REVIEWS_MAX)
-        self._thread = _LoginQueue(1)
+        self._reviews = asyncio.Semaphore(_REVIEWS_MAX)
+        self._thread = asyncio.Semaphore(1)
 
     async def identify(self, method: AuthMethod, bearer: str) -> Identity:
         """Verify a bearer token.
@@ -72,7 +66,7 @@ class Authenticator:
                 return await self._verify_jwt(config, bearer)
             if not bearer:
                 raise LoginError("missing service account token")
-            async with self._reviews.slot():
+            async with _slot(self._reviews):
                 return await token_review.review(config, bearer)
         except FetchError as error:
             name = quote(method.row_id)
@@ -82,7 +76,7 @@ class Authenticator:
 
     async def compute(self, job: Callable[[], T]) -> T:
         """Run the CPU-bound part of a login in a thread, one job at a time."""
-        async with self._thread.slot():
+        async with _slot(self._thread):
             running = asyncio.get_running_loop().run_in_executor(None, job)
             try:
                 return await asyncio.shield(running)

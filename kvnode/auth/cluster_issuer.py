@@ -69,6 +69,6 @@ def _account(directory: str) -> tuple[str, str] | None:
     """Read the pod's CA certificate and token, or return None if they are not mounted."""
     try:
         ca_pem = Path(directory, "ca.crt").read_text("ascii")
-        return (ca_pem, credentials.token(directory)) if ca_pem else None
+        return (ca_pem, credentials.read(directory, "token")) if ca_pem else None
     except (OSError, ValueError, ApiServerFailed):
         return None

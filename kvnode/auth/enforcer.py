@@ -113,6 +113,13 @@ class AccessControl:
         """
         return self._find(secret).token
 
+    def find_token(self, secret: str) -> Token | None:
+        """Return the token that has this secret, or None if it is unknown or has expired."""
+        try:
+            return self._find(secret).token
+        except PermissionDenied:
+            return None
+
     def built_in(self) -> list[Token]:
         """Return the built-in tokens, which are not stored."""
         found = [Token(ANONYMOUS_ID, hashed(ANONYMOUS), "Anonymous Token")]
@@ -193,9 +200,8 @@ class AccessControl:
 
     def is_management(self, secret: str) -> bool:
         """Whether a token has the global-management policy in the local ACLs, directly or by a role."""
-        try:
-            token = self.token(secret)
-        except PermissionDenied:
+        token = self.find_token(secret)
+        if token is None:
             return False
         roles = [find(self._replica.store.engine, Role, role_id) for role_id in token.roles]
         return any(MANAGEMENT_ID in each.grants.policies for each in (token, *roles) if each)

@@ -62,12 +62,8 @@ def _parse(bearer: str) -> _Signed:
     try:
         head, payload, signature = bearer.encode("ascii").split(b".")
         header = json.loads(base64url_decode(head))
-        return _Signed(
-            header["alg"],
-            header.get("kid"),
-            b"%b.%b" % (head, payload),
-            base64url_decode(signature),
-        )
+        message = b"%b.%b" % (head, payload)
+        return _Signed(header["alg"], header.get("kid"), message, base64url_decode(signature))
     except (KeyError, *_MALFORMED) as error:
         raise LoginError("error parsing token: it is not a signed JWT") from error
 

@@ -8,11 +8,11 @@ logins, concern other tokens and wake no request.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final
 
 from kvnode.acl.lookup import roles_of
 from kvnode.acl.models import KINDS, SECRET, Policy, Role, Token
-from kvnode.errors import PermissionDenied
 from kvnode.ports import Scheduler, Timer
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import read_acl_index, read_acl_row
@@ -26,27 +26,25 @@ _ROWS_PER_STEP: Final = 200
 Callback = Callable[[], None]
 
 
+@dataclass(slots=True)
 class _WatchedToken:
     """The subscribers of one secret, and the state of its token when it was last checked."""
 
-    __slots__ = ("as_of", "callbacks", "token", "versions")
-
-    def __init__(self) -> None:
-        self.callbacks: dict[object, Callback] = {}
-        self.as_of = -1
-        self.token: Token | None = None
-        """None if the secret is not valid."""
-        self.versions: dict[tuple[str, str], int] = {}
-        """The modify index of each row that the token's permissions depend on, by kind and ID."""
+    callbacks: dict[object, Callback] = field(default_factory=dict)
+    as_of: int = -1
+    token: Token | None = None
+    """None if the secret is not valid."""
+    versions: dict[tuple[str, str], int] = field(default_factory=dict)
+    """The modify index of each row that the token's permissions depend on, by kind and ID."""
 
 
 class Revocations:
     """Watches the tokens of waiting requests."""
 
     def __init__(
-        self, replica: ReplicaFacade, resolve: Callable[[str], Token], loop: Scheduler
+        self, replica: ReplicaFacade, resolve: Callable[[str], Token | None], loop: Scheduler
     ) -> None:
-        """``resolve`` returns the token of a secret, or raises ``PermissionDenied``."""
+        """``resolve`` returns the token of a secret, or None if the secret is not valid."""
         self._replica = replica
         self._resolve = resolve
         self._loop = loop
@@ -55,9 +53,7 @@ class Revocations:
 
     def subscribe(self, secret: str, subscriber: object, callback: Callback) -> None:
         """Call ``callback`` after each later change of the token's permissions, until ``unsubscribe``."""
-        watched = self._watched.get(secret)
-        if watched is None:
-            watched = self._watched[secret] = _WatchedToken()
+        watched = self._watched[secret] = self._watched.get(secret) or _WatchedToken()
         self._check(secret, watched)  # an earlier change concerns only the earlier subscribers
         watched.callbacks[subscriber] = callback
         if self._timer is None:
@@ -97,7 +93,7 @@ class Revocations:
         has_changed = as_of != watched.as_of and (
             token is None or any_changed(engine, watched.versions)
         )
-        if not secret and self._default_token() != token:  # the node's default token was replaced
+        if not secret and self._resolve("") != token:  # the node's default token was replaced
             has_changed = True
         watched.as_of = as_of
         if has_changed or (
@@ -105,19 +101,10 @@ class Revocations:
             and token.expires
             and token.has_expired(self._replica.wall_clock.now())
         ):
-            try:
-                watched.token = self._resolve(secret)
-                watched.versions = row_versions(engine, watched.token)
-            except PermissionDenied:
-                watched.token, watched.versions = None, {}
+            watched.token = self._resolve(secret)
+            watched.versions = {} if watched.token is None else row_versions(engine, watched.token)
             for callback in list(watched.callbacks.values()):
                 callback()
-
-    def _default_token(self) -> Token | None:
-        try:
-            return self._resolve("")
-        except PermissionDenied:
-            return None
 
 
 def any_changed(engine: Engine, versions: dict[tuple[str, str], int]) -> bool:

@@ -10,7 +10,6 @@ from typing import Final
 from kvnode.acl.models import Token
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.scope import idempotency_scope
-from kvnode.errors import PermissionDenied
 
 _CREDENTIAL_DIGITS: Final = 12
 
@@ -20,11 +19,8 @@ def identity_of(access: AccessControl | None, secret: str) -> str:
 
     The name must not be shown, because an accessor ID can equal its secret.
     """
-    if access is None or not secret:
-        return ""
-    try:
-        token = access.token(secret)
-    except PermissionDenied:
+    token = access.find_token(secret) if access is not None and secret else None
+    if token is None:
         return ""
     return idempotency_scope(token).hex() if token.auth_method else token.row_id
 

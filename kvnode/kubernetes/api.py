@@ -62,7 +62,7 @@ class ApiServer:
         Raises:
             ApiServerFailed: No namespace is configured, and the service account's cannot be read.
         """
-        return self._config.kubernetes_namespace or credentials.namespace(self._account)
+        return self._config.kubernetes_namespace or credentials.read(self._account, "namespace")
 
     async def scale(self) -> Scale:
         """Read the StatefulSet.
@@ -206,7 +206,7 @@ class ApiServer:
             body = json.dumps(document).encode()
         secure = url.scheme == "https"
         if secure:
-            headers["Authorization"] = f"Bearer {credentials.token(self._account)}"
+            headers["Authorization"] = f"Bearer {credentials.read(self._account, 'token')}"
         connector = aiohttp.TCPConnector(ssl=credentials.tls(self._account) if secure else False)
         timeout = aiohttp.ClientTimeout(total=self._timeout_s)
         try:
@@ -302,14 +302,10 @@ def _parse_scale(found: Any, name: str) -> Scale:
     if metadata.get("deletionTimestamp"):
         raise ApiServerFailed(f"the StatefulSet {name} is being deleted: its members stay members")
     ordinals = spec.get("ordinals")
-    replicas = spec.get("replicas")
     first = ordinals.get("start", 0) if isinstance(ordinals, dict) else 0
-    for number in (replicas, first):
-        if type(number) is not int or not 0 <= number <= 2**31:
-            raise ApiServerFailed(f"the StatefulSet {name} has no valid replica count")
-    assert isinstance(replicas, int)
-    assert isinstance(first, int)
-    return Scale(name, replicas, first)
+    if not all(type(each) is int and 0 <= each <= 2**31 for each in (spec.get("replicas"), first)):
+        raise ApiServerFailed(f"the StatefulSet {name} has no valid replica count")
+    return Scale(name, spec["replicas"], first)
 
 
 def _ready_pods(statefulset: Any) -> int:

@@ -18,32 +18,12 @@ _NOT_MOUNTED = (
 
 def default_api(environ: Mapping[str, str]) -> str:
     """Return the API server's URL from the pod's environment, or else its in-cluster name."""
-    host, port = (
-        environ.get("KUBERNETES_SERVICE_HOST", ""),
-        environ.get("KUBERNETES_SERVICE_PORT", ""),
-    )
+    host = environ.get("KUBERNETES_SERVICE_HOST", "")
+    port = environ.get("KUBERNETES_SERVICE_PORT", "")
     if not host:
         return "https://kubernetes.default.svc"
     number = int(port) if port.isdigit() else 443
     return f"https://{Address(host, number)}"
-
-
-def namespace(folder: str) -> str:
-    """Return the service account's namespace.
-
-    Raises:
-        ApiServerFailed: It cannot be read.
-    """
-    return _read(folder, "namespace")
-
-
-def token(folder: str) -> str:
-    """Return the current token.
-
-    Raises:
-        ApiServerFailed: It cannot be read.
-    """
-    return _read(folder, "token")
 
 
 def tls(folder: str) -> ssl.SSLContext:
@@ -61,7 +41,12 @@ def tls(folder: str) -> ssl.SSLContext:
         ) from error
 
 
-def _read(folder: str, name: str) -> str:
+def read(folder: str, name: str) -> str:
+    """Return the service account's ``namespace`` or its current ``token``.
+
+    Raises:
+        ApiServerFailed: It cannot be read.
+    """
     path = Path(folder, name)
     try:
         with path.open("rb") as file:

@@ -15,7 +15,7 @@ import structlog
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.users import credential_of
 from kvnode.config import Config
-from kvnode.errors import LimitExceeded, PermissionDenied
+from kvnode.errors import LimitExceeded
 from kvnode.http.request_counters import RequestCounters
 
 _LOG = structlog.get_logger("kvnode.http")
@@ -110,11 +110,8 @@ class ClientLimits:
         A token from a login also has a second name, for its credential at this address. Its bucket starts as
         empty as the emptiest under that name, so that logging in again does not refill it.
         """
-        if self._access is None or not secret:
-            return address, ""
-        try:
-            token = self._access.token(secret)
-        except PermissionDenied:
+        token = self._access.find_token(secret) if self._access is not None and secret else None
+        if token is None:
             return address, ""
         credential = credential_of(token)
         return token.row_id, credential and f"{credential} {address}"

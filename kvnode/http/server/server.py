@@ -103,7 +103,7 @@ class HttpServer:
         lists = ListBuilder(settings)
         access = context.access or AccessControl.if_enabled(context.replica, settings)
         loop = asyncio.get_running_loop()
-        revocations = None if access is None else Revocations(context.replica, access.token, loop)
+        revocations = Revocations(context.replica, access.find_token, loop) if access else None
         self._blocking = BlockingQueryManager(
             context.replica,
             self.admission_control,
