@@ -53,8 +53,5 @@ def make_stamp(
     fingerprint = blake2b(digest_size=FINGERPRINT_BYTES)
     for part in (verb, path, raw_query, body):
         fingerprint.update(len(part).to_bytes(8, "big") + part)
-    return partial(_once, stripped.encode(), fingerprint.digest(), settings.idempotency_keys_max)
-
-
-def _once(key: bytes, fingerprint: bytes, keys_max: int, command: Command) -> Command:
-    return Idempotent(key, fingerprint, keys_max, RESULT_BYTES_MAX, command)
+    identity = stripped.encode(), fingerprint.digest()
+    return partial(Idempotent, *identity, settings.idempotency_keys_max, RESULT_BYTES_MAX)

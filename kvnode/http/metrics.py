@@ -18,7 +18,6 @@ from prometheus_client import (
     GCCollector,
     PlatformCollector,
     ProcessCollector,
-    generate_latest,
 )
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -116,24 +115,13 @@ class HttpCollector(Collector):
         for limit, count in self._recorder.exceeded.items():
             exceeded.add_metric((limit,), count)
         yield exceeded
+        admission = self._admission_control
         for name, text, value in (
-            ("connections", "Open HTTP connections.", self._admission_control.connections),
-            ("requests_in_progress", "Requests in progress.", self._admission_control.requests),
-            (
-                "blocking_queries",
-                "Blocking queries waiting for a change.",
-                self._admission_control.parked,
-            ),
-            (
-                "streams",
-                "Open change feeds and other endless streams.",
-                self._admission_control.streams,
-            ),
-            (
-                "request_bytes_in_progress",
-                "Buffered request body bytes.",
-                self._admission_control.body_bytes,
-            ),
+            ("connections", "Open HTTP connections.", admission.connections),
+            ("requests_in_progress", "Requests in progress.", admission.requests),
+            ("blocking_queries", "Blocking queries waiting for a change.", admission.parked),
+            ("streams", "Open change feeds and other endless streams.", admission.streams),
+            ("request_bytes_in_progress", "Buffered request body bytes.", admission.body_bytes),
         ):
             yield GaugeMetricFamily(f"kvnode_http_{name}", text, value=value)
 
@@ -195,22 +183,16 @@ class ReplicaCollector(Collector):
     def collect(self) -> Iterator[Metric]:
         """Yield the Raft and store metric families."""
         status = self._context.replica.status()
-        info = GaugeMetricFamily(
-            "kvnode_info",
-            "Always 1; the labels identify this node.",
-            labels=("version", "node", "node_id", "cluster_id", "role", "state"),
-        )
-        info.add_metric(
-            (
-                __version__,
-                status.name,
-                status.node_id,
-                status.cluster_id,
-                status.role.value,
-                status.state,
-            ),
-            1,
-        )
+        identity = {
+            "version": __version__,
+            "node": status.name,
+            "node_id": status.node_id,
+            "cluster_id": status.cluster_id,
+            "role": status.role.value,
+            "state": status.state,
+        }
+        info = GaugeMetricFamily("kvnode_info", "Always 1; the labels identify this node.")
+        info.add_sample(info.name, identity, 1)
         yield info
         for name, text, value in _gauges(status, self._context.replica.store):
             yield GaugeMetricFamily(f"kvnode_{name}", text, value=value)
@@ -259,11 +241,6 @@ def is_scraper(headers: Mapping[str, str]) -> bool:
         if kind == "text/plain" and any(part.startswith("version=0.") for part in parameters):
             return True
     return False
-
-
-def exposition(registry: CollectorRegistry) -> bytes:
-    """Return the metrics in Prometheus' text format, version 0.0.4."""
-    return generate_latest(registry)
 
 
 def consul_document(registry: CollectorRegistry) -> dict[str, Any]:

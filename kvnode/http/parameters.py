@@ -182,6 +182,8 @@ MAX_STALE: Final = _read_option(
 )
 READING: Final = (CONSISTENT, STALE, MAX_STALE, PRETTY, DC)
 """The parameters of every data read."""
+WRITING: Final = (PRETTY, DC)
+"""The parameters of most writes."""
 WAIT: Final = _read_option(
     "wait",
     "Timeout of a blocking query, such as 30s. The default is 5m and the maximum is 10m.",
@@ -197,6 +199,9 @@ INDEX: Final = _read_option(
 BLOCKING: Final = (INDEX, WAIT, *READING)
 """The parameters of a read that supports blocking queries."""
 FILTER: Final = Parameter("filter", "Return only items that match this Consul filter expression.")
+HASH: Final = Parameter(
+    "hash", "Blocking query: wait until the service's ContentHash differs from this."
+)
 IDEMPOTENCY_KEY: Final = Parameter(
     "Idempotency-Key",
     "A unique string. A retry with the same key returns the first result and does not write again. "

@@ -40,11 +40,6 @@ class QueryOptions(NamedTuple):
     enterprise: str = ""
     """The error message if the query uses an option that only Consul Enterprise has."""
 
-    def first(self, name: str) -> str | None:
-        """Return the first value of a parameter, or None when it is absent."""
-        found = self.values.get(name)
-        return found[0] if found else None
-
     def fresh(self) -> QueryOptions:
         """Return these options with default consistency, to repeat a stale read with up-to-date data."""
         return self._replace(consistency=Consistency.DEFAULT, effective=b"leader", max_stale_ms=0.0)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from urllib.parse import quote_plus
+from urllib.parse import urlencode
 
 from kvnode.http.paths import unquote
 
@@ -28,8 +28,4 @@ def parse_query(raw: bytes) -> dict[str, list[str]]:
 
 def encode_query(values: dict[str, list[str]]) -> str:
     """Encode a query string with sorted names, as Go's ``Values.Encode`` does."""
-    return "&".join(
-        f"{quote_plus(name, errors='surrogateescape')}={quote_plus(value, errors='surrogateescape')}"
-        for name in sorted(values)
-        for value in values[name]
-    )
+    return urlencode(sorted(values.items()), doseq=True, errors="surrogateescape")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Iterable
 from enum import Enum
+from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any, Final, NamedTuple, final
 
@@ -18,6 +19,7 @@ from kvnode.http.messages import VARY, Response, own_text, text
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve, unquote
+from kvnode.http.route_permissions import data_permissions_only
 from kvnode.net.api_error import ApiError
 from kvnode.store.readable import ReadableStore
 
@@ -115,6 +117,14 @@ class Route(NamedTuple):
     def v1(self) -> bool:
         """Whether the route is one of Consul's. These do not support HEAD."""
         return self.path.startswith("/v1/")
+
+
+data_route: Final = partial(Route, namespaced=True, needs=data_permissions_only)
+"""Declares a route for the data of applications, which the store authorizes."""
+operator_route: Final = partial(
+    Route, group=Group.OPERATIONS, priority=Priority.OPERATOR, before_restore=True
+)
+"""Declares a route that operates or observes the cluster."""
 
 
 def declare(routes: Iterable[Route], **fields: Any) -> tuple[Route, ...]:

@@ -50,7 +50,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, json_response
 from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
-from kvnode.http.parameters import BLOCKING, DC, FLAG, PRETTY, Parameter
+from kvnode.http.parameters import BLOCKING, FLAG, WRITING, Parameter
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Priority, Route, declare
 from kvnode.http.routes import acl_requests, templated_policies
@@ -75,7 +75,6 @@ from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
 _BUILT_IN_NAMES: Final = {policy.row_id: policy.name for policy in (MANAGEMENT, READ_ONLY)}
-_WRITE: Final = (PRETTY, DC)
 _TOKEN_FILTERS: Final = (
     Parameter("policy", "Only tokens that link the policy with this ID."),
     Parameter("role", "Only tokens that link the role with this ID."),
@@ -127,26 +126,26 @@ class AclRoutes:
         acl = "/v1/acl/"
         public = partial(Route, needs=no_permission)
         declared: tuple[Route, ...] = (
-            public("PUT", acl + "bootstrap", self.bootstrap, _WRITE, before_restore=True),
-            public("GET", acl + "replication", _replication, _WRITE),
+            public("PUT", acl + "bootstrap", self.bootstrap, WRITING, before_restore=True),
+            public("GET", acl + "replication", _replication, WRITING),
             public("GET", acl + "token/self", self.own_token, BLOCKING, before_restore=True),
             Route("GET", acl + "tokens", self.tokens, (*_TOKEN_FILTERS, *BLOCKING), needs=ACL_READ),
-            Route("PUT", acl + "token", self.create_token, _WRITE, needs=ACL_WRITE),
+            Route("PUT", acl + "token", self.create_token, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "token/", self.token, (_EXPANDED, *BLOCKING), needs=ACL_READ),
-            Route("PUT", acl + "token/", self.update_token, _WRITE, needs=ACL_WRITE),
-            Route("DELETE", acl + "token/", self.delete_token, _WRITE, needs=ACL_WRITE),
+            Route("PUT", acl + "token/", self.update_token, WRITING, needs=ACL_WRITE),
+            Route("DELETE", acl + "token/", self.delete_token, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "policies", self.policies, BLOCKING, needs=ACL_READ),
-            Route("PUT", acl + "policy", self.write_policy, _WRITE, needs=ACL_WRITE),
+            Route("PUT", acl + "policy", self.write_policy, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "policy/name/", self.policy_named, BLOCKING, needs=ACL_READ),
             Route("GET", acl + "policy/", self.policy, BLOCKING, needs=ACL_READ),
-            Route("PUT", acl + "policy/", self.write_policy, _WRITE, needs=ACL_WRITE),
-            Route("DELETE", acl + "policy/", self.delete_policy, _WRITE, needs=ACL_WRITE),
+            Route("PUT", acl + "policy/", self.write_policy, WRITING, needs=ACL_WRITE),
+            Route("DELETE", acl + "policy/", self.delete_policy, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "roles", self.roles, (_ROLE_FILTER, *BLOCKING), needs=ACL_READ),
-            Route("PUT", acl + "role", self.write_role, _WRITE, needs=ACL_WRITE),
+            Route("PUT", acl + "role", self.write_role, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "role/name/", self.role_named, BLOCKING, needs=ACL_READ),
             Route("GET", acl + "role/", self.role, BLOCKING, needs=ACL_READ),
-            Route("PUT", acl + "role/", self.write_role, _WRITE, needs=ACL_WRITE),
-            Route("DELETE", acl + "role/", self.delete_role, _WRITE, needs=ACL_WRITE),
+            Route("PUT", acl + "role/", self.write_role, WRITING, needs=ACL_WRITE),
+            Route("DELETE", acl + "role/", self.delete_role, WRITING, needs=ACL_WRITE),
         )
         declared = (
             *declare(declared, priority=Priority.OPERATOR),

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, generate_latest
 
 from kvnode import __version__
 from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
@@ -35,7 +35,13 @@ from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response, json_resp
 from kvnode.http.operations import Listing, Read, ReplicaCall, Request
 from kvnode.http.parameters import DC, FILTER, FLAG, Parameter
 from kvnode.http.query_options import LOCAL
-from kvnode.http.router import Group, Priority, Route, declare
+from kvnode.http.route_permissions import (
+    OPERATOR_READ,
+    OPERATOR_WRITE,
+    data_permissions_only,
+    no_permission,
+)
+from kvnode.http.router import Priority, Route, operator_route
 from kvnode.http.routes import host
 from kvnode.net.api_error import ApiError
 from kvnode.process.build_info import is_compiled
@@ -50,32 +56,26 @@ BUILD_DATE: Final = "1970-01-01T00:00:00Z"
 """A fixed date, because builds are reproducible."""
 
 
-_MONITOR: Final = (
-    Parameter("recent", "Begin with up to 1,000 past lines, without the audit and access logs."),
-    Parameter(
-        "loglevel",
-        "trace, debug, info (the default), warn or error. Independent of the node's log level.",
-    ),
-    Parameter("logjson", "Return one JSON object per line.", FLAG),
+_RECENT: Final = Parameter(
+    "recent", "Begin with up to 1,000 past lines, without the audit and access logs."
 )
-_LOG_LEVELS: Final = {
-    "trace": "trace",
-    "debug": "debug",
-    "info": "info",
-    "warn": "warn",
-    "warning": "warn",
-    "err": "error",
-    "error": "error",
-}
-_MEMBERS: Final = (
-    Parameter("wan", "List only the servers, and append the datacenter to each name.", FLAG),
-    Parameter("segment", "Only `_all` is accepted, because there are no network segments."),
-    FILTER,
+_LEVEL: Final = Parameter(
+    "loglevel",
+    "trace, debug, info (the default), warn or error. Independent of the node's log level.",
 )
-_JOIN: Final = (Parameter("wan", "Rejected, because there is no WAN federation."),)
-_METRICS: Final = (Parameter("format", "`prometheus` selects the Prometheus text format."),)
-_FORCE: Final = (
-    Parameter("prune", "No effect, because the member is always removed completely.", FLAG),
+_JSON: Final = Parameter("logjson", "Return one JSON object per line.", FLAG)
+_LOG_LEVELS: Final = ("trace", "debug", "info", "warn", "error")
+_LEVEL_ALIASES: Final = {"warning": "warn", "err": "error"}
+_WAN: Final = Parameter(
+    "wan", "List only the servers, and append the datacenter to each name.", FLAG
+)
+_SEGMENT: Final = Parameter(
+    "segment", "Only `_all` is accepted, because there are no network segments."
+)
+_JOIN_WAN: Final = Parameter("wan", "Rejected, because there is no WAN federation.")
+_FORMAT: Final = Parameter("format", "`prometheus` selects the Prometheus text format.")
+_PRUNE: Final = Parameter(
+    "prune", "No effect, because the member is always removed completely.", FLAG
 )
 
 
@@ -91,70 +91,38 @@ class AgentRoutes:
         self._replica = context.replica
         self._settings = context.settings
         self._registry = registry
-        self._dns_addresses = context.dns_addresses
-        self._reload = context.reload
-        self._leave = context.leave
-        self._follow_log = context.follow_log
+        self._context = context
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes. The agent routes describe this node, so they take no ``dc`` or consistency
         mode.
         """
         agent, node = "/v1/agent/", self._settings.node_name
-        reads, writes = (
-            route_permissions.agent(Access.READ, node),
-            route_permissions.agent(Access.WRITE, node),
-        )
+        read = partial(operator_route, "GET", needs=route_permissions.agent(Access.READ, node))
+        write = partial(operator_route, "PUT", needs=route_permissions.agent(Access.WRITE, node))
+        status = partial(read, needs=no_permission, priority=Priority.ESSENTIAL)
+        scrape = partial(read, priority=Priority.METRICS, consul_path=agent + "metrics")
         # Version 0.2.0 required operator:read for the log.
         follows = Permission("agent", Access.READ, node.encode(), alternative=("operator", b""))
-        status = partial(Route, needs=route_permissions.no_permission, priority=Priority.ESSENTIAL)
-        operator = (
-            Route("GET", agent + "self", self.own, needs=reads),
-            Route(
-                "GET",
-                agent + "members",
-                self.members,
-                _MEMBERS,
-                rejects=frozenset({"partition"}),
-                needs=route_permissions.data_permissions_only,
-            ),
-            Route("GET", agent + "metrics", self.metrics, _METRICS, needs=reads),
-            Route("GET", agent + "host", self.host, needs=route_permissions.OPERATOR_READ),
-            Route("GET", agent + "version", self.version, needs=reads),
-            Route("GET", agent + "monitor", self.monitor, _MONITOR, needs=lambda *_: (follows,)),
-            Route("PUT", agent + "reload", self.reload, needs=writes),
-            Route("PUT", agent + "leave", self.leave, needs=writes, rejects=SELECTORS),
-            Route(
-                "PUT",
-                agent + "join/",
-                self.join,
-                _JOIN,
-                rejects=frozenset({"partition"}),
-                needs=writes,
-            ),
-            Route(
-                "PUT",
-                agent + "force-leave/",
-                self.force_leave,
-                _FORCE,
-                rejects=frozenset({"partition", "wan"}),
-                needs=route_permissions.OPERATOR_WRITE,
-            ),
+        partition = frozenset({"partition"})
+        members = read(agent + "members", self.members, (_WAN, _SEGMENT, FILTER), rejects=partition)
+        monitor = read(agent + "monitor", self.monitor, (_RECENT, _LEVEL, _JSON))
+        force_leave = write(agent + "force-leave/", self.force_leave, (_PRUNE,))
+        return (
+            status("/v1/status/leader", self.leader, (DC,)),
+            status("/v1/status/peers", self.peers, (DC,)),
+            read(agent + "self", self.own),
+            members._replace(needs=data_permissions_only),
+            read(agent + "metrics", self.metrics, (_FORMAT,)),
+            read(agent + "host", self.host, needs=OPERATOR_READ),
+            read(agent + "version", self.version),
+            monitor._replace(needs=lambda *_: (follows,)),
+            write(agent + "reload", self.reload),
+            write(agent + "leave", self.leave, rejects=SELECTORS),
+            write(agent + "join/", self.join, (_JOIN_WAN,), rejects=partition),
+            force_leave._replace(needs=OPERATOR_WRITE, rejects=partition | {"wan"}),
+            scrape("/metrics", self.prometheus),
         )
-        routes = (
-            status("GET", "/v1/status/leader", self.leader, (DC,)),
-            status("GET", "/v1/status/peers", self.peers, (DC,)),
-            *declare(operator, priority=Priority.OPERATOR),
-            Route(
-                "GET",
-                "/metrics",
-                self.prometheus,
-                needs=reads,
-                priority=Priority.METRICS,
-                consul_path=agent + "metrics",
-            ),
-        )
-        return declare(routes, group=Group.OPERATIONS, before_restore=True)
 
     def leader(self, request: Request) -> Response:
         """Read the leader's peer address, which is empty if there is no leader."""
@@ -212,7 +180,7 @@ class AgentRoutes:
 
     def _debug_config(self) -> dict[str, Any]:
         """Return the part of Consul's runtime configuration that clients such as Nomad read."""
-        settings, dns = self._settings, self._dns_addresses()
+        settings, dns = self._settings, self._context.dns_addresses()
         return {
             "KvnodeVersion": __version__,
             "KvnodeCompiled": is_compiled(),
@@ -233,11 +201,11 @@ class AgentRoutes:
     def members(self, request: Request) -> Read:
         """List the cluster's members."""
         options = request.options
-        if (options.first("segment") or "_all") != "_all":
+        if (_SEGMENT.text(options) or "_all") != "_all":
             raise ApiError(500, "Network segments are not supported in this version of Consul")
-        expression = options.first("filter")
+        expression = FILTER.text(options)
         matches = parse_filter(expression, MEMBER) if expression else None
-        suffix = f".{self._settings.datacenter}" if "wan" in options.values else ""
+        suffix = f".{self._settings.datacenter}" if _WAN.is_given(options) else ""
 
         def list_members(store: ReadableStore, *_: object) -> Response:
             listed = []
@@ -257,36 +225,34 @@ class AgentRoutes:
 
     def metrics(self, request: Request) -> Response:
         """Read the metrics as JSON, or in Prometheus format if the client requests it."""
-        format_ = request.options.first("format")
-        if format_ == "prometheus" or metrics.is_scraper(request.headers):
-            body = metrics.exposition(self._registry)
-            return Response(200, VARY + metrics.CONTENT_TYPE, body)
+        if _FORMAT.text(request.options) == "prometheus" or metrics.is_scraper(request.headers):
+            return Response(200, VARY + metrics.CONTENT_TYPE, generate_latest(self._registry))
         return json_response(metrics.consul_document(self._registry))
 
     def prometheus(self, request: Request) -> Response:
         """Read the metrics in Prometheus format."""
-        return Response(200, metrics.CONTENT_TYPE, metrics.exposition(self._registry))
+        return Response(200, metrics.CONTENT_TYPE, generate_latest(self._registry))
 
     async def reload(self, request: Request) -> Response:
         """Reload the configuration."""
-        if self._reload is None:
+        if self._context.reload is None:
             raise ApiError(500, "this node has no configuration to reload")
-        await self._reload()
+        await self._context.reload()
         return Response(200, VARY)
 
     async def leave(self, request: Request) -> Response:
         """Remove this node from the cluster and shut it down."""
-        if self._leave is None:
+        if self._context.leave is None:
             raise ApiError(500, "this node cannot leave on request")
         try:
-            await self._leave()
+            await self._context.leave()
         except MembershipRefused as error:  # clients would take a 500 for an unknown outcome
             raise ApiError(409, str(error)) from error
         return Response(200, VARY)
 
     async def join(self, request: Request) -> Response:
         """Join the cluster at an address, or invite the new node at that address to this cluster."""
-        if request.options.first("wan"):
+        if _JOIN_WAN.text(request.options):
             raise ApiError(500, "WAN Federation is disabled")
         address = request.name
         try:
@@ -327,16 +293,16 @@ class AgentRoutes:
     async def monitor(self, request: Request) -> Stream:
         """Stream the node's log. Its audit events require `operator:read`."""
         options = request.options
-        requested = options.first("loglevel") or "info"
-        level = _LOG_LEVELS.get(requested.lower())
-        if level is None:
+        requested = _LEVEL.text(options) or "info"
+        level = _LEVEL_ALIASES.get(requested.lower(), requested.lower())
+        if level not in _LOG_LEVELS:
             raise ApiError(400, f"Unknown log level: {requested}")
-        if self._follow_log is None:
+        if self._context.follow_log is None:
             raise ApiError(500, "log streaming is not available on this node")
         reads_audit = Permission("operator", Access.READ)
         with_audit = has_permission(request.store(), reads_audit)
-        chunks = self._follow_log(
-            level, "logjson" in options.values, with_audit, "recent" in options.values
+        chunks = self._context.follow_log(
+            level, _JSON.is_given(options), with_audit, _RECENT.is_given(options)
         )
         needs = (reads_audit,) if with_audit else ()
         return Stream(200, VARY + TEXT_TYPE, chunks, endless=True, needs=needs)
@@ -458,22 +424,17 @@ def _count_registered(name: str, view: View) -> tuple[int, Items]:
     catalog = unfiltered_catalog(view)
 
     def counts() -> Iterator[tuple[str, int] | None]:
-        monitors = ttls = checks = services = 0
+        found = dict.fromkeys(("check_monitors", "check_ttls", "checks", "services"), 0)
         for check in catalog.each_check(name):
             if check is not None and not is_membership_check(check.check_id):
-                checks += 1
-                monitors += bool(check.definition.interval_ns)
-                ttls += bool(check.definition.ttl_ns)
+                found["checks"] += 1
+                found["check_monitors"] += bool(check.definition.interval_ns)
+                found["check_ttls"] += bool(check.definition.ttl_ns)
             yield None
         for service in catalog.each_service(name):
-            services += service is not None and service.service_id != MEMBER_SERVICE
+            found["services"] += service is not None and service.service_id != MEMBER_SERVICE
             yield None
-        yield from (
-            ("check_monitors", monitors),
-            ("check_ttls", ttls),
-            ("checks", checks),
-            ("services", services),
-        )
+        yield from found.items()
 
     return 0, Items(counts(), named=True)
 

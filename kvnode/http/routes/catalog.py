@@ -42,8 +42,8 @@ from kvnode.http.operations import (
 )
 from kvnode.http.parameters import BLOCKING, FILTER, FLAG, PRETTY, Parameter
 from kvnode.http.query_options import QueryOptions
-from kvnode.http.route_permissions import data_permissions_only, no_permission
-from kvnode.http.router import Route
+from kvnode.http.route_permissions import no_permission
+from kvnode.http.router import Route, data_route
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.catalog_reads import CatalogReader, Instance
@@ -202,9 +202,7 @@ def _checks(catalog: CatalogReader, wanted: CatalogQuery, checks: Iterable[Check
     def matches(check: Check) -> bool:
         return not wanted.node_meta or wanted.takes(catalog.node(check.node))
 
-    return Items(
-        check_json(check) if check is not None and matches(check) else None for check in checks
-    )
+    return Items(check_json(check) if check and matches(check) else None for check in checks)
 
 
 def _health_node(wanted: CatalogQuery) -> Selection:
@@ -363,30 +361,12 @@ class CatalogRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the catalog and health routes."""
-        return (
-            Route(
-                "GET",
-                "/v1/catalog/datacenters",
-                self.datacenters,
-                (PRETTY,),
-                namespaced=True,
-                needs=no_permission,
-            ),
-            *(
-                Route(
-                    "GET",
-                    kind.path,
-                    partial(self.read, kind),
-                    kind.parameters,
-                    namespaced=True,
-                    needs=data_permissions_only,
-                    summary=kind.summary,
-                    is_verbatim=True,
-                    rejects=kind.rejects,
-                )
-                for kind in KINDS
-            ),
-        )
+        get = partial(data_route, "GET")
+        routes = [get("/v1/catalog/datacenters", self.datacenters, (PRETTY,), needs=no_permission)]
+        for kind in KINDS:
+            route = get(kind.path, partial(self.read, kind), kind.parameters, rejects=kind.rejects)
+            routes.append(route._replace(summary=kind.summary, is_verbatim=True))
+        return tuple(routes)
 
     def datacenters(self, request: Request) -> Response:
         """List the datacenters. There is always exactly one."""
@@ -400,7 +380,7 @@ class CatalogRoutes:
         if read is None:
             read = self._parse(kind, request)
             is_small = len(request.rest) + len(request.query) <= _PARSED_BYTES_MAX
-            if is_small and read.watch is None and "filter" not in read.options.values:
+            if is_small and read.watch is None and not FILTER.is_given(read.options):
                 if len(self._parsed) >= _PARSED_MAX:
                     self._parsed.clear()
                 self._parsed[key] = read
@@ -410,16 +390,16 @@ class CatalogRoutes:
         options, name = request.options.validated(), request.rest
         if kind.missing and not name:
             raise ApiError(400, f"Missing {kind.missing}")
-        expression = options.first("filter") or ""
+        expression = FILTER.text(options) or ""
         matches = parse_filter(expression, kind.item) if expression else None
-        if options.first("peer"):  # there is no cluster peering, so nothing is imported
+        if _PEER.text(options):  # there is no cluster peering, so nothing is imported
             name, expression, matches = _NO_SUCH_NAME, _NO_MATCH, lambda _item: False
         if _is_cached(kind, options):
             options = options._replace(consistency=Consistency.STALE, effective=b"stale")
-        passing = options.first("passing") if kind.select is _health_service else None
+        passing = _PASSING.text(options) if kind.select is _health_service else None
         if passing and passing not in TRUE | FALSE:
             raise ApiError(400, "Invalid value for ?passing")
-        near = (options.first("near") or "") if _NEAR in kind.parameters else ""
+        near = (_NEAR.text(options) or "") if _NEAR in kind.parameters else ""
         query = CatalogQuery(
             name.decode("utf-8", "surrogateescape"),
             self._datacenter,
@@ -529,7 +509,7 @@ def _node_of(item: dict[str, Any]) -> bytes:
 
 
 def _is_cached(kind: CatalogRead, options: QueryOptions) -> bool:
-    return _CACHED in kind.parameters and "cached" in options.values
+    return _CACHED in kind.parameters and _CACHED.is_given(options)
 
 
 _NO_SUCH_NAME: Final = b"\0"

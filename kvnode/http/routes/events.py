@@ -26,8 +26,7 @@ from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.messages import dump_json, json_response
 from kvnode.http.operations import EVENTS, Listing, Read, ReadResult, Request, WatchCondition, Write
 from kvnode.http.parameters import DC, INTEGER, STALE, WAIT, Parameter
-from kvnode.http.route_permissions import data_permissions_only
-from kvnode.http.router import Route, declare
+from kvnode.http.router import Route, data_route
 from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
@@ -79,11 +78,10 @@ class EventRoutes:
             STALE,
         )
         rejected = frozenset({"node-meta", "passing"})
-        routes = (
-            Route("PUT", "/v1/event/fire/", self.fire, (*_FILTERS, DC), rejects=rejected),
-            Route("GET", "/v1/event/list", self.recent, lists),
+        return (
+            data_route("PUT", "/v1/event/fire/", self.fire, (*_FILTERS, DC), rejects=rejected),
+            data_route("GET", "/v1/event/list", self.recent, lists),
         )
-        return declare(routes, namespaced=True, needs=data_permissions_only)
 
     def fire(self, request: Request) -> Write:
         """Fire an event for all nodes, or for those that match the filters."""

@@ -58,8 +58,7 @@ from kvnode.http.messages import dump_json, json_string
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, FLAG, INDEX, NUMBER, Parameter
 from kvnode.http.query_options import QueryOptions
-from kvnode.http.route_permissions import data_permissions_only
-from kvnode.http.router import Group, Route
+from kvnode.http.router import Group, Route, data_route
 from kvnode.http.stream_buffer import StreamBuffer
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
@@ -168,18 +167,8 @@ class Feeds:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the change-feed route."""
-        return (
-            Route(
-                "GET",
-                "/v1/watch/",
-                self.handle,
-                _PARAMETERS,
-                namespaced=True,
-                needs=data_permissions_only,
-                group=Group.KEYS,
-                consul_path="/v1/kv/",
-            ),
-        )
+        route = data_route("GET", "/v1/watch/", self.handle, _PARAMETERS)
+        return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
 
     async def handle(self, request: Request) -> Stream:
         """Stream every change under a prefix, in order, as server-sent events."""
@@ -263,11 +252,8 @@ class Feeds:
     def heartbeat_s(self) -> float:
         """Seconds until a quiet feed's next heartbeat."""
         default_s = self.settings.feed_heartbeat_s
-        return (
-            min(default_s, _ISOLATED_HEARTBEAT_S)
-            if self.replica.isolation.is_isolated
-            else default_s
-        )
+        is_isolated = self.replica.isolation.is_isolated
+        return min(default_s, _ISOLATED_HEARTBEAT_S) if is_isolated else default_s
 
     def _isolated(self) -> None:
         for wake in self.parked:
@@ -281,15 +267,14 @@ class Feeds:
         if self._confirming is None:
             if loop.time() - self._confirmed_s < _CONFIRM_S:
                 return True
-            self._confirming = loop.create_future()
+            confirming = self._confirming = loop.create_future()
             started = loop.time()
 
             def done(_view: ReadView | None, error: Exception | None) -> None:
-                confirming, self._confirming = self._confirming, None
+                self._confirming = None
                 if error is None:
                     self._confirmed_s = started
-                if confirming is not None and not confirming.done():
-                    confirming.set_result(error is None)
+                confirming.set_result(error is None)
 
             self.replica.read(Consistency.CONSISTENT, done)
         return await asyncio.shield(self._confirming)

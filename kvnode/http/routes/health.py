@@ -15,6 +15,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
@@ -23,7 +24,7 @@ from kvnode.http.messages import TEXT_TYPE, Response, error_head
 from kvnode.http.operations import Request
 from kvnode.http.parameters import FLAG, Parameter
 from kvnode.http.route_permissions import no_permission
-from kvnode.http.router import Group, Priority, Route, declare
+from kvnode.http.router import Priority, Route, operator_route
 from kvnode.net.error_codes import ErrorCode
 from kvnode.raft.types import Role
 from kvnode.replica.facade import Status
@@ -60,19 +61,13 @@ class HealthRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the health routes."""
-        routes = (
-            Route("GET", "/health", self.ready, (_STALE,)),
-            Route("GET", "/health/live", self.live),
-            Route("GET", "/health/ready", self.ready, (_STALE,)),
-            Route("GET", "/health/leader", self.leader),
-            Route("GET", "/health/startup", self.startup),
-        )
-        return declare(
-            routes,
-            needs=no_permission,
-            group=Group.OPERATIONS,
-            priority=Priority.PROBE,
-            before_restore=True,
+        probe = partial(operator_route, "GET", needs=no_permission, priority=Priority.PROBE)
+        return (
+            probe("/health", self.ready, (_STALE,)),
+            probe("/health/live", self.live),
+            probe("/health/ready", self.ready, (_STALE,)),
+            probe("/health/leader", self.leader),
+            probe("/health/startup", self.startup),
         )
 
     def live(self, request: Request) -> Response:
@@ -89,7 +84,7 @@ class HealthRoutes:
         """Readiness probe: check that the node can serve requests."""
         status = self._replica.status()
         leader = self._leader(status)
-        if not leader.passed and self._is_quorum_lost() and _STALE.name in request.options.values:
+        if not leader.passed and self._is_quorum_lost() and _STALE.is_given(request.options):
             leader = ProbeCheck("leader", None, f"{leader.detail}; only stale reads work")
         checks = [_running(status), leader, _caught_up(status)]
         if self._awaits_restore and self._replica.store.is_new:

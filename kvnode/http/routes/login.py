@@ -40,7 +40,7 @@ from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, Request
-from kvnode.http.parameters import BLOCKING, DC, PRETTY, Parameter
+from kvnode.http.parameters import BLOCKING, WRITING, Parameter
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Route
 from kvnode.http.routes import acl_requests
@@ -60,7 +60,6 @@ from kvnode.replica.futures import catch_up
 from kvnode.store.commands.acl import AclRow
 from kvnode.store.engine import Engine
 
-_WRITE: Final = (PRETTY, DC)
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
 """The minimum ``MaxTokenTTL``. It catches a number of seconds where nanoseconds are expected."""
@@ -92,18 +91,18 @@ class LoginRoutes:
         """Return the routes that this class handles."""
         method, rule = "/v1/acl/auth-method", "/v1/acl/binding-rule"
         return (
-            Route("POST", "/v1/acl/login", self.login, _WRITE, needs=no_permission),
-            Route("POST", "/v1/acl/logout", self.logout, _WRITE, needs=no_permission),
+            Route("POST", "/v1/acl/login", self.login, WRITING, needs=no_permission),
+            Route("POST", "/v1/acl/logout", self.logout, WRITING, needs=no_permission),
             Route("GET", method + "s", self.methods, BLOCKING, needs=ACL_READ),
-            Route("PUT", method, self.write_method, _WRITE, needs=ACL_WRITE),
+            Route("PUT", method, self.write_method, WRITING, needs=ACL_WRITE),
             Route("GET", method + "/", self.method, BLOCKING, needs=ACL_READ),
-            Route("PUT", method + "/", self.write_method, _WRITE, needs=ACL_WRITE),
-            Route("DELETE", method + "/", self.delete_method, _WRITE, needs=ACL_WRITE),
+            Route("PUT", method + "/", self.write_method, WRITING, needs=ACL_WRITE),
+            Route("DELETE", method + "/", self.delete_method, WRITING, needs=ACL_WRITE),
             Route("GET", rule + "s", self.rules, (_OF_METHOD, *BLOCKING), needs=ACL_READ),
-            Route("PUT", rule, self.write_rule, _WRITE, needs=ACL_WRITE),
+            Route("PUT", rule, self.write_rule, WRITING, needs=ACL_WRITE),
             Route("GET", rule + "/", self.rule, BLOCKING, needs=ACL_READ),
-            Route("PUT", rule + "/", self.write_rule, _WRITE, needs=ACL_WRITE),
-            Route("DELETE", rule + "/", self.delete_rule, _WRITE, needs=ACL_WRITE),
+            Route("PUT", rule + "/", self.write_rule, WRITING, needs=ACL_WRITE),
+            Route("DELETE", rule + "/", self.delete_rule, WRITING, needs=ACL_WRITE),
         )
 
     # -- logging in -----------------------------------------------------------------------------------
@@ -154,24 +153,18 @@ class LoginRoutes:
             LimitError: The granted permissions exceed a size limit.
         """
         method, name = login.method, login.method.row_id
-        if (find(engine, AuthMethod, name), binding_rule_rows(engine, name)) != (
-            method,
-            login.rules,
-        ):
+        rules = binding_rule_rows(engine, name)
+        if find(engine, AuthMethod, name) != method or rules != login.rules:
             return None
         grants, roles = bindings.resolve(engine, login.bindings, self._datacenter)
         if grants == Grants() and not roles:
             raise PermissionDenied(lacks="a binding rule")
-        lifetime = timedelta(microseconds=method.token_ttl_ns // 1000)
-        token = token._replace(
-            grants=grants,
-            roles=roles,
-            local=method.locality != "global",
-            auth_method=method.row_id,
-            expires=acl_requests.stamp(self._replica.wall_clock.now() + lifetime)
-            if method.token_ttl_ns
-            else "",
-        )
+        if method.token_ttl_ns:
+            lifetime = timedelta(microseconds=method.token_ttl_ns // 1000)
+            expires = acl_requests.stamp(self._replica.wall_clock.now() + lifetime)
+            token = token._replace(expires=expires)
+        local = method.locality != "global"
+        token = token._replace(grants=grants, roles=roles, local=local, auth_method=name)
         sizes.check_token(engine, token)
         return token
 

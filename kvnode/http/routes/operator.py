@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
@@ -24,10 +24,9 @@ from kvnode.http.operations import Listing, Read, ReplicaCall, Request, Write
 from kvnode.http.parameters import DC, FLAG, INTEGER, TEXT, Number, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
-from kvnode.http.router import Group, Priority, Route, declare
+from kvnode.http.router import Priority, Route, declare, operator_route
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
-from kvnode.raft.types import NodeId
 from kvnode.replica.facade import (
     ClusterHealth,
     MemberStatus,
@@ -91,12 +90,12 @@ class OperatorRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the operator and upgrade routes."""
         raft, autopilot = "/v1/operator/raft/", "/v1/operator/autopilot/"
-        read, write = (
-            partial(Route, "GET", needs=OPERATOR_READ),
-            partial(Route, needs=OPERATOR_WRITE),
-        )
+        route = partial(operator_route, priority=Priority.ESSENTIAL)
+        read = partial(route, "GET", needs=OPERATOR_READ)
+        write = partial(route, needs=OPERATOR_WRITE)
+        keyring = partial(route, path="/v1/operator/keyring", handler=self.keyring)
         transfer = write("POST", raft + "transfer-leader", self.transfer_leader, (_NEW_LEADER, DC))
-        routes = (
+        return (
             read(raft + "configuration", self.configuration, (_STALE, DC)),
             write("DELETE", raft + "peer", self.remove_peer, (*_PEER, _READMIT_AFTER, DC)),
             transfer._replace(rejects=SELECTORS),
@@ -108,18 +107,8 @@ class OperatorRoutes:
             read("/upgrade", self.upgrade),
             write("POST", "/upgrade/finalize", self.finalize_upgrade),
             read("/v1/operator/usage", self.usage, (_STALE, DC)),
-            *(
-                Route(
-                    method,
-                    "/v1/operator/keyring",
-                    self.keyring,
-                    needs=whole("keyring", Access.READ if method == "GET" else Access.WRITE),
-                )
-                for method in ("GET", "PUT", "POST", "DELETE")
-            ),
-        )
-        return declare(
-            routes, group=Group.OPERATIONS, priority=Priority.ESSENTIAL, before_restore=True
+            keyring("GET", needs=whole("keyring", Access.READ)),
+            *declare(map(keyring, ("PUT", "POST", "DELETE")), needs=whole("keyring", Access.WRITE)),
         )
 
     # -- raft -------------------------------------------------------------------------------------
@@ -193,7 +182,7 @@ class OperatorRoutes:
     def autopilot(self, request: Request) -> Read:
         """Read the autopilot configuration."""
 
-        def respond(_store: ReadableStore, _view: ReadView, options: QueryOptions) -> Response:
+        def respond(*_: object) -> Response:
             found = self._replica.autopilot_configuration()
             document: dict[str, Any] = dict(zip(_AUTOPILOT_FIELDS, found, strict=True))
             for name in ("LastContactThreshold", "ServerStabilizationTime"):
@@ -261,9 +250,9 @@ class OperatorRoutes:
                     "LastIndex": server.last_index,
                     "Healthy": server.healthy,
                     "StableSince": _since(server),
-                    "Status": _role(server),
+                    "Status": "leader" if server.leader else _suffrage(server),
                     "Meta": {},
-                    "NodeType": _node_type(server, replicas),
+                    "NodeType": "read-replica" if server.node_id in replicas else _suffrage(server),
                 }
                 for server in found.servers
             }
@@ -404,15 +393,7 @@ def _since(server: ServerHealth) -> str:
     return at.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def _node_type(server: ServerHealth, read_replicas: Sequence[NodeId]) -> str:
-    if server.node_id in read_replicas:
-        return "read-replica"
-    return "voter" if server.voter else "non-voter"
-
-
-def _role(server: ServerHealth) -> str:
-    if server.leader:
-        return "leader"
+def _suffrage(server: ServerHealth) -> str:
     return "voter" if server.voter else "non-voter"
 
 

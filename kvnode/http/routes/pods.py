@@ -12,12 +12,13 @@ from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.route_permissions import OPERATOR_READ
-from kvnode.http.router import Group, Priority, Route, declare
+from kvnode.http.router import Route, operator_route
 from kvnode.replica.facade import PodStatus
 from kvnode.replica.futures import wait_for
 
 _LOG = structlog.get_logger("kvnode.http")
 
+_FORMAT = Parameter("format", "`json` selects JSON, like Accept: application/json.")
 _COLUMNS = ("NAME", "ADDRESS", "ROLE", "TERM", "APPLIED", "LAG", "KEYS", "DIGEST", "VERSION")
 _DIGEST_SHOWN = 12
 """The number of digest digits in the table. The JSON output has all of them."""
@@ -31,16 +32,12 @@ class PodsRoute:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the ``/pods`` route."""
-        parameters = (Parameter("format", "`json` selects JSON, like Accept: application/json."),)
-        routes = (Route("GET", "/pods", self.pods, parameters, needs=OPERATOR_READ),)
-        return declare(
-            routes, group=Group.OPERATIONS, priority=Priority.OPERATOR, before_restore=True
-        )
+        return (operator_route("GET", "/pods", self.pods, (_FORMAT,), needs=OPERATOR_READ),)
 
     async def pods(self, request: Request) -> Response:
         """Query every pod for its status and show a table."""
         pods, note = await query_pods(self._context)
-        format_ = request.options.first("format")
+        format_ = _FORMAT.text(request.options)
         if _wants_json(request.headers.get("Accept", "")) or format_ == "json":
             body = dump_json([pod._asdict() for pod in pods])
             return Response(200, JSON_TYPE, body + b"\n")
@@ -84,28 +81,25 @@ def table(pods: list[PodStatus], note: str = "") -> str:
     widths = [max(len(row[i]) for row in (full if i > 1 else rows)) for i in range(len(_COLUMNS))]
     lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=False)).rstrip()
              for row in rows]  # fmt: skip
-    lines.append(_summary_line(pods))
+    reachable = [pod for pod in pods if pod.reachable]
+    lines.append(f"{len(reachable)} of {len(pods)} pods reachable; {_comparison(reachable)}")
     if note:
         lines.append(note)
     return "\n".join(lines) + "\n"
 
 
-def _summary_line(pods: list[PodStatus]) -> str:
-    """Return the summary line, which states whether the pods' data digests agree (RC-74)."""
-    reachable = [pod for pod in pods if pod.reachable]
-    digests = {pod.digest for pod in reachable if pod.digest}
-    if len({pod.cluster_id for pod in reachable if pod.cluster_id}) > 1:
-        return f"{len(reachable)} of {len(pods)} pods reachable; THEY FORM DIFFERENT CLUSTERS"
+def _comparison(pods: list[PodStatus]) -> str:
+    """State whether the data digests of the reachable pods agree (RC-74)."""
+    digests = {pod.digest for pod in pods if pod.digest}
+    if len({pod.cluster_id for pod in pods if pod.cluster_id}) > 1:
+        return "THEY FORM DIFFERENT CLUSTERS"
     if len(digests) > 1:
-        return f"{len(reachable)} of {len(pods)} pods reachable; THE DATA DIFFERS"
+        return "THE DATA DIFFERS"
     if not digests:
-        return f"{len(reachable)} of {len(pods)} pods reachable; no common index to compare"
-    index = max(pod.digest_index for pod in reachable)
-    if missing := ", ".join(pod.name for pod in reachable if pod.cluster_id and not pod.digest):
-        return (
-            f"{len(reachable)} of {len(pods)} pods reachable; no common index to compare {missing}"
-        )
-    return f"{len(reachable)} of {len(pods)} pods reachable; data equal at index {index}"
+        return "no common index to compare"
+    if missing := ", ".join(pod.name for pod in pods if pod.cluster_id and not pod.digest):
+        return f"no common index to compare {missing}"
+    return f"data equal at index {max(pod.digest_index for pod in pods)}"
 
 
 async def query_pods(context: HttpContext) -> tuple[list[PodStatus], str]:

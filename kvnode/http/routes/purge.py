@@ -12,8 +12,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.messages import JSON_TYPE, Response
 from kvnode.http.operations import Request, Write
 from kvnode.http.parameters import DC
-from kvnode.http.route_permissions import data_permissions_only
-from kvnode.http.router import Group, Route, declare
+from kvnode.http.router import Group, Route, data_route
 from kvnode.http.routes.kv_parameters import RECURSE
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.purge import PurgeHistory
@@ -28,14 +27,8 @@ class PurgeRoute:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the purge route."""
-        route = Route("DELETE", "/history/", self.purge, (RECURSE, DC), namespaced=True)
-        return declare(
-            [route],
-            needs=data_permissions_only,
-            rejects=SELECTORS,
-            group=Group.KEYS,
-            consul_path="/v1/kv/",
-        )
+        route = data_route("DELETE", "/history/", self.purge, (RECURSE, DC), rejects=SELECTORS)
+        return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
 
     def purge(self, request: Request) -> Write:
         """Erase the earlier values of a key from the history."""

@@ -34,7 +34,7 @@ from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import VARY, Response
 from kvnode.http.operations import Listing, Read, Request
-from kvnode.http.parameters import BLOCKING, DC, INTEGER, PRETTY, Number, Parameter, decimal
+from kvnode.http.parameters import BLOCKING, INTEGER, WRITING, Number, Parameter, decimal
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.http.routes.acl_crud import AclChange, AclRows
@@ -46,7 +46,6 @@ from kvnode.store.engine import Engine, ReadableEngine
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
-_WRITE: Final = (PRETTY, DC)
 _LIMIT: Final = Number(
     "limit",
     "With `/execute`: the maximum number of instances.",
@@ -89,10 +88,10 @@ class QueryRoutes:
         one = "/v1/query/"
         return (
             Route("GET", "/v1/query", self.list, BLOCKING, needs=data_permissions_only),
-            Route("POST", "/v1/query", self.create, _WRITE, needs=_write_permissions),
+            Route("POST", "/v1/query", self.create, WRITING, needs=_write_permissions),
             Route("GET", one, self.read, (_LIMIT, _NEAR, *BLOCKING), needs=_read_permissions),
-            Route("PUT", one, self.update, _WRITE, needs=_write_permissions),
-            Route("DELETE", one, self.delete, _WRITE, needs=_write_permissions),
+            Route("PUT", one, self.update, WRITING, needs=_write_permissions),
+            Route("DELETE", one, self.delete, WRITING, needs=_write_permissions),
         )
 
     # -- writing --------------------------------------------------------------------------------------

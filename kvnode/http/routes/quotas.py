@@ -16,8 +16,8 @@ from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import CONSISTENT, DC, STALE, Parameter, own_number
-from kvnode.http.route_permissions import OPERATOR_READ, data_permissions_only
-from kvnode.http.router import Group, Priority, Route
+from kvnode.http.route_permissions import OPERATOR_READ
+from kvnode.http.router import Group, Priority, Route, data_route
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.permissions import Access, Permission
 from kvnode.store.commands.quota import SetQuota
@@ -48,24 +48,13 @@ class QuotaRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes."""
-        route = partial(
-            Route,
-            namespaced=True,
-            needs=data_permissions_only,
-            group=Group.OPERATIONS,
-            priority=Priority.OPERATOR,
-        )
+        route = partial(data_route, group=Group.OPERATIONS, priority=Priority.OPERATOR)
+        grouping = (_SEPARATOR, _LIMIT, *_READING)
         return (
             route("GET", "/quotas", self.read, _READING, needs=OPERATOR_READ),
             route("PUT", "/quotas/", self.put, (_KEYS, _BYTES, DC), rejects=SELECTORS),
             route("DELETE", "/quotas/", self.delete, (DC,), rejects=SELECTORS),
-            route(
-                "GET",
-                "/usage/keys/",
-                self.usage,
-                (_SEPARATOR, _LIMIT, *_READING),
-                consul_path="/v1/kv/",
-            ),
+            route("GET", "/usage/keys/", self.usage, grouping, consul_path="/v1/kv/"),
         )
 
     def read(self, request: Request) -> Read:

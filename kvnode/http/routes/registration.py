@@ -33,10 +33,10 @@ from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import JSON_TYPE, VARY, Response, json_response
 from kvnode.http.operations import CATALOG_WATCHES, Listing, Read, Request, WatchCondition, Write
-from kvnode.http.parameters import DC, FILTER, FLAG, PRETTY, WAIT, Parameter
+from kvnode.http.parameters import DC, FILTER, FLAG, HASH, PRETTY, WAIT, Parameter
 from kvnode.http.query_options import QueryOptions
-from kvnode.http.route_permissions import RoutePermissions, data_permissions_only, named
-from kvnode.http.router import Group, Route
+from kvnode.http.route_permissions import RoutePermissions, named
+from kvnode.http.router import Group, Route, data_route, declare
 from kvnode.http.routes import agent_lists
 from kvnode.http.routes.agent_lists import AgentQuery
 from kvnode.net.api_error import ApiError
@@ -62,22 +62,17 @@ Target = Callable[[Scope, CatalogReader], Service | Check | None]
 _LOG: Final = structlog.get_logger("kvnode.http")
 _DONE: Final = Response(200, VARY)
 _TRUE: Final = json_response(True)
-_REASON: Final = (
+_NO_REASON: Final = (
     "Maintenance mode is enabled for this {}, but no reason was provided. "
     "This is a default message."
 )
 
 _FORMAT: Final = Parameter("format", "`text` returns only the status, as plain text.")
 _NOTE: Final = Parameter("note", "The check's output.")
-_MAINTENANCE: Final = (
-    Parameter("enable", "Whether to enable or disable maintenance mode.", FLAG),
-    Parameter("reason", "The reason, which is stored in the check's notes."),
-)
+_ENABLE: Final = Parameter("enable", "Whether to enable or disable maintenance mode.", FLAG)
+_REASON: Final = Parameter("reason", "The reason, which is stored in the check's notes.")
 _REPLACE: Final = Parameter(
     "replace-existing-checks", "Remove the service's checks that are not in the body.", FLAG
-)
-_HASH: Final = Parameter(
-    "hash", "Blocking query: wait until the service's ContentHash differs from this."
 )
 
 
@@ -101,60 +96,32 @@ class RegistrationRoutes:
     def routes(self) -> tuple[Route, ...]:
         """Return the registration routes."""
         service, check = "/v1/agent/service/", "/v1/agent/check/"
-        declared = (
-            Route("PUT", "/v1/catalog/register", self.register, (DC,)),
-            Route("PUT", "/v1/catalog/deregister", self.deregister, (DC,), rejects=SELECTORS),
-            Route("PUT", service + "register", self.register_service, (_REPLACE,)),
-            Route("PUT", service + "deregister/", self.deregister_service, rejects=SELECTORS),
-            Route(
-                "PUT",
-                service + "maintenance/",
-                self.service_maintenance,
-                _MAINTENANCE,
-                rejects=SELECTORS,
-            ),
-            Route(
-                "PUT", "/v1/agent/maintenance", self.maintenance, _MAINTENANCE, rejects=SELECTORS
-            ),
-            Route("PUT", check + "register", self.register_check),
-            Route("PUT", check + "deregister/", self.deregister_check, rejects=SELECTORS),
-            Route("PUT", check + "pass/", partial(self.report, PASSING), (_NOTE,)),
-            Route("PUT", check + "warn/", partial(self.report, WARNING), (_NOTE,)),
-            Route("PUT", check + "fail/", partial(self.report, CRITICAL), (_NOTE,)),
-            Route("PUT", check + "update/", self.update_check),
+        by_id = partial(agent_lists.service_needs, self._scope)
+        reads_by_id, writes_by_id = partial(by_id, Access.READ), partial(by_id, Access.WRITE)
+        writes_node = named("node", Access.WRITE, self._node)
+        put = partial(data_route, "PUT")
+        put_body = partial(put, needs=if_large(Access.WRITE, "service", "node"))
+        maintain = partial(put, parameters=(_ENABLE, _REASON), rejects=SELECTORS)
+        routes = (
+            put_body("/v1/catalog/register", self.register, (DC,)),
+            put_body("/v1/catalog/deregister", self.deregister, (DC,), rejects=SELECTORS),
+            put_body(service + "register", self.register_service, (_REPLACE,)),
+            put(service + "deregister/", self.deregister_service, rejects=SELECTORS),
+            maintain(service + "maintenance/", self.service_maintenance, needs=writes_by_id),
+            maintain("/v1/agent/maintenance", self.maintenance, needs=writes_node),
+            put_body(check + "register", self.register_check),
+            put(check + "deregister/", self.deregister_check, rejects=SELECTORS),
+            put(check + "pass/", partial(self.report, PASSING), (_NOTE,)),
+            put(check + "warn/", partial(self.report, WARNING), (_NOTE,)),
+            put(check + "fail/", partial(self.report, CRITICAL), (_NOTE,)),
+            put_body(check + "update/", self.update_check),
             self._long_list("services", agent_lists.services, SERVICE),
             self._long_list("checks", agent_lists.checks, CHECK),
-            Route("GET", service, self.service, (PRETTY, _HASH, WAIT)),
-            self._list("health/service/id/", agent_lists.health_of_id, _FORMAT)._replace(
-                group=Group.OPERATIONS
-            ),
-            self._list("health/service/name/", agent_lists.health_of_name, _FORMAT)._replace(
-                group=Group.OPERATIONS
-            ),
+            data_route("GET", service, self.service, (PRETTY, HASH, WAIT), needs=reads_by_id),
+            self._health("id/", agent_lists.health_of_id, reads_by_id),
+            self._health("name/", agent_lists.health_of_name, agent_lists.name_needs),
         )
-        by_id = partial(agent_lists.service_needs, self._scope)
-        with_body = (
-            "/v1/catalog/register", "/v1/catalog/deregister", service + "register",
-            check + "register", check + "update/",
-        )  # fmt: skip
-        needs: dict[str, RoutePermissions] = {
-            **dict.fromkeys(with_body, if_large(Access.WRITE, "service", "node")),
-            service: partial(by_id, Access.READ),
-            service + "maintenance/": partial(by_id, Access.WRITE),
-            "/v1/agent/maintenance": named("node", Access.WRITE, self._node),
-            "/v1/agent/health/service/id/": partial(by_id, Access.READ),
-            "/v1/agent/health/service/name/": agent_lists.name_needs,
-        }
-        return tuple(
-            [
-                each._replace(
-                    namespaced=True,
-                    is_verbatim=True,
-                    needs=needs.get(each.path, data_permissions_only),
-                )
-                for each in declared
-            ]
-        )
+        return declare(routes, is_verbatim=True)
 
     def _scope(self, request: Request) -> Scope:
         return self._ownership.scope(self._replica.store, request.headers.get("Host", ""))
@@ -193,13 +160,11 @@ class RegistrationRoutes:
             return Read(options.fresh(), partial(self._read_when_current, respond))
         return respond(store)
 
-    def _list(self, path: str, document: DocumentBuilder, parameter: Parameter) -> Route:
-        """Declare a route that returns the result of ``document``, whose docstring is the route's
-        summary.
-        """
-        handler = partial(self._read_document, document)
-        summary = document.__doc__ or ""
-        return Route("GET", f"/v1/agent/{path}", handler, (parameter, PRETTY), summary=summary)
+    def _health(self, by: str, document: DocumentBuilder, needs: RoutePermissions) -> Route:
+        """Declare a route for the health of services. The docstring of ``document`` is its summary."""
+        path, handler = f"/v1/agent/health/service/{by}", partial(self._read_document, document)
+        route = data_route("GET", path, handler, (_FORMAT, PRETTY), needs=needs)
+        return route._replace(group=Group.OPERATIONS, summary=document.__doc__ or "")
 
     def _read_document(self, document: DocumentBuilder, request: Request) -> Read:
         query = self._parse(request)
@@ -209,7 +174,7 @@ class RegistrationRoutes:
         """Declare a route that returns a JSON object with possibly thousands of fields."""
         handler = partial(self._read_fields, members, item)
         summary = members.__doc__ or ""
-        return Route("GET", f"/v1/agent/{path}", handler, (FILTER, PRETTY), summary=summary)
+        return data_route("GET", f"/v1/agent/{path}", handler, (FILTER, PRETTY), summary=summary)
 
     def _read_fields(self, members: FieldSource, item: Field, request: Request) -> Read:
         query, options = self._parse(request, item), request.options
@@ -218,25 +183,20 @@ class RegistrationRoutes:
             items = Items(members(query, view), named=True)
             return 0, items if query.matches is None else items.kept(query.matches)
 
-        listing = Listing(
-            Document(
-                (members, query.scope, options.first("filter"), query.local_key),
-                read,
-                options.pretty,
-            ),
-            lambda listed: Response(200, VARY + JSON_TYPE, listed.body),
-        )
+        question = (members, query.scope, FILTER.text(options), query.local_key)
+        document = Document(question, read, options.pretty)
+        listing = Listing(document, lambda listed: Response(200, VARY + JSON_TYPE, listed.body))
         return self._current(request, lambda _store: listing)
 
     def _parse(self, request: Request, item: Field | None = None) -> AgentQuery:
         """Parse a read. ``item`` is the schema for ``?filter``, which other routes ignore."""
         options = request.options
-        expression = options.first("filter")
+        expression = FILTER.text(options)
         return AgentQuery(
             self._scope(request),
             self._datacenter,
             _name(request),
-            options.first("format") == "text"
+            _FORMAT.text(options) == "text"
             or request.headers.get("Accept", "").startswith("text/plain"),
             options.pretty,
             parse_filter(expression, item) if expression and item is not None else None,
@@ -247,7 +207,7 @@ class RegistrationRoutes:
     def service(self, request: Request) -> Read:
         """Read one of this node's services."""
         options, query = request.options, self._parse(request)
-        client_hash = options.first("hash")
+        client_hash = HASH.text(options)
         watch = None
         if client_hash:
 
@@ -326,7 +286,7 @@ class RegistrationRoutes:
 
     def register_service(self, request: Request) -> Write:
         """Register a service with its checks, on this node or for the cluster."""
-        replace = request.options.first("replace-existing-checks")
+        replace = _REPLACE.text(request.options)
         replaces = replace is not None and (replace in TRUE or not replace)
         command = bodies.agent_service(request.body, self._node, replace_checks=replaces)
         scope, service = self._scope(request), command.service
@@ -361,15 +321,10 @@ class RegistrationRoutes:
 
         def target(scope: Scope, catalog: CatalogReader) -> Service | None:
             """Prefer the cluster's instance to this node's copy, because that removes both."""
-            found, shared = (
-                scope.service(catalog, service_id),
-                catalog.service(CLUSTER_NODE, service_id),
-            )
-            return (
-                shared
-                if scope.is_cluster and found and shared and shared.name == found.name
-                else found
-            )
+            found = scope.service(catalog, service_id)
+            shared = catalog.service(CLUSTER_NODE, service_id)
+            is_copy = scope.is_cluster and found and shared and shared.name == found.name
+            return shared if is_copy else found
 
         return self._deregister(request, "ServiceID", target, Deregister(self._node, service_id))
 
@@ -389,9 +344,8 @@ class RegistrationRoutes:
 
     def report(self, status: str, request: Request) -> Write | Read:
         """Set the status of a TTL check and restart its TTL."""
-        return self._report(
-            request, status, bodies.truncate_output(request.options.first("note") or "")
-        )
+        note = _NOTE.text(request.options) or ""
+        return self._report(request, status, bodies.truncate_output(note))
 
     def update_check(self, request: Request) -> Write | Read:
         """Set the status and output of a TTL check and restart its TTL."""
@@ -433,7 +387,7 @@ class RegistrationRoutes:
     def _maintain(self, request: Request, service_id: str) -> Read:
         """Add or remove the critical check that puts a node or a service into maintenance mode."""
         options = request.options
-        enable = options.first("enable")
+        enable = _ENABLE.text(options)
         if not enable:
             raise ApiError(400, "Missing value for enable")
         if enable not in TRUE | FALSE:
@@ -444,7 +398,7 @@ class RegistrationRoutes:
             SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE,
             f"{target.capitalize()} Maintenance Mode",
             CRITICAL,
-            options.first("reason") or _REASON.format(target),
+            _REASON.text(options) or _NO_REASON.format(target),
             service_id=service_id,
             type="maintenance",
             is_local=True,

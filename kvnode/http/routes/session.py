@@ -31,10 +31,9 @@ from kvnode.http.operations import (
     WatchCondition,
     Write,
 )
-from kvnode.http.parameters import BLOCKING, DC, IDEMPOTENCY_KEY, PRETTY, READING
+from kvnode.http.parameters import BLOCKING, IDEMPOTENCY_KEY, READING, WRITING
 from kvnode.http.query_options import NO_OPTIONS, QueryOptions
-from kvnode.http.route_permissions import data_permissions_only
-from kvnode.http.router import Priority, Route, declare
+from kvnode.http.router import Priority, Route, data_route
 from kvnode.http.routes.session_ids import canonical
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
@@ -57,10 +56,17 @@ _INDEX_HEAD: Final = b"X-Kvnode-Index: %d\r\n"
 _SMALL_DELAY: Final = 1000
 """As in Consul, a lock-delay below this many nanoseconds is interpreted as seconds."""
 _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
-
-
-_WRITE: Final = (PRETTY, DC)
 _CREATE_PERMISSIONS: Final = if_large(Access.WRITE, "session")
+_SUMMARIES: Final = {
+    "create": "Create a session",
+    "destroy/": "Destroy a session. Succeeds if the session does not exist",
+    "renew/": "Renew a session's TTL. Returns 404 if the session no longer exists",
+    "info/": "Read a session. The array is empty if the session does not exist",
+    "locks": "List the first 1000 locked keys with their sessions",
+    "node/": "List a node's sessions",
+    "list": "List all sessions",
+}
+"""The summaries of the routes. Compiled handlers have no docstring to take them from."""
 
 
 class SessionRoutes:
@@ -75,67 +81,19 @@ class SessionRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the session routes."""
-        idempotent, path = (*_WRITE, IDEMPOTENCY_KEY), "/v1/session/"
+        idempotent, path = (*WRITING, IDEMPOTENCY_KEY), "/v1/session/"
+        read, write = partial(data_route, "GET"), partial(data_route, "PUT")
+        renewal = partial(write, needs=_renew_permissions, priority=Priority.ESSENTIAL)
         routes = (
-            Route(
-                "PUT",
-                path + "create",
-                self.create,
-                idempotent,
-                needs=_CREATE_PERMISSIONS,
-                summary="Create a session",
-            ),
-            Route(
-                "PUT",
-                path + "destroy/",
-                self.destroy,
-                idempotent,
-                needs=data_permissions_only,
-                summary="Destroy a session. Succeeds if the session does not exist",
-            ),
-            Route(
-                "PUT",
-                path + "renew/",
-                self.renew,
-                _WRITE,
-                needs=_renew_permissions,
-                priority=Priority.ESSENTIAL,
-                summary="Renew a session's TTL. Returns 404 if the session no longer exists",
-            ),
-            Route(
-                "GET",
-                path + "info/",
-                self.info,
-                BLOCKING,
-                needs=data_permissions_only,
-                summary="Read a session. The array is empty if the session does not exist",
-            ),
-            Route(
-                "GET",
-                path + "locks",
-                self.locks,
-                READING,
-                needs=data_permissions_only,
-                summary="List the first 1000 locked keys with their sessions",
-            ),
-            Route(
-                "GET",
-                path + "node/",
-                self.of_node,
-                BLOCKING,
-                needs=data_permissions_only,
-                summary="List a node's sessions",
-            ),
-            Route(
-                "GET",
-                path + "list",
-                self.all,
-                BLOCKING,
-                needs=data_permissions_only,
-                summary="List all sessions",
-            ),
+            write(path + "create", self.create, idempotent, needs=_CREATE_PERMISSIONS),
+            write(path + "destroy/", self.destroy, idempotent),
+            renewal(path + "renew/", self.renew, WRITING),
+            read(path + "info/", self.info, BLOCKING),
+            read(path + "locks", self.locks, READING),
+            read(path + "node/", self.of_node, BLOCKING),
+            read(path + "list", self.all, BLOCKING),
         )
-        return declare(routes, namespaced=True)
+        return tuple([one._replace(summary=_SUMMARIES[one.path[len(path) :]]) for one in routes])
 
     def create(self, request: Request) -> Write:
         """Create a session."""

@@ -47,7 +47,7 @@ def session_in_query(options: QueryOptions, name: str) -> str:
     Raises:
         ApiError: The parameter is empty or not a UUID.
     """
-    raw = options.first(name)
+    raw = options.values.get(name, [""])[0]
     if not raw:
         raise ApiError(500, "missing session")
     return canonical(raw)

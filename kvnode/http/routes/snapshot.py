@@ -14,6 +14,7 @@ import asyncio
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import closing
+from functools import partial
 from typing import IO, Final, TypeVar, cast
 
 import structlog
@@ -93,7 +94,6 @@ _ACLS: Final = Parameter(
 _REPORT: Final = Parameter(
     "report", "Respond with a JSON report that names everything that was skipped.", FLAG
 )
-_RESTORE: Final = (_ONCE, _ACLS, _BUMP_INDEX, _REPORT)
 _UNCONFIRMED: Final = Parameter(
     "unconfirmed",
     "Do not count this download as a successful backup; `PUT /v1/snapshot/confirm` does that later.",
@@ -125,18 +125,11 @@ class SnapshotRoutes:
             _UNCONFIRMED,
             DC,
         )
+        upload = partial(Route, upload=True, rejects=SELECTORS, before_restore=True)
         routes = (
             Route("GET", path, self.save, reads, is_recovery=True),
             Route("PUT", path + "/confirm", self.confirm, (DC,)),
-            Route(
-                "PUT",
-                path,
-                self.restore,
-                (*_RESTORE, DC),
-                upload=True,
-                rejects=SELECTORS,
-                before_restore=True,
-            ),
+            upload("PUT", path, self.restore, (_ONCE, _ACLS, _BUMP_INDEX, _REPORT, DC)),
         )
         return declare(routes, needs=ACL_WRITE, group=Group.OPERATIONS)
 

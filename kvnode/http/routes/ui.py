@@ -10,7 +10,7 @@ from kvnode.http.messages import HTML_TYPE, TEXT_TYPE, Response, own_text
 from kvnode.http.operations import Request
 from kvnode.http.paths import redirect
 from kvnode.http.route_permissions import no_permission
-from kvnode.http.router import Group, Priority, Route
+from kvnode.http.router import Route, operator_route
 
 _TYPES = {
     "html": HTML_TYPE,
@@ -51,13 +51,7 @@ class UiRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes of the web UI."""
-        route = partial(
-            Route,
-            needs=no_permission,
-            group=Group.OPERATIONS,
-            priority=Priority.OPERATOR,
-            before_restore=True,
-        )
+        route = partial(operator_route, needs=no_permission)
         page = route("GET", "/ui/", self.page)
         return (page, route("GET", "/", self.root)) if self._root else (page,)
 

@@ -9,7 +9,6 @@ import json
 from base64 import b64encode
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from functools import partial
 from operator import attrgetter
 from typing import Any, Final
 
@@ -136,9 +135,15 @@ def _previews(view: View, keys: tuple[bytes, ...]) -> _Summary:
 
 
 def _catalog_read(request: Request, summarize: Callable[[View, _Health], _Summary]) -> Read:
-    document = Document(
-        summarize, partial(_read_catalog, summarize), data_version=attrgetter("catalog_version")
-    )
+    def each(view: View) -> _Summary:
+        health = _Health()
+        yield from health.load(view)
+        yield from summarize(view, health)
+
+    def read(view: View) -> tuple[int, Items]:
+        return view.catalog().newest_index(), Items(each(view))
+
+    document = Document(summarize, read, data_version=attrgetter("catalog_version"))
     return Read(request.options.validated(), lambda *_: Listing(document))
 
 
@@ -160,15 +165,6 @@ class _Health:
     def of(self, node: str, service_id: str = "") -> str:
         """Return the status of a node, or of an instance, which also depends on its node's checks."""
         return _STATUSES[max(self._worst.get(fold(node, each), 0) for each in ("", service_id))]
-
-
-def _read_catalog(summarize: Callable[[View, _Health], _Summary], view: View) -> tuple[int, Items]:
-    def each() -> _Summary:
-        health = _Health()
-        yield from health.load(view)
-        yield from summarize(view, health)
-
-    return view.catalog().newest_index(), Items(each())
 
 
 def _by_status(counts: Counter[str]) -> dict[str, int]:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from kvnode.acl.rules import Access
 from kvnode.diagnosis import Diagnosis, analyze, is_up
-from kvnode.http import route_permissions
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.http.operations import Request
-from kvnode.http.router import Group, Priority, Route, declare
+from kvnode.http.route_permissions import OPERATOR_READ, agent
+from kvnode.http.router import Route, operator_route
 from kvnode.http.routes.pods import query_pods
 
 
@@ -20,25 +22,11 @@ class OverviewRoutes:
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes of the overview."""
-        reads_agent = route_permissions.agent(Access.READ, self._context.settings.node_name)
-        routes = (
-            Route(
-                "GET",
-                "/ui/api/cluster",
-                self.cluster,
-                needs=route_permissions.OPERATOR_READ,
-                consul_path="/pods",
-            ),
-            Route(
-                "GET",
-                "/ui/api/activity",
-                self.activity,
-                needs=reads_agent,
-                consul_path="/v1/agent/metrics",
-            ),
-        )
-        return declare(
-            routes, group=Group.OPERATIONS, priority=Priority.OPERATOR, before_restore=True
+        reads = agent(Access.READ, self._context.settings.node_name)
+        get = partial(operator_route, "GET")
+        return (
+            get("/ui/api/cluster", self.cluster, needs=OPERATOR_READ, consul_path="/pods"),
+            get("/ui/api/activity", self.activity, needs=reads, consul_path="/v1/agent/metrics"),
         )
 
     async def cluster(self, request: Request) -> Response:

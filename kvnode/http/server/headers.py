@@ -18,6 +18,7 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 
 from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
 from kvnode.http.messages import TEXT_TYPE, Response
+from kvnode.http.parameters import HASH
 from kvnode.http.query_options import parse_options
 from kvnode.http.router import Router
 
@@ -123,7 +124,7 @@ def is_blocking(head: RequestHead) -> bool:
     if head.method != "GET" or not (b"index=" in head.query or b"hash=" in head.query):
         return False
     options = parse_options(head.query)
-    return options.index > 0 or bool(options.first("hash"))
+    return options.index > 0 or bool(HASH.text(options))
 
 
 class _Fields:
