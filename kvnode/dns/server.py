@@ -7,7 +7,8 @@ import socket
 import struct
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -21,6 +22,7 @@ from kvnode.dns.zone import EXTERNAL_NAMES_MAX, ExternalRecords, Unresolved, Zon
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
+from kvnode.replica.futures import wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.store.readable import ReadableStore
@@ -35,6 +37,14 @@ _TEN_YEARS_S: Final = 315_360_000
 _HEADER_BYTES: Final = 12
 _NOTIFY: Final = 0x2000
 _ARPA: Final = ".arpa."
+
+
+class _Query(NamedTuple):
+    """A query that has been parsed."""
+
+    message: bytes
+    question: Question
+    is_tcp: bool
 
 
 class DnsServer:
@@ -123,7 +133,7 @@ class DnsServer:
         elif response is not None:
             if len(self._tasks) >= self._settings.forwarded_max:
                 response.close()
-                send(self._reject(message, self._parse_cached(message), wire.REFUSED))
+                send(self._reject(_Query(message, self._parse_cached(message), False)))
                 return
 
             async def finish() -> None:
@@ -178,18 +188,17 @@ class DnsServer:
             question = self._parse_cached(message)
         except Malformed:
             return wire.write_error(message, wire.FORMAT_ERROR)
+        query = _Query(message, question, is_tcp)
         if question.edns_version:
-            return self._reject(message, question, wire.BAD_VERSION)
+            return self._reject(query, wire.BAD_VERSION)
         is_ours = self._zone.owns(question.text)
         if is_ours and question.record_class not in (wire.IN, wire.ANY):
-            return self._reject(message, question, wire.REFUSED)
+            return self._reject(query)
         if not is_ours and not question.text.endswith(_ARPA):
-            if not self._settings.dns_recursors:
-                return self._reject(message, question, wire.REFUSED)
-            return self._forward(message, question, is_tcp=is_tcp)
+            return self._forward(query) if self._settings.dns_recursors else self._reject(query)
         if not self._allows_any_staleness:
-            return self._respond_when_fresh(message, question, is_tcp=is_tcp)
-        return self._respond(message, question, is_tcp=is_tcp)
+            return self._respond_when_fresh(query)
+        return self._respond(query)
 
     def _parse_cached(self, message: bytes) -> Question:
         cache_key = message[2:]
@@ -202,129 +211,93 @@ class DnsServer:
                 self._questions[cache_key] = question
         return question
 
-    def _respond(
-        self, message: bytes, question: Question, *, is_tcp: bool
-    ) -> bytes | Coroutine[Any, Any, bytes]:
+    def _respond(self, query: _Query) -> bytes | Coroutine[Any, Any, bytes]:
         """Respond from the local state."""
         try:
-            reply = self._lookup(question, None, is_tcp=is_tcp)
+            reply = self._lookup(query, None)
         except Unresolved as unresolved:
-            return self._resolve(message, question, unresolved.names, is_tcp=is_tcp)
+            return self._resolve(query, unresolved.names)
         except Unfinished as unfinished:
-            return self._respond_later(message, question, unfinished.end, is_tcp=is_tcp)
+            return self._respond_later(query, unfinished.end)
         except KvnodeError as error:
-            _LOG.debug("question_failed", name=question.text, error=str(error))
+            _LOG.debug("question_failed", name=query.question.text, error=str(error))
             reply = DnsReply(wire.SERVER_FAILURE)
-        if reply is None:
-            return self._forward(message, question, is_tcp=is_tcp)
-        return self._encode(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
+        return self._forward(query) if reply is None else self._encode(query, reply)
 
-    async def _respond_later(
-        self, message: bytes, question: Question, end: asyncio.Future[None], *, is_tcp: bool
-    ) -> bytes:
-        """Respond once a long catalog lookup has finished."""
-        await asyncio.wait([end])
-        await (self._tcp_budget if is_tcp else self._udp_budget).wait()
-        response = self._respond(message, question, is_tcp=is_tcp)
+    async def _respond_later(self, query: _Query, end: asyncio.Future[None] | None = None) -> bytes:
+        """Respond within the time budget, after the ``end`` of a long catalog lookup if there is one."""
+        if end is not None:
+            await asyncio.wait([end])
+        await (self._tcp_budget if query.is_tcp else self._udp_budget).wait()
+        response = self._respond(query)
         return response if isinstance(response, bytes) else await response
 
-    def _lookup(
-        self, question: Question, known: ExternalRecords | None, *, is_tcp: bool
-    ) -> DnsReply | None:
+    def _lookup(self, query: _Query, known: ExternalRecords | None) -> DnsReply | None:
         self._replica.store.require_data()
-        if self._zone.owns(question.text):
+        if self._zone.owns(query.question.text):
             if self._settings.await_restore:
                 self._replica.store.require_restore()
-            return self._zone.answer(question, self._visible(), known, is_tcp=is_tcp)
-        return self._zone.reverse(question, self._visible())
+            return self._zone.answer(query.question, self._visible(), known, is_tcp=query.is_tcp)
+        return self._zone.reverse(query.question, self._visible())
 
-    def _reject(self, message: bytes, question: Question, code: int) -> bytes:
-        return self._encode(message, question, DnsReply(code), 0)
+    def _reject(self, query: _Query, code: int = wire.REFUSED) -> bytes:
+        return self._encode(query, DnsReply(code), 0)
 
-    def _size_limit(self, question: Question, *, is_tcp: bool) -> int:
-        return (
-            wire.TCP_BYTES_MAX if is_tcp else question.udp_limit(self._settings.dns_udp_bytes_max)
-        )
+    def _size_limit(self, query: _Query) -> int:
+        if query.is_tcp:
+            return wire.TCP_BYTES_MAX
+        return query.question.udp_limit(self._settings.dns_udp_bytes_max)
 
-    def _encode(
-        self,
-        message: bytes,
-        question: Question,
-        reply: DnsReply,
-        flags: int,
-        *,
-        is_tcp: bool = True,
-    ) -> bytes:
-        out = wire.write_reply(message[:2], question, reply, flags | self._flags)
-        bytes_max = self._size_limit(question, is_tcp=is_tcp)
+    def _encode(self, query: _Query, reply: DnsReply, flags: int = wire.AUTHORITATIVE) -> bytes:
+        write = partial(wire.write_reply, query.message[:2], query.question)
+        flags, bytes_max = flags | self._flags, self._size_limit(query)
+        out = write(reply, flags)
         # additional records may be omitted without setting TC (RFC 2181 §9)
         if len(out) > bytes_max and reply.additional:
-            reply = reply._replace(additional=())
-            out = wire.write_reply(message[:2], question, reply, flags | self._flags)
+            out = write(reply._replace(additional=()), flags)
         if len(out) > bytes_max:
-            reply = DnsReply(reply.code, is_truncated=True)
-            out = wire.write_reply(message[:2], question, reply, flags | self._flags)
+            out = write(DnsReply(reply.code, is_truncated=True), flags)
         return out
 
-    async def _respond_when_fresh(
-        self, message: bytes, question: Question, *, is_tcp: bool
-    ) -> bytes:
+    async def _respond_when_fresh(self, query: _Query) -> bytes:
         """Respond once the local state is as fresh as the settings require."""
         try:
             age_s = 0.0
             if self._settings.dns_allow_stale:
-                age_s = (await self._read_replica(Consistency.STALE)).last_contact_ms / 1000
+                view: ReadView = await wait_for(partial(self._replica.read, Consistency.STALE))
+                age_s = view.last_contact_ms / 1000
             if not self._settings.dns_allow_stale or age_s > self._settings.dns_max_stale_s:
-                await self._read_replica(Consistency.DEFAULT)
+                await wait_for(partial(self._replica.read, Consistency.DEFAULT))
         except KvnodeError:
-            reply = DnsReply(wire.SERVER_FAILURE)
-            return self._encode(message, question, reply, wire.AUTHORITATIVE)
-        await (self._tcp_budget if is_tcp else self._udp_budget).wait()
-        response = self._respond(message, question, is_tcp=is_tcp)
-        return response if isinstance(response, bytes) else await response
-
-    async def _read_replica(self, consistency: Consistency) -> ReadView:
-        future: asyncio.Future[ReadView] = asyncio.get_running_loop().create_future()
-
-        def done(view: ReadView | None, error: KvnodeError | None) -> None:
-            if future.done():
-                return
-            if error is not None:
-                future.set_exception(error)
-            elif view is not None:
-                future.set_result(view)
-
-        self._replica.read(consistency, done)
-        return await future
+            return self._encode(query, DnsReply(wire.SERVER_FAILURE))
+        return await self._respond_later(query)
 
     # -- upstream servers -----------------------------------------------------------------------------
 
-    async def _forward(self, message: bytes, question: Question, *, is_tcp: bool) -> bytes:
-        response = await self._recursor.forward(message, question, is_tcp=is_tcp)
+    async def _forward(self, query: _Query) -> bytes:
+        response = await self._recursor.forward(query.message, query.question, is_tcp=query.is_tcp)
         if response is None:
             reply = DnsReply(wire.SERVER_FAILURE)
-        elif len(response) > self._size_limit(question, is_tcp=is_tcp):
+        elif len(response) > self._size_limit(query):
             reply = DnsReply(is_truncated=True)
         else:
             return response
-        return self._encode(message, question, reply, wire.RECURSION_AVAILABLE)
+        return self._encode(query, reply, wire.RECURSION_AVAILABLE)
 
-    async def _resolve(
-        self, message: bytes, question: Question, names: tuple[str, ...], *, is_tcp: bool
-    ) -> bytes:
+    async def _resolve(self, query: _Query, names: tuple[str, ...]) -> bytes:
         """Resolve external names upstream, then respond."""
-        kind = wire.AAAA if question.kind == wire.AAAA else wire.A
+        kind = wire.AAAA if query.question.kind == wire.AAAA else wire.A
         external = await self._recursor.addresses(names[:EXTERNAL_NAMES_MAX], kind)
         reply = None
         while reply is None:
-            await (self._tcp_budget if is_tcp else self._udp_budget).wait()
+            await (self._tcp_budget if query.is_tcp else self._udp_budget).wait()
             try:
-                reply = self._lookup(question, external, is_tcp=is_tcp)
+                reply = self._lookup(query, external)
             except Unfinished as unfinished:
                 await asyncio.wait([unfinished.end])
             except KvnodeError:
                 reply = DnsReply(wire.SERVER_FAILURE)
-        return self._encode(message, question, reply, wire.AUTHORITATIVE, is_tcp=is_tcp)
+        return self._encode(query, reply)
 
 
 def _bind(family: int, kind: int, host: str, port: int) -> socket.socket:

@@ -99,7 +99,8 @@ def choose(
     if len(chosen) == total and offset + _total_length(chosen, offset) <= free:
         additional = [record for item in chosen for record in item.additional]
         return DnsReply(answer=[item.answer for item in chosen], additional=additional)
-    return _trimmed(chosen, question, free, total, limits, is_plain=is_plain)
+    reply = _trimmed(chosen, question, free, is_plain=is_plain)
+    return reply._replace(is_truncated=limits.sets_truncated_flag and len(reply.answer) < total)
 
 
 def _total_length(items: list[AnswerItem], begin: int) -> int:
@@ -119,13 +120,7 @@ def _owner_length(target: bytes, end: int) -> int:
 
 
 def _trimmed(
-    chosen: list[AnswerItem],
-    question: Question,
-    free: int,
-    total: int,
-    limits: ResponseLimits,
-    *,
-    is_plain: bool,
+    chosen: list[AnswerItem], question: Question, free: int, *, is_plain: bool
 ) -> DnsReply:
     """Keep the answers that fit, with one additional address record per target."""
     answer: list[ResourceRecord] = []
@@ -148,8 +143,4 @@ def _trimmed(
         answer.append(record)
         if added is not None:
             additional[added.owner] = added
-    return DnsReply(
-        answer=answer,
-        additional=[*additional.values()],
-        is_truncated=limits.sets_truncated_flag and len(answer) < total,
-    )
+    return DnsReply(answer=answer, additional=[*additional.values()])
