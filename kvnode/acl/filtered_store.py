@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final, cast
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.errors import denial_of
@@ -91,16 +91,9 @@ def _session(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
     return authorizer.allows("session", Access.READ, decode_session(raw, record).node.encode())
 
 
-def _event(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
-    return authorizer.allows("event", Access.READ, decode_event(raw, record).name.encode())
-
-
-def _node(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
-    return authorizer.allows("node", Access.READ, decode_node(raw, record).name.encode())
-
-
-def _service(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
-    return authorizer.allows("service", Access.READ, decode_service(raw, record).name.encode())
+def _by_name(resource: str, decode: Callable[[bytes, bytes], Any]) -> RowFilter:
+    """Return the filter for rows whose ``name`` the rules of a resource apply to."""
+    return lambda rules, *row: rules.allows(resource, Access.READ, decode(*row).name.encode())
 
 
 def _check(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
@@ -144,9 +137,9 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.REVISIONS: _revision,
         records.RETAINED: _retained,
         records.SESSIONS: _session,
-        records.EVENTS: _event,
-        records.NODES: _node,
-        records.SERVICES: _service,
+        records.EVENTS: _by_name("event", decode_event),
+        records.NODES: _by_name("node", decode_node),
+        records.SERVICES: _by_name("service", decode_service),
         records.CHECKS: _check,
         records.INDEXES: _index,
         records.QUOTAS: _quota,
@@ -327,14 +320,8 @@ class AclFilteredStore(ReadableStore):
 
     def events(self) -> tuple[UserEvent, ...]:
         """Return the visible user events, oldest first."""
-        allows = self._authorizer.allows
-        return tuple(
-            [
-                event
-                for event in self._whole.events()
-                if allows("event", Access.READ, event.name.encode())
-            ]
-        )
+        may_read = partial(self._authorizer.allows, "event", Access.READ)
+        return tuple([event for event in self._whole.events() if may_read(event.name.encode())])
 
     def catalog(self) -> CatalogReader:
         """Return the visible nodes, services and checks."""

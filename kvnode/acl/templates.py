@@ -37,13 +37,9 @@ def _rules(*rules: str) -> str:
     lines = []
     for rule in rules:
         resource, *name, level = rule.split(" ")
-        is_unnamed = not name
         label = "" if name == ["*"] else "".join(name)
-        lines.append(
-            f'{resource} = "{level}"'
-            if is_unnamed
-            else f'{resource} "{label}" {{\n\tpolicy = "{level}"\n}}'
-        )
+        block = f'{resource} "{label}" {{\n\tpolicy = "{level}"\n}}'
+        lines.append(block if name else f'{resource} = "{level}"')
     return "\n".join(lines)
 
 
