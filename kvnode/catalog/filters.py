@@ -179,7 +179,26 @@ class _Parser:
     def _compare(
         self, path: tuple[str, ...], operator: str, value: str, *, negated: bool
     ) -> Filter:
-        return _compare(self._schema, path, operator, value, self._budget, negated=negated)
+        """Compile one comparison.
+
+        Raises:
+            BadRequest: The selector, operator or value is invalid.
+        """
+        field = _look_up(self._schema, path)
+        selector = quote(".".join(path))
+        if operator not in _OPERATORS[field.kind]:
+            negation = "Is Not Empty" if operator == "Is Empty" else f"Not {operator}"
+            shown = negation if negated else operator
+            raise _invalid_filter(f"Invalid match operator {quote(shown)} for selector {selector}")
+        try:
+            expected = parse_value(field, value) if operator == "Equal" else value
+        except ValueError as error:
+            reason = f"Failed to coerce value {quote(value)} for selector {selector}: {error}"
+            raise _invalid_filter(reason) from error
+        holds = _test(operator, expected, self._budget)
+        test: Filter = (lambda found: not holds(found)) if negated else holds
+        # A missing map key equals nothing, contains nothing, and is empty.
+        return _at_path(self._schema, path, test, absent=negated is not (operator == "Is Empty"))
 
     def _selector(self) -> tuple[str, ...]:
         path = [self._name()]
@@ -226,33 +245,6 @@ class _Parser:
 
 
 # -- evaluation -------------------------------------------------------------------------------------
-
-
-def _compare(
-    schema: Field, path: tuple[str, ...], operator: str, value: str, budget: _Budget,
-    *, negated: bool,
-) -> Filter:  # fmt: skip
-    """Compile one comparison.
-
-    Raises:
-        BadRequest: The selector, operator or value is invalid.
-    """
-    field = _look_up(schema, path)
-    selector = quote(".".join(path))
-    if operator not in _OPERATORS[field.kind]:
-        shown = (
-            {"Is Empty": "Is Not Empty"}.get(operator, f"Not {operator}") if negated else operator
-        )
-        raise _invalid_filter(f"Invalid match operator {quote(shown)} for selector {selector}")
-    try:
-        expected = parse_value(field, value) if operator == "Equal" else value
-    except ValueError as error:
-        reason = f"Failed to coerce value {quote(value)} for selector {selector}: {error}"
-        raise _invalid_filter(reason) from error
-    holds = _test(operator, expected, budget)
-    test: Filter = (lambda found: not holds(found)) if negated else holds
-    # A missing map key equals nothing, contains nothing, and is empty.
-    return _at_path(schema, path, test, absent=negated is not (operator == "Is Empty"))
 
 
 def _test(operator: str, wanted: Any, budget: _Budget) -> Filter:

@@ -36,9 +36,6 @@ Json = dict[str, Any]
 Get = Callable[[bytes], bytes | None]
 Pairs = tuple[tuple[str, str], ...]
 
-_QUERY: Final = QUERY_KIND
-_NAME: Final = QUERY_NAME_KIND
-"""The kinds of rows that hold the queries and their names."""
 NAME_CHARACTERS_MAX: Final = limits.QUERY_NAME.maximum
 TEMPLATE: Final = "name_prefix_match"
 """The only supported template type."""
@@ -219,20 +216,20 @@ def _map_strings(value: Any, change: Callable[[str], str]) -> Any:
 
 def find_query(get: Get, query_id: str) -> PreparedQuery | None:
     """Return the query with this ID, or None if it is missing or its session was invalidated."""
-    row = read_acl_row(get, _QUERY, query_id)
+    row = read_acl_row(get, QUERY_KIND, query_id)
     query = None if row is None else _decode(row)
     return query if query is not None and is_alive(get, query) else None
 
 
 def find_named(get: Get, name: str) -> PreparedQuery | None:
     """Return the query with exactly this name, ignoring case, or None."""
-    row = read_acl_row(get, _NAME, name.lower())
+    row = read_acl_row(get, QUERY_NAME_KIND, name.lower())
     return None if row is None else find_query(get, row.document.decode())
 
 
 def find_all(source: RowSource, since: str = "") -> Iterator[PreparedQuery]:
     """Yield the queries in ID order, starting at the ID ``since``. Expired queries are included."""
-    return map(_decode, read_acl_rows(source, _QUERY, since))
+    return map(_decode, read_acl_rows(source, QUERY_KIND, since))
 
 
 def session_of(get: Get, query: PreparedQuery) -> Session | None:
@@ -281,9 +278,9 @@ def _decode(row: AclRow) -> PreparedQuery:
 
 def rows_to_write(query: PreparedQuery) -> list[AclPut]:
     """Return the writes that store a query and its name."""
-    rows = [AclPut(_QUERY, query.query_id, query.document())]
+    rows = [AclPut(QUERY_KIND, query.query_id, query.document())]
     if query.has_name:
-        rows.append(AclPut(_NAME, query.name.lower(), query.query_id.encode()))
+        rows.append(AclPut(QUERY_NAME_KIND, query.name.lower(), query.query_id.encode()))
     return rows
 
 
@@ -293,10 +290,10 @@ def rows_to_remove(
     """Return the rows to remove when deleting queries, except those that ``written`` replaces."""
     removals: dict[tuple[str, str], None] = {}
     for query in queries:
-        removals[_QUERY, query.query_id] = None
-        name = read_acl_row(get, _NAME, query.name.lower())
+        removals[QUERY_KIND, query.query_id] = None
+        name = read_acl_row(get, QUERY_NAME_KIND, query.name.lower())
         if name is not None and name.document.decode() == query.query_id:
-            removals[_NAME, name.row_id] = None
+            removals[QUERY_NAME_KIND, name.row_id] = None
     kept = {(row.kind, row.row_id) for row in written}
     return [row for row in removals if row not in kept]
 
