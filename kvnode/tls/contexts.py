@@ -106,8 +106,7 @@ def _check_readable(files: TlsFiles) -> None:
 
 
 def _server(files: TlsFiles, *, verify: bool) -> ssl.SSLContext:
-    context = server_context()
-    _harden(context, files)
+    context = _hardened(server_context(), files)
     _load_certificate(context, files)
     if verify:
         _trust(context, files.ca)
@@ -116,16 +115,18 @@ def _server(files: TlsFiles, *, verify: bool) -> ssl.SSLContext:
 
 
 def _client(files: TlsFiles) -> ssl.SSLContext:
-    context = client_context()
-    _harden(context, files)
-    _load_certificate(context, files)
-    _trust(context, files.ca)
+    context = _hardened(client_context(), files)
+    if files.peers:
+        _load_certificate(context, files)
+    # An HTTP-only certificate may come from any CA, so the trial trusts the certificate itself.
+    _trust(context, files.ca if files.peers else files.cert)
     return context
 
 
-def _harden(context: ssl.SSLContext, files: TlsFiles) -> None:
+def _hardened(context: ssl.SSLContext, files: TlsFiles) -> ssl.SSLContext:
     context.minimum_version = files.min_version
     context.options |= ssl.OP_NO_COMPRESSION | ssl.OP_NO_RENEGOTIATION
+    return context
 
 
 def _no_resumption(context: ssl.SSLContext) -> None:
@@ -173,14 +174,8 @@ def _trial_handshake(files: TlsFiles) -> Leaf:
     Raises:
         SettingError: Peers would reject the certificate.
     """
-    server = _server(files, verify=files.peers)
-    client = client_context()
+    server, client = _server(files, verify=files.peers), _client(files)
     client.check_hostname = False  # peers check it against the name that they dial
-    _harden(client, files)
-    if files.peers:
-        _load_certificate(client, files)
-    # An HTTP-only certificate may come from any CA, so the trial trusts the certificate itself.
-    _trust(client, files.ca if files.peers else files.cert)
     for context in (server, client):
         context.verify_flags |= _NO_CHECK_TIME
     try:

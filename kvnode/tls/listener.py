@@ -240,15 +240,8 @@ class TlsListener:
             is_complete = True
         except (ConnectionResetError, BrokenPipeError):
             pass  # the client disconnected, which is not a rejection
-        except TimeoutError:
-            self._refused(
-                HandshakeRejection(host=host, plain=False, reason="the TLS handshake timed out")
-            )
-        except ssl.SSLError as error:
+        except OSError as error:  # timeouts and TLS errors are OSErrors too
             self._refused(HandshakeRejection(host=host, plain=False, reason=_describe(error)))
-        except OSError as error:
-            reason = str(error) or type(error).__name__
-            self._refused(HandshakeRejection(host=host, plain=False, reason=reason))
         finally:
             change = -1 if is_complete else 1
             self._stalled = max(0, min(self._stalled + change, self._waiting_max))
@@ -309,7 +302,11 @@ class TlsListener:
                 await self._readable(accepted)
 
 
-def _describe(error: ssl.SSLError) -> str:
+def _describe(error: OSError) -> str:
+    if isinstance(error, TimeoutError):
+        return "the TLS handshake timed out"
     if isinstance(error, ssl.SSLCertVerificationError):
         return f"its certificate was rejected: {error.verify_message}"
-    return describe_error(error)
+    if isinstance(error, ssl.SSLError):
+        return describe_error(error)
+    return str(error) or type(error).__name__

@@ -29,13 +29,10 @@ def matches(certificate: Certificate, host: str) -> bool:
     """
     host = host.rstrip(".").lower()
     address = _address(host)
-    for kind, value in certificate.get("subjectAltName", ()):
-        if kind == "IP Address" and address is not None:
-            if _address(str(value)) == address:
-                return True
-        elif kind == "DNS" and address is None and _dns_matches(str(value).lower(), host):
-            return True
-    return False
+    names = certificate.get("subjectAltName", ())
+    if address is not None:
+        return any(kind == "IP Address" and _address(str(name)) == address for kind, name in names)
+    return any(kind == "DNS" and _dns_matches(str(name).lower(), host) for kind, name in names)
 
 
 def _dns_matches(pattern: str, host: str) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from operator import attrgetter
 from typing import Generic, TypeVar
 
 import structlog
@@ -20,6 +21,7 @@ T = TypeVar("T")
 _LOG = structlog.get_logger("kvnode.tls")
 
 Signature = tuple[tuple[int, ...], ...]
+_identity = attrgetter("st_dev", "st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
 
 
 class Reloader(Generic[T]):
@@ -85,17 +87,7 @@ class Reloader(Generic[T]):
         found: list[tuple[int, ...]] = []
         for path in self._paths:
             try:
-                status = os.stat(path)
+                found.append(_identity(os.stat(path)))
             except OSError as error:
                 found.append((error.errno or 0,))
-            else:
-                found.append(
-                    (
-                        status.st_dev,
-                        status.st_ino,
-                        status.st_size,
-                        status.st_mtime_ns,
-                        status.st_ctime_ns,
-                    )
-                )
         return tuple(found)
