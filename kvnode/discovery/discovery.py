@@ -106,9 +106,7 @@ class Discovery:
 
     async def close(self) -> None:
         """Cancel the running lookups. Idempotent."""
-        tasks = [*self._waiting]
-        if self._round is not None:
-            tasks.append(self._round)
+        tasks = [task for task in (*self._waiting, self._round) if task is not None]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -46,17 +46,12 @@ class NameResolver:
         """
         if is_ip(address.host):
             return [address]
-        found = await self._query(address.host)
-        if found:
-            return [Address(ip, address.port) for ip in found]
-        return await self._otherwise(address)
-
-    async def _query(self, host: str) -> list[str]:
         async with open_resolver(self._servers, timeout=QUERY_TIMEOUT_S, tries=2) as resolver:
             found = await asyncio.gather(
-                *(_known_ips(resolver, host, kind) for kind in ("A", "AAAA"))
+                *(_known_ips(resolver, address.host, kind) for kind in ("A", "AAAA"))
             )
-        return [ip for ips in found for ip in ips]
+        addresses = [Address(ip, address.port) for ips in found for ip in ips]
+        return addresses or await self._otherwise(address)
 
 
 async def _known_ips(resolver: aiodns.DNSResolver, host: str, kind: str) -> list[str]:

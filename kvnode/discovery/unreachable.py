@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -15,17 +14,12 @@ EVERY_S: Final = 600.0
 ADDRESSES_MAX: Final = 1024
 
 
-@dataclass(slots=True)
-class _Silent:
-    since: float
-    warned: float
-
-
 class SilentAddresses:
     """Tracks the addresses that did not respond. Call ``note`` after each attempt."""
 
     def __init__(self) -> None:
-        self._silent: dict[str, _Silent] = {}
+        self._silent: dict[str, tuple[float, float]] = {}
+        """The times of the first failure and of the latest warning, by address."""
 
     def note(self, address: str, problem: str, now: float) -> None:
         """Record the outcome of an attempt. An empty ``problem`` means success."""
@@ -34,12 +28,8 @@ class SilentAddresses:
             return
         if len(self._silent) >= ADDRESSES_MAX:  # forget the addresses of deleted pods
             self._silent.clear()
-        silent = self._silent.setdefault(address, _Silent(now, float("-inf")))
-        if now - silent.since >= PATIENCE_S and now - silent.warned >= EVERY_S:
-            silent.warned = now
-            _LOG.warning(
-                "join_address_silent",
-                address=address,
-                reason=problem,
-                for_s=round(now - silent.since),
-            )
+        since, warned = self._silent.setdefault(address, (now, float("-inf")))
+        if now - since >= PATIENCE_S and now - warned >= EVERY_S:
+            self._silent[address] = since, now
+            for_s = round(now - since)
+            _LOG.warning("join_address_silent", address=address, reason=problem, for_s=for_s)
