@@ -53,6 +53,7 @@ _ABSENT: Final = Revision(0, b"", False, b"")
 _DELETING: Final = frozenset({Cause.DELETE, Cause.DELETE_TREE, Cause.EXPIRE})
 _MAYBE_DELETING: Final = frozenset({Cause.SESSION_END, Cause.MOVE})
 _KEYS_PER_SCAN: Final = 32
+_BYTES_PER_SCAN: Final = 256 * 1024
 
 
 class Instant(NamedTuple):
@@ -295,10 +296,16 @@ class Past:
 
     def _current_keys(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[bytes]:
         while start < stop:
+            found: list[bytes] = []
+            size = 0
             with closing(self.engine.scan(start, stop, reverse=reverse)) as rows:
-                found = [raw for raw, _ in islice(rows, _KEYS_PER_SCAN)]
+                for raw, record in islice(rows, _KEYS_PER_SCAN):
+                    found.append(raw)
+                    size += len(record)
+                    if size >= _BYTES_PER_SCAN:
+                        break
             yield from found
-            if len(found) < _KEYS_PER_SCAN:
+            if len(found) < _KEYS_PER_SCAN and size < _BYTES_PER_SCAN:
                 return
             start, stop = (start, found[-1]) if reverse else (found[-1] + b"\0", stop)
 

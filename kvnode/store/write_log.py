@@ -101,38 +101,47 @@ class WriteLog:
         """Return the instant at which the leader's clock showed a time.
 
         Raises:
-            TimeUnknown: The history begins later.
+            TimeUnknown: The history begins later, or has changes without a time that may be later.
         """
         reach = self._past.retention.reach
         firsts, lasts = [0] if reach == 0 else [], [self._end - 1]
+        unstamped = 0
         for run in self._runs:
-            before, after = self._around(run, time_us)
-            firsts += [before] if before else []
+            before, is_stamped, after = self._around(run, time_us)
+            if is_stamped:
+                firsts.append(before)
+            else:
+                unstamped = max(unstamped, before)
             lasts += [after - 1] if after else []
         for index, sampled_us in read_samples(self._past.engine.get):
             if index >= reach and sampled_us <= time_us:
                 firsts.append(index)
             if index >= reach and sampled_us >= time_us:
                 lasts.append(index)
-        if not firsts:
+        if not firsts or max(firsts) < unstamped:
             raise TimeUnknown(self._past.floor, self._past.meta.data_index)
         first = max(firsts)
         # After a clock has jumped back, the bounds can cross. Within the window no change is unknown.
         return Instant(first, first if first >= self._past.floor else max(first, min(lasts)))
 
-    def _around(self, run: _Run, time_us: int) -> tuple[int, int]:
-        """Bisect a run. Return its last index up to a time and its first one after it; 0 if there is none."""
-        low, high, before, after = run.first, self._end, 0, 0
+    def _around(self, run: _Run, time_us: int) -> tuple[int, bool, int]:
+        """Bisect a run, in which the changes without a stamp are the oldest.
+
+        Returns:
+            Its last index up to a time, whether that has a stamp, and its first index after the time. An
+            index is 0 if there is none.
+        """
+        low, high, before, is_stamped, after = run.first, self._end, 0, False, 0
         while low < high:
             middle = (low + high) // 2
             index, stamp = self._entry_from(run, middle) or (high, None)
             if index >= high:
                 high = middle
             elif stamp is None or stamp.time_us <= time_us:
-                low, before = index + 1, index if stamp else 0
+                low, before, is_stamped = index + 1, index, stamp is not None
             else:
                 high, after = middle, index
-        return before, after
+        return before, is_stamped, after
 
     def _entry_from(self, run: _Run, index: int) -> tuple[int, Stamp | None] | None:
         past = self._past

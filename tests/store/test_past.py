@@ -3,16 +3,20 @@
 import random
 from collections import Counter
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
 from kvnode.errors import Compacted, TimeUnknown
 from kvnode.store.commands import history, retention
+from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import TrimHistory
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.encoding import retention as encoding
 from kvnode.store.encoding.records import KV, key_range
 from kvnode.store.encoding.retention import common_prefix, decode_summary, gaps_row
+from kvnode.store.past import Past
 from kvnode.store.snapshot import Dump, load
 from kvnode.store.store import Store
 from kvnode.store.write_log import WriteLog
@@ -132,3 +136,34 @@ def test_too_many_gaps_merge_within_their_folders():
 )
 def test_common_prefix(one, other, expected):
     assert common_prefix(one, other) == common_prefix(other, one) == expected
+
+
+def test_time_among_changes_without_stamps_is_unknown():
+    """Feature level 1 has no stamps, so its keys may have existed at any earlier time."""
+    store = Store(MemoryEngine())
+    store.apply_batch([(1, KvSet(b"old", b"1")), (2, RaiseLevel(4))])
+    with pytest.raises(TimeUnknown):
+        WriteLog(store.past()).at_time(2)
+    later = [(3, KvSet(b"new", b"1"))]
+    store.apply_batch(later, stamps(later))
+    with pytest.raises(TimeUnknown):
+        WriteLog(store.past()).at_time(2)
+    assert WriteLog(store.past()).at_time(3) == (3, 3)
+
+
+def test_one_step_of_a_list_reads_few_large_values():
+    store, read = Store(MemoryEngine()), []
+    store.apply_batch([(at, KvSet(b"%02d" % at, bytes(300_000))) for at in range(1, 41)])
+
+    def scan(start, stop, *, reverse=False):
+        for raw, row in store.engine.scan(start, stop, reverse=reverse):
+            read.append(len(row))
+            yield raw, row
+
+    found = []
+    past = Past(SimpleNamespace(get=store.engine.get, scan=scan), store.meta)
+    for raw in past.candidates(*key_range(KV, b""), reverse=False):
+        assert sum(read) < 1_000_000
+        read.clear()
+        found += [raw] if raw else []
+    assert len(found) == 40

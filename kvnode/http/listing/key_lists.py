@@ -104,7 +104,8 @@ class PageFiller:
         encode = self._encode
         if encode is not None:
             item = encode(raw, record)
-            if self._is_page and not self._body.fits(item):
+            # A page needs one key for its cursor, even if other items precede that key.
+            if self._is_page and self.count > 1 and not self._body.fits(item):
                 return False
             self._body.add(item)
         return True

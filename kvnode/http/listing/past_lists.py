@@ -78,7 +78,7 @@ class PastListQuery(NamedTuple):
         gaps = _gaps_within(view, past.gaps_after(instant), query.prefix, page)
         if gaps and not self.is_partial:
             raise past.incomplete(instant, gaps[:_NAMES_SHOWN_MAX])
-        for prefix in gaps if page.after is None else ():
+        for prefix in gaps:  # on every page, because a trim can open a gap between two pages
             body.add(b'{"Prefix":%b,"Missing":"trimmed"}' % json_string(prefix))
         keys = _PastKeys(past, instant, key_filter(view), self)
         walk = PageWalk(keys, query.prefix, b"" if query.entries else query.separator, page)
@@ -92,14 +92,17 @@ class PastListQuery(NamedTuple):
 
 
 def _gaps_within(view: View, gaps: list[bytes], prefix: bytes, page: PageRequest) -> list[bytes]:
-    """Return the gaps that may hide a readable key of a list, each without the part that is not readable."""
+    """Return the gaps that may hide a readable key of a page, each without the part that is not readable."""
+    starts, ends = [page.start], [page.end]
+    (ends if page.reverse else starts).append(page.after)
     found = set()
     for gap in gaps:
         below = max(gap, prefix, key=len)
+        stop = successor(below)
         is_outside = (
             not (below.startswith(gap) and below.startswith(prefix))
-            or (page.end is not None and page.end <= below)
-            or (page.start is not None and page.start >= (successor(below) or page.start + b"\0"))
+            or any(end is not None and end <= below for end in ends)
+            or any(start and stop and start >= stop for start in starts)
         )
         if not is_outside and reads_any_below(view, below):
             found.add(below if key_filter(view)(below) else prefix)

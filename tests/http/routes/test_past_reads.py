@@ -190,3 +190,37 @@ async def test_current_acls_hide_the_past_and_its_gaps(start):
     assert next(one for one in log["Writes"] if one["Index"] == deleted)["Prefix"] == "shop/b/"
     assert "hidden" not in json.dumps(log)
     assert (await read("/log/other/")).status == 403
+
+
+async def test_gap_that_opens_between_two_pages_is_reported_on_the_next(start):
+    node = await start(replica=ObservedReplica(history_entries_max=60))
+    for name in ("shop/a", "shop/b", "shop/m", "shop/z"):
+        index = await write(node, "PUT", name)
+    pages = f"/v1/kv/shop/?recurse&as_of={index}&limit=2"
+    assert [one["Key"] for one in (await node.wire("GET", pages)).json] == ["shop/a", "shop/b"]
+    for _ in range(40):
+        await write(node, "DELETE", "shop/m")
+        await write(node, "PUT", "shop/m")
+    await outrun(node, index)
+    for cursor in ("&after=shop/b", "&reverse&after=shop/z"):
+        page = await node.wire("GET", f"{pages}&partial{cursor}")
+        assert page.json[0] == {"Prefix": "shop/m", "Missing": "trimmed"}
+        assert (await node.wire("GET", pages + cursor)).status == 410
+    for cursor, rest in (
+        ("&after=shop/n", ["shop/z"]),
+        ("&reverse&after=shop/m", ["shop/b", "shop/a"]),
+    ):
+        assert [one["Key"] for one in (await node.wire("GET", pages + cursor)).json] == rest
+
+
+async def test_page_without_space_for_a_key_after_its_gaps_does_not_pass_for_the_last(start):
+    node = await start(replica=ObservedReplica(history_entries_max=60), list_bytes_max=1000)
+    await write(node, "PUT", "shop/large", "x" * 660)
+    index = await write(node, "PUT", "shop/tmp")
+    for _ in range(40):
+        await write(node, "DELETE", "shop/tmp")
+        await write(node, "PUT", "shop/tmp")
+    await outrun(node, index)
+    assert (await node.wire("GET", f"/v1/kv/shop/l?recurse&limit=9&as_of={index}")).status == 200
+    response = await node.wire("GET", f"/v1/kv/shop/?recurse&partial&limit=9&as_of={index}")
+    assert "list_bytes_max" in response.text
