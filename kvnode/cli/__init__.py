@@ -13,8 +13,9 @@ one JSON document per command. The exit code is 0 for success, 1 for not found, 
 - ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
   ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write
   output.
-- ``bulk.py`` and ``deletion.py`` write and delete many keys, ``prefixes.py`` selects the keys of a prefix,
-  ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
+- ``effects.py`` reports what a write changed or would change, and ``lock_holders.py`` names holders.
+- ``bulk.py``, ``copying.py`` and ``deletion.py`` change many keys, ``prefixes.py`` selects the keys of a
+  prefix, ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
 - ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and
   ``log_stream.py`` follows a node's log.
 - ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.

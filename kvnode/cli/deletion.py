@@ -5,12 +5,19 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Final
 
+from kvnode.cli.bulk import read_all
+from kvnode.cli.effects import route_below, values_document, values_text
 from kvnode.cli.formatting import counted_keys
-from kvnode.cli.output import fail, print_message
+from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.client import KvnodeClient
+from kvnode.client.results import parse_object
 from kvnode.client.routes import kv_path
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, TransactionFailed
+
+_HISTORY_BYTES_PER_KEY: Final = 90
+"""What the history counts for a key besides its value and, twice, its name."""
 
 
 def _needs_transaction(key: str) -> bool:
@@ -40,14 +47,26 @@ async def delete_keys(kv: KvnodeClient, key: str, *, recurse: bool, cas: int | N
     return True
 
 
+def _addressable(key: str) -> str:
+    """Return the longest prefix of a key that a URL can address."""
+    while _needs_transaction(key):
+        key = key[:-1]
+    return key
+
+
 async def matching_keys(kv: KvnodeClient, key: str, *, recurse: bool) -> Sequence[str]:
     """Return the readable keys that a deletion would remove."""
-    readable = key
-    while _needs_transaction(readable):
-        readable = readable[:-1]
+    readable = _addressable(key)
     if readable == key and not recurse:
         return [key] if await kv.get(key) else []
     return [k for k in await kv.keys(readable) if (k.startswith(key) if recurse else k == key)]
+
+
+async def key_exists(kv: KvnodeClient, key: str) -> bool | None:
+    """Return whether a key exists, or None if it cannot be read. The deletion then reports the error."""
+    with suppress(BadRequest):
+        return bool(key and await matching_keys(kv, key, recurse=False))
+    return None
 
 
 async def count_keys(kv: KvnodeClient, prefix: str) -> int | None:
@@ -65,8 +84,60 @@ async def count_keys(kv: KvnodeClient, prefix: str) -> int | None:
     return None
 
 
-def confirm_deletion(prefix: str, count: int | None) -> None:
-    """Exit with 1 unless the user agrees."""
+async def preview_deletion(
+    kv: KvnodeClient, key: str, output: Output, *, recurse: bool, show_values: bool
+) -> None:
+    """Print the keys that a deletion would remove."""
+    keys = await matching_keys(kv, key, recurse=recurse)
+    pairs = {}
+    if show_values and keys:
+        is_single = not recurse and _addressable(key) == key
+        found = (
+            [await kv.get(key)] if is_single else await read_all(kv, _addressable(key), "default")
+        )
+        wanted = set(keys)
+        pairs = {pair.key: (pair, None) for pair in found if pair and pair.key in wanted}
+    if output is Output.json:
+        emit_json({"remove": keys} | ({"values": values_document(pairs)} if show_values else {}))
+        return
+    emit_lines(name + (values_text(*pairs[name]) if name in pairs else "") for name in keys)
+    print_message(f"would delete {counted_keys(len(keys))}")
+    if recurse and keys and (warning := await undo_warning(kv, key, len(keys))):
+        print_message(warning)
+
+
+async def undo_warning(kv: KvnodeClient, prefix: str, count: int | None) -> str:
+    """Return a warning unless the history would keep a recursive deletion of ``count`` keys."""
+    readable = _addressable(prefix)
+    try:
+        log = await kv.request("GET", route_below("/log/", readable), params={"limit": 0})
+        limits = parse_object(log.body)["Undoable"]
+        keys_max, bytes_max = limits["Keys"], limits["Bytes"]
+        if not (keys_max and bytes_max):
+            return "This cannot be undone, because the history is off."
+        if count is not None and count > keys_max:
+            return f"This cannot be undone: the history keeps writes of up to {keys_max} keys."
+        if await _exceeds_history(kv, readable, bytes_max):
+            verdict = "cannot be undone" if readable == prefix else "may be impossible to undo"
+            return f"This {verdict}: the history keeps writes of up to {bytes_max} bytes."
+    except (KvnodeError, LookupError):  # Consul and older versions lack the routes
+        return "This may be impossible to undo: the server does not report what its history keeps."
+    return ""
+
+
+async def _exceeds_history(kv: KvnodeClient, prefix: str, bytes_max: int) -> bool:
+    reply = await kv.request("GET", route_below("/usage/keys/", prefix), params={"limit": 1})
+    usage = parse_object(reply.body)
+    size: int = usage["Bytes"] + _HISTORY_BYTES_PER_KEY * usage["Keys"]
+    if size <= bytes_max < size + usage["Bytes"]:  # the second copy of the names decides
+        size += sum(len(key.encode(errors="replace")) for key in await kv.keys(prefix))
+    return size > bytes_max
+
+
+def confirm_deletion(prefix: str, count: int | None, warning: str) -> None:
+    """Print the warning, if any, and exit with 1 unless the user agrees."""
+    if warning:
+        print_message(warning)
     amount = "the keys" if count is None else counted_keys(count)
     scope = f"with the prefix {prefix}" if prefix else "in the whole store"
     print_message(f"Delete {amount} {scope}? [y/N]")

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from kvnode.cli.connection import Cluster
 from kvnode.client.routes import base_url
+from kvnode.client.wording import for_command_line
 from kvnode.diagnosis import YIELDED, Diagnosis, Problem, analyze
 from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied
 
@@ -71,7 +72,7 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
             action = "The node is running. Check the scheme of --http-addr and the TLS options."
         elif not isinstance(error, ConnectionRefused):
             action = "Check that the node is running, and check --http-addr, DNS and the network."
-        yield Problem(f"{str(error).rstrip('.')}.", action, is_outage=True)
+        yield Problem(f"{for_command_line(str(error)).rstrip('.')}.", action, is_outage=True)
         return
     # A node stays ready for a while after it has lost its leader.
     failures = [

@@ -12,6 +12,7 @@ from kvnode.cli.streams import one_line, print_failure, print_message, write
 if TYPE_CHECKING:
     from kvnode.client.results import KVPair, Member
 
+NOTHING_CHANGED = "nothing changed"
 _GAP = "  "
 
 
@@ -73,16 +74,32 @@ def put_outcome(key: str, written: bool) -> tuple[str, str]:
     return f"stored {key}", "" if written else index_mismatch("stored", key)
 
 
-def delete_outcome(key: str, written: bool) -> tuple[str, str]:
-    """Return the message for a successful deletion, and the reason if it failed."""
+def report_deleted_key(in_json: bool, key: str, written: bool, existed: bool | None) -> int:
+    """Report the deletion of a key, and return the exit code. ``existed`` is None if it is unknown."""
+    if not written:
+        return report_outcome(in_json, "", index_mismatch("deleted", key))
     hint = "; keys under it are deleted only with --recurse" if key.endswith("/") else ""
-    return f"deleted {key}{hint}", "" if written else index_mismatch("deleted", key)
+    if existed is None:
+        return report_outcome(in_json, f"deleted {key} if it existed{hint}")
+    return report_effect(in_json, existed, f"deleted {key}{hint}", f"no such key: {key}{hint}")
 
 
-def deleted_prefix(prefix: str, count: int | None) -> str:
-    """Return the message for a recursive deletion. ``count`` is None if it is unknown."""
-    amount = "all keys" if count is None else counted_keys(count)
-    return f"deleted {amount}" + (f" with the prefix {prefix}" if prefix else "")
+def report_deleted_prefix(in_json: bool, prefix: str, count: int | None) -> int:
+    """Report a recursive deletion, and return the exit code. ``count`` is None if it is unknown."""
+    scope = f" with the prefix {prefix}" if prefix else ""
+    if count is None:
+        return report_outcome(in_json, f"deleted any keys{scope}", keys=None)
+    done = f"deleted {counted_keys(count)}{scope}"
+    return report_effect(in_json, count > 0, done, f"there are no keys{scope}", keys=count)
+
+
+def report_effect(in_json: bool, has_changed: bool, done: str, reason: str, **facts: object) -> int:
+    """Report a successful write with ``done``, or with the ``reason`` why it changed nothing.
+
+    The JSON document has ``modified``. Returns the exit code.
+    """
+    message = done if has_changed else f"{NOTHING_CHANGED}: {reason}"
+    return report_outcome(in_json, message, "", **facts, modified=has_changed)
 
 
 def report_outcome(in_json: bool, done: str, refused: str = "", **facts: object) -> int:

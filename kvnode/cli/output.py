@@ -7,15 +7,18 @@ import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import ContextVar
 from enum import StrEnum
 from typing import Annotated, Any, NoReturn
 
 import typer
 
-from kvnode.cli.formatting import as_json, as_lines, report_outcome, table
+from kvnode.cli.formatting import as_json, as_lines, report_effect, report_outcome, table
 from kvnode.cli.streams import print_message as print_message
 from kvnode.cli.streams import write
 
+IMITATES_CONSUL = ContextVar("imitates_consul", default=False)
+"""Whether the command runs under the name ``consul``, and must print no more than Consul does."""
 _PREVIEW_CHARACTERS = 60
 
 
@@ -89,7 +92,20 @@ def preview_value(value: bytes) -> str:
 
 def finish(output: Output, done: str, refused: str = "", **facts: object) -> None:
     """Report the outcome of a write with ``report_outcome``, and exit unless it is a success."""
-    if code := report_outcome(output is Output.json, done, refused, **facts):
+    exit_unless_zero(report_outcome(output is Output.json, done, refused, **facts))
+
+
+def finish_effect(
+    output: Output, has_changed: bool, done: str, reason: str, **facts: object
+) -> None:
+    """Report a write that may have changed nothing with ``report_effect``."""
+    if output is Output.json or not IMITATES_CONSUL.get():
+        exit_unless_zero(report_effect(output is Output.json, has_changed, done, reason, **facts))
+
+
+def exit_unless_zero(code: int) -> None:
+    """Exit with the code of a report, unless that is 0."""
+    if code:
         raise typer.Exit(code)
 
 

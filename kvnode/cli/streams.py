@@ -7,6 +7,7 @@ import os
 import re
 import sys
 
+from kvnode.client.wording import for_command_line
 from kvnode.errors import (
     BadRequest,
     ConnectionRefused,
@@ -96,7 +97,11 @@ def write(data: bytes, *, raw: bool = False) -> int | None:
 
 
 def print_message(message: str) -> None:
-    """Print a message on stderr. Invalid UTF-8 is escaped, and on a terminal so are control characters."""
+    """Print a message on stderr, with the advice of errors in terms of the command line.
+
+    Invalid UTF-8 is escaped, and on a terminal so are control characters.
+    """
+    message = for_command_line(message)
     shown = message.encode(errors="surrogateescape").decode(errors="backslashreplace")
     sys.stderr.write((_escape_controls(shown) if sys.stderr.isatty() else shown) + "\n")
     sys.stderr.flush()

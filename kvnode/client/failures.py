@@ -15,6 +15,7 @@ from yarl import URL
 
 from kvnode.client.origin import explain, text_of
 from kvnode.client.results import parse_failures
+from kvnode.client.wording import for_python
 from kvnode.errors import (
     BadRequest,
     Compacted,
@@ -43,6 +44,10 @@ class OutcomeUnknown(NotNow):
     """An earlier attempt may have been applied, and a retry cannot reveal its result."""
 
     took_effect: TookEffect = "unknown"
+
+
+class Rejected(NotNow):
+    """The cluster's present state does not allow the request. It had no effect, and is not worth a retry."""
 
 
 class InvalidHttp(RemoteProtocolError):
@@ -79,7 +84,7 @@ def error_from_response(
             failed.permission = lacks
             return failed
         return OutcomeUnknown(text_of(body))
-    text = explain(url, status, headers, body)
+    text = for_python(explain(url, status, headers, body))
     took_effect: TookEffect = "no" if is_definite_rejection(text_of(body)) else "unknown"
     if status == 403:
         return PermissionDenied(text, permission=lacks)
@@ -106,6 +111,8 @@ def error_from_response(
         or _UNKNOWN_CHECK.search(text)
     ):
         return BadRequest(text)
+    if took_effect == "unknown" and headers.get(ERROR_HEADER) == ErrorCode.CONFLICT:
+        return Rejected(text)
     return NotNow(text, took_effect=took_effect)
 
 
@@ -153,12 +160,16 @@ def _describe_certificate_error(error: Exception) -> str:
     """Describe a certificate verification failure and its remedy."""
     message = getattr(error, "verify_message", "") or str(error)
     if "mismatch" in message or "not valid for" in message:
-        return f"its certificate is for another name ({message}); see --tls-server-name"
+        return (
+            f"its certificate is for another name ({message}); see tls=ClientTls(server_name=...)"
+        )
     if "has expired" in message or "not yet valid" in message:
         return (
             f"its certificate is not trusted ({message}); renew it or its CA, or correct the clock"
         )
-    return f"its certificate is not trusted ({message}); pass its CA with --ca-file"
+    return (
+        f"its certificate is not trusted ({message}); pass its CA with tls=ClientTls(ca_file=...)"
+    )
 
 
 def _describe_tls_error(error: OSError) -> str:

@@ -13,7 +13,7 @@ from yarl import URL
 
 from kvnode.client import runtime
 from kvnode.client.destination import DefaultDestination, Destination
-from kvnode.client.failures import OutcomeUnknown, error_from_response
+from kvnode.client.failures import OutcomeUnknown, Rejected, error_from_response
 from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
 from kvnode.client.plain import PlainPool
 from kvnode.client.pools import Pools, load_aiohttp
@@ -246,7 +246,11 @@ class Requester:
                 if outcome_unknown:
                     error.took_effect = "unknown"  # regardless of the outcome of this last attempt
                 self._raise_if_node_failed(error)
-                may_retry = safe or not outcome_unknown or (once and self._is_kvnode is not False)
+                may_retry = (
+                    safe
+                    or (once and self._is_kvnode is not False)
+                    or not (outcome_unknown or isinstance(error, Rejected))
+                )
                 if not may_retry or time.monotonic() + pause_s >= deadline:
                     raise
                 if outcome_unknown and not safe and not await self._supports_idempotency(deadline):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import subprocess
@@ -9,8 +10,12 @@ import sys
 
 import pytest
 
-from kvnode.client import SyncKvnodeClient
+from kvnode.cli.deletion import undo_warning
+from kvnode.client import KvnodeClient, SyncKvnodeClient
+from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.store.commands.kv import KvSet
 from tests.cli.conftest import Run
+from tests.support.replicas import ObservedReplica
 
 
 def test_recursive_delete_is_previewed_confirmed_and_counted(
@@ -55,3 +60,49 @@ def test_command_in_a_script_is_not_interactive_even_on_a_terminal() -> None:
         os.close(controller)
         os.close(terminal)
     assert printed.split()[1::2] == [b"True", b"False", b"False", b"False"]
+
+
+def test_dry_run_shows_values_only_on_request(run: Run) -> None:
+    run("kv", "import", "a/1=secret", "a/2=x")
+    assert run("kv", "delete", "--dry-run", "a/1").stdout == "a/1\n"
+    assert "secret" in run("kv", "delete", "--dry-run", "--show-values", "a/1").stdout
+    shown = run("kv", "delete", "--recurse", "--dry-run", "--show-values", "-o", "json", "a/")
+    assert json.loads(shown.stdout)["values"]["a/1"]["old"]["value"] == "secret"
+    assert run("kv", "delete", "--recurse", "--show-values", "a/").exit_code == 2
+    assert run("kv", "list", "--count").stdout == "2\n"
+
+
+@pytest.mark.parametrize(
+    ("count", "name", "value", "warning"),
+    [
+        (30, "", "", ""),
+        (31, "", "", "This cannot be undone: the history keeps writes of up to 30 keys."),
+        (1, "", "x" * 5800, ""),
+        (1, "", "x" * 6000, "This cannot be undone: the history keeps writes of up to 6000 bytes."),
+        (10, "n" * 300, "", "This cannot be undone: the history keeps writes of up to 6000 bytes."),
+    ],
+    ids=["most keys", "too many keys", "largest value", "too large a value", "long names"],
+)
+async def test_warning_follows_the_limits_of_the_history(
+    virtual_time: None, count: int, name: str, value: str, warning: str
+) -> None:
+    replica = ObservedReplica(history_entries_max=40, history_bytes_max=8000)
+    replica.apply(*[KvSet(f"a/{name}{number}".encode(), value.encode()) for number in range(count)])
+    server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(history_entries_max=40)))
+    await server.start("127.0.0.1", 0)
+    try:
+        async with KvnodeClient(f"127.0.0.1:{server.port}") as kv:
+            assert await undo_warning(kv, "a/", count) == warning
+    finally:
+        await server.close()
+
+
+def test_warning_precedes_the_question(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A server without ``/log/``, such as Consul, cannot promise an undo."""
+    run("kv", "put", "a/1", "x")
+    monkeypatch.setattr("kvnode.cli.commands.kv.is_interactive", lambda: True)
+    assert run("kv", "delete", "--recurse", "a/", stdin="\n").stderr.startswith("Delete 1 key")
+    monkeypatch.setattr("kvnode.cli.deletion.route_below", lambda route, _: f"/unknown{route}")
+    warning, question, *_ = run("kv", "delete", "--recurse", "a/", stdin="\n").stderr.splitlines()
+    assert warning.startswith("This may be impossible to undo")
+    assert question.startswith("Delete 1 key")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import sys
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from typing import Any, Final
 
 from kvnode.cli.children.child import KILL_GRACE_S
 from kvnode.cli.children.user_command import Program, command_line
+from kvnode.cli.lock_holders import with_lock_holders
 from kvnode.cli.streams import print_message
 from kvnode.client.client import KvnodeClient
 from kvnode.client.holding import CLEAN_UP_S
@@ -21,6 +23,8 @@ from kvnode.errors import KvnodeError
 NOT_HELD: Final = 1
 GRACE_MIN_S: Final = 0.5
 """Shortest time between SIGTERM and SIGKILL."""
+REPORT_WAIT_S: Final = 1.0
+"""How long the lock may be unavailable before its holders are named."""
 GIVE_UP_S: Final = 0.5
 """Timeout for destroying a session whose command never ran: the user is waiting for the exit."""
 
@@ -59,6 +63,7 @@ def run_locked(
     grace_s = min(KILL_GRACE_S, ttl_s / 2, max(lock_delay_s / 2, GRACE_MIN_S))
     run = _Run(
         client,
+        name,
         lease,
         held,
         words,
@@ -77,6 +82,7 @@ class _Run:
     """One run of ``kvnode lock``: the session, the lock and the command."""
 
     client: KvnodeClient
+    name: str
     lease: Lease
     held: Held
     command: Sequence[str]
@@ -120,11 +126,23 @@ class _Run:
                 return False
             if acquiring.done():
                 return acquiring.result()
-            cause = "" if self.lease.session_id else ": no node could create a session"
-            print_message(f"kvnode: the lock was not acquired within {self.acquire_s:g} s{cause}")
-            return False
         finally:
             await _cancel(acquiring, interruption)
+        message = f"kvnode: the lock was not acquired within {self.acquire_s:g} s"
+        if self.lease.session_id:
+            print_message(await self._with_holders(message))
+        else:
+            print_message(f"{message}: no node could create a session")
+        return False
+
+    async def _with_holders(self, message: str) -> str:
+        return await with_lock_holders(self.client, message, self.name, self.lease.session_id)
+
+    async def _report_wait(self) -> None:
+        """Name the holders to a person who is kept waiting. In a script, waiting is normal."""
+        if self.verbose or sys.stderr.isatty():
+            await asyncio.sleep(REPORT_WAIT_S)
+            print_message(await self._with_holders("kvnode: still waiting for the lock"))
 
     async def _acquire(self) -> bool:
         """Create the session and wait for the lock. Return False if the session is lost meanwhile."""
@@ -132,6 +150,7 @@ class _Run:
         await self.lease.begin()
         waiting = asyncio.create_task(self.held.acquire())
         lost = asyncio.create_task(self.lease.lost())
+        reporting = asyncio.create_task(self._report_wait())
         try:
             await asyncio.wait((waiting, lost), return_when=asyncio.FIRST_COMPLETED)
             if lost.done():
@@ -139,7 +158,7 @@ class _Run:
                 return False
             return waiting.result()
         finally:
-            await _cancel(waiting, lost)
+            await _cancel(waiting, lost, reporting)
 
     async def _run_program(self, program: Program) -> int:
         # With a deadline, the command is also terminated when this process is suspended and cannot renew.

@@ -16,9 +16,11 @@ from kvnode.cli.output import (
     emit_table,
     fail,
     finish,
+    finish_effect,
     print_message,
 )
 from kvnode.client import KvnodeClient
+from kvnode.gocompat.go_text import parse_duration_ns
 
 app = typer.Typer(
     help="Inspect and configure autopilot, which monitors the members.", no_args_is_help=True
@@ -93,15 +95,26 @@ def set_config(
     if not changes:
         fail("nothing to change", code=2)
 
-    async def change(kv: KvnodeClient) -> bool:
+    async def change(kv: KvnodeClient) -> bool | None:
+        """Return whether a parameter had another value, or None if the compare-and-set failed."""
         found = await request_object(kv, _CONFIGURATION)
         body = json.dumps(found | changes).encode()
         query = [("cas", str(found["ModifyIndex"]))]
         reply = await kv.requester.request("PUT", _CONFIGURATION, query, body=body)
-        return reply.body.strip() == b"true"
+        if reply.body.strip() != b"true":
+            return None
+        return any(_comparable(found[name]) != _comparable(changes[name]) for name in changes)
 
-    failure = "the parameters were changed concurrently; check them and try again"
-    finish(output, "the parameters were changed", "" if cluster.call(change) else failure)
+    has_changed = cluster.call(change)
+    if has_changed is None:
+        finish(output, "", "the parameters were changed concurrently; check them and try again")
+    else:
+        reason = "the parameters already have these values"
+        finish_effect(output, has_changed, "the parameters were changed", reason)
+
+
+def _comparable(value: object) -> object:
+    return parse_duration_ns(value) if isinstance(value, str) else value
 
 
 @app.command("health")

@@ -28,6 +28,7 @@ from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
 from kvnode.cli.log_stream import follow_log
 from kvnode.cli.output import Output, OutputOption, fail, finish, print_message
+from kvnode.client.wording import for_command_line
 from kvnode.errors import KvnodeError
 
 _ROUTES: Final = {
@@ -82,7 +83,7 @@ def debug(
     files, errors = asyncio.run(_collect(cluster, duration))
     missing = [f"{name}: {reason}" for name, reason in errors.items()]
     if missing:
-        files["errors.txt"] = "\n".join(missing) + "\n"
+        files["errors.txt"] = for_command_line("\n".join(missing)) + "\n"
     descriptor = os.open(archive, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as sink, tarfile.open(fileobj=sink, mode="w:gz") as tar:
         for name, text in files.items():

@@ -10,16 +10,24 @@ import typer
 
 from kvnode.cli.arguments import Command
 from kvnode.cli.connection import Cluster, Stale
-from kvnode.cli.deletion import confirm_deletion, count_keys, delete_keys, matching_keys
+from kvnode.cli.copying import Transfer
+from kvnode.cli.deletion import (
+    confirm_deletion,
+    count_keys,
+    delete_keys,
+    key_exists,
+    preview_deletion,
+    undo_warning,
+)
 from kvnode.cli.durations import duration_option
+from kvnode.cli.effects import DryRun, ShowValues, require_dry_run
 from kvnode.cli.formatting import (
-    counted_keys,
-    delete_outcome,
-    deleted_prefix,
     document,
     index_mismatch,
     no_such_key,
     put_outcome,
+    report_deleted_key,
+    report_deleted_prefix,
 )
 from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.output import (
@@ -29,6 +37,7 @@ from kvnode.cli.output import (
     emit_json,
     emit_lines,
     emit_table,
+    exit_unless_zero,
     fail,
     finish,
     print_message,
@@ -183,34 +192,36 @@ def delete(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Print the keys without deleting them.")
     ] = False,
+    show_values: ShowValues = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Delete a key, or all keys with a prefix. Deleting a missing key succeeds.
 
-    --recurse prints the number of keys, counted just before the deletion. It asks for confirmation
-    when it is typed at a shell without redirection, but not in a script.
+    It reports the keys that it found just before the deletion. --recurse asks for confirmation when it is
+    typed at a shell without redirection, but not in a script, and first warns if the history cannot keep
+    so large a deletion.
 
     Examples: kvnode kv delete app/db · kvnode kv delete --recurse --dry-run app/
     """
     if cas is not None and (recurse or dry_run):
         fail(f"--{'recurse' if recurse else 'dry-run'} and --cas are mutually exclusive", code=2)
+    require_dry_run(dry_run=dry_run, show_values=show_values)
     if dry_run:
-        keys = cluster.call(lambda kv: matching_keys(kv, key, recurse=recurse))
-        if output is Output.json:
-            emit_json({"remove": keys})
-        else:
-            emit_lines(keys)
-            print_message(f"would delete {counted_keys(len(keys))}")
+        cluster.call(
+            lambda kv: preview_deletion(kv, key, output, recurse=recurse, show_values=show_values)
+        )
     elif recurse:
         count = cluster.call(lambda kv: count_keys(kv, key))
         if count != 0 and not yes and is_interactive():
-            confirm_deletion(key, count)
+            confirm_deletion(key, count, cluster.call(lambda kv: undo_warning(kv, key, count)))
+            count = cluster.call(lambda kv: count_keys(kv, key))  # the user may have taken a while
         cluster.call(lambda kv: delete_keys(kv, key, recurse=True, cas=None))
-        finish(output, deleted_prefix(key, count), keys=count)
+        exit_unless_zero(report_deleted_prefix(output is Output.json, key, count))
     else:
+        existed = cluster.call(lambda kv: key_exists(kv, key))
         written = cluster.call(lambda kv: delete_keys(kv, key, recurse=False, cas=cas))
-        finish(output, *delete_outcome(key, written))
+        exit_unless_zero(report_deleted_key(output is Output.json, key, written, existed))
 
 
 @app.command("list")
@@ -306,14 +317,16 @@ def copy(
     target: Target,
     recurse: Recurse = False,
     overwrite: Overwrite = False,
+    dry_run: DryRun = False,
+    show_values: ShowValues = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Atomically copy a key, or all keys with a prefix.
 
     Examples: kvnode kv cp app/db app/db.bak · kvnode kv cp --recurse live/ staging/
     """
-    count = cluster.call(lambda kv: kv.copy(source, target, recurse=recurse, overwrite=overwrite))
-    finish(output, f"copied {counted_keys(count)}", keys=count)
+    transfer = Transfer("copy", source, target, recurse, overwrite)
+    _transfer(cluster, transfer, output, dry_run=dry_run, show_values=show_values)
 
 
 @app.command("mv")
@@ -323,14 +336,26 @@ def move(
     target: Target,
     recurse: Recurse = False,
     overwrite: Overwrite = False,
+    dry_run: DryRun = False,
+    show_values: ShowValues = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Atomically move a key, or all keys with a prefix. Locked keys cannot be moved.
 
     Examples: kvnode kv mv app/db app/database · kvnode kv mv --recurse live/ old/
     """
-    count = cluster.call(lambda kv: kv.move(source, target, recurse=recurse, overwrite=overwrite))
-    finish(output, f"moved {counted_keys(count)}", keys=count)
+    transfer = Transfer("move", source, target, recurse, overwrite)
+    _transfer(cluster, transfer, output, dry_run=dry_run, show_values=show_values)
+
+
+def _transfer(
+    cluster: Cluster, transfer: Transfer, output: Output, *, dry_run: bool, show_values: bool
+) -> None:
+    require_dry_run(dry_run=dry_run, show_values=show_values)
+    if dry_run:
+        cluster.call(lambda kv: transfer.preview(kv, output, show_values=show_values))
+    else:
+        cluster.call(lambda kv: transfer.apply(kv, output))
 
 
 def _print_number(number: int | None, failure: str, output: Output) -> None:

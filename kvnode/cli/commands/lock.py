@@ -70,7 +70,8 @@ def lock(
     SIGTERM, and SIGKILL five seconds later (sooner with a --ttl or --lock-delay below 10 s). After a
     normal exit, jobs under nohup or setsid continue; others get five seconds to finish under the lock, and
     are then terminated. Signals are forwarded. The keys are those of consul lock, so the two exclude each
-    other.
+    other. The holders are named when --acquire-timeout expires, and while it waits on a terminal or with
+    --verbose.
 
     The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit,
     KVNODE_LOCK_FENCING_TOKEN, which is higher than that of every earlier holder. Exits with the

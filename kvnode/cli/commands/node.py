@@ -18,6 +18,7 @@ from kvnode.cli.output import (
     emit_json,
     emit_text,
     fail,
+    finish_effect,
     print_message,
 )
 from kvnode.client import KvnodeClient
@@ -106,5 +107,5 @@ def force_leave(
     members = cluster.call(lambda kv: kv.members())
     if any(member.name == name and member.status == "alive" for member in members):
         fail(f"{name} is alive and was not removed; use kvnode operator raft remove-peer")
-    if output is Output.json:
-        emit_json({"success": True})
+    is_alive = any(member.node_id == name and member.status == "alive" for member in members)
+    finish_effect(output, not is_alive, f"removed {name}", f"{name} is alive")

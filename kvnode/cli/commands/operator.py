@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from contextlib import suppress
 from typing import Annotated
 
 import typer
@@ -19,6 +20,7 @@ from kvnode.cli.output import (
     finish,
 )
 from kvnode.client import KvnodeClient, Member, RaftPeer
+from kvnode.errors import KvnodeError
 
 app = typer.Typer(
     help="Operate the cluster: membership, upgrades and recovery.", no_args_is_help=True
@@ -87,14 +89,22 @@ def transfer_leader(
     Examples: kvnode operator raft transfer-leader · kvnode operator raft transfer-leader --to kvnode-1
     """
 
-    async def transfer(kv: KvnodeClient) -> str | None:
+    async def transfer(kv: KvnodeClient) -> tuple[RaftPeer | None, str | None]:
         target = _find_peer(await kv.raft_peers(), to) if to else None
-        await kv.transfer_leadership(target.node_id if target else None)
-        return target.name if target else None
+        try:
+            await kv.transfer_leadership(target.node_id if target else None)
+        except KvnodeError as error:
+            if target and target.leader and "no other voter" in str(error):
+                fail(f"nothing was changed: {target.name} is already the leader")
+            raise
+        with suppress(KvnodeError):  # the transfer has succeeded, so this must not fail the command
+            return target, next((peer.name for peer in await kv.raft_peers() if peer.leader), None)
+        return target, None
 
-    name = cluster.call(transfer)
-    shown = name or "the most up-to-date voter"
-    finish(output, f"transferred leadership to {shown}", to=name)
+    target, leader = cluster.call(transfer)
+    name = target.name if target else None
+    done = f"transferred leadership to {leader or name or 'another voter'}"
+    finish(output, done, to=name, leader=leader)
 
 
 @raft.command("remove-peer")

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import typer
 
 from kvnode.cli.connection import Cluster
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish
+from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish_effect
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest
 
@@ -49,8 +49,9 @@ def set_(
         query.append(("bytes", str(_parse_size(size))))
     if not query:
         fail("a quota needs a limit: add --keys, --bytes or both", code=2)
-    cluster.call(lambda kv: _request(kv, "PUT", _path(prefix), query))
-    finish(output, f"set the quota of {prefix!r}", prefix=prefix)
+    before, after = cluster.call(lambda kv: _change(kv, "PUT", prefix, query))
+    reason = f"{prefix!r} already has this quota"
+    finish_effect(output, before != after, f"set the quota of {prefix!r}", reason, prefix=prefix)
 
 
 @app.command("list")
@@ -79,8 +80,23 @@ def delete(cluster: Cluster, prefix: _Prefix, output: OutputOption = Output.text
 
     Examples: kvnode quota delete app/
     """
-    cluster.call(lambda kv: _request(kv, "DELETE", _path(prefix)))
-    finish(output, f"{prefix!r} has no quota now", prefix=prefix)
+    before, after = cluster.call(lambda kv: _change(kv, "DELETE", prefix))
+    done, reason = f"removed the quota of {prefix!r}", f"{prefix!r} has no quota"
+    finish_effect(output, before != after, done, reason, prefix=prefix)
+
+
+async def _change(
+    kv: KvnodeClient, method: str, prefix: str, query: Sequence[tuple[str, str]] = ()
+) -> tuple[dict[str, str], dict[str, str]]:
+    """Write or delete a quota. Return its limits before and afterwards, as query parameters."""
+    before = {
+        name: str(quota[field])
+        for quota in await _request(kv, "GET", "/quotas")
+        for name, field in (("keys", "MaxKeys"), ("bytes", "MaxBytes"))
+        if quota["Prefix"] == prefix.lstrip("/") and quota[field] is not None
+    }
+    await _request(kv, method, _path(prefix), query)
+    return before, dict(query)
 
 
 def _parse_size(text: str) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated, Any, Final, NamedTuple
 
 import typer
@@ -11,10 +12,20 @@ import typer
 from kvnode.cli.connection import Cluster, request_object
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import key_values, path
-from kvnode.cli.output import Output, OutputOption, confirm, emit_json, emit_lines, emit_text, fail
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    confirm,
+    emit_json,
+    emit_lines,
+    emit_text,
+    fail,
+    finish_effect,
+)
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import path_segment
+from kvnode.errors import BadRequest
 
 app = typer.Typer(help="Register and deregister services.", no_args_is_help=True)
 
@@ -171,9 +182,15 @@ def maint(
         fail("--reason requires --enable, and --service requires --enable or --disable", code=2)
     if enable or disable:
         cluster.require_one_address()
+        was_enabled = cluster.call(lambda kv: _is_in_maintenance(kv, service))
         cluster.call(lambda kv: kv.set_maintenance(enable, service_id=service, reason=reason))
         state = f"maintenance is now {'enabled' if enable else 'disabled'}"
-        confirm(output, f'Service {state} for "{service}"' if service else f"Node {state}")
+        done = f'Service {state} for "{service}"' if service else f"Node {state}"
+        confirm(output, done, modified=was_enabled != enable)
+        if was_enabled == enable and output is Output.text:
+            finish_effect(
+                output, False, "", f"it was {'already' if enable else 'not'} in maintenance"
+            )
         return
     checks = cluster.call(lambda kv: request_object(kv, "/v1/agent/checks"))
     found = [
@@ -188,6 +205,14 @@ def maint(
         node, instance = ("Node:", f"  Name:   {each['node']}"), each["service_id"]
         heading = ("Service:", f"  ID:     {instance}") if instance else node
         emit_lines([*heading, f"  Reason: {each['reason']}", ""])
+
+
+async def _is_in_maintenance(kv: KvnodeClient, service: str | None) -> bool | None:
+    """Return whether the node or a service is in maintenance, or None if the token cannot tell."""
+    check = f"_service_maintenance:{service}" if service else "_node_maintenance"
+    with suppress(BadRequest):
+        return check.lower() in map(str.lower, await request_object(kv, "/v1/agent/checks"))
+    return None
 
 
 def _validate_targets(address: str, check_http: str, check_tcp: str) -> None:

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.connection import Cluster
+from kvnode.cli.lock_holders import keys_by_session
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -22,6 +23,7 @@ from kvnode.client import KvnodeClient
 app = typer.Typer(help="List and destroy sessions, which hold locks.", no_args_is_help=True)
 
 _PREFIX_MIN = 4
+_KEYS_SHOWN_MAX = 3
 
 
 @app.command("list")
@@ -30,18 +32,36 @@ def list_(
     node: Annotated[str, typer.Option(metavar="NAME", help="Only sessions of this node.")] = "",
     output: OutputOption = Output.text,
 ) -> None:
-    """List the sessions. kvnode kv get --detailed shows the session that holds a key."""
+    """List the sessions, with the keys that they hold."""
     found = cluster.call(lambda kv: kv.sessions(node=node))
+    held, is_complete = cluster.call(keys_by_session) if found else ({}, True)
+    if not is_complete:
+        print_message(
+            "Not all held keys are listed; kvnode kv get --detailed shows a key's holder."
+        )
     if output is Output.json:
-        emit_json([dataclasses.asdict(session) for session in found])
+        emit_json([dataclasses.asdict(s) | {"keys": held.get(s.session_id, [])} for s in found])
         return
     if not found:
         print_message("There are no sessions, or the token may not read them.")
     rows = [
-        (s.session_id, s.node, s.ttl or "-", f"{s.lock_delay_s:g}s", s.behavior, s.name)
+        (
+            s.session_id,
+            s.node,
+            s.ttl or "-",
+            f"{s.lock_delay_s:g}s",
+            s.behavior,
+            s.name,
+            _some(held.get(s.session_id, [])) or "-",
+        )
         for s in found
     ]
-    emit_table(("id", "node", "ttl", "lock_delay", "behavior", "name"), rows)
+    emit_table(("id", "node", "ttl", "lock_delay", "behavior", "name", "keys"), rows)
+
+
+def _some(keys: list[str]) -> str:
+    more = len(keys) - _KEYS_SHOWN_MAX
+    return ", ".join(keys[:_KEYS_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 @app.command("destroy")
@@ -60,12 +80,15 @@ def destroy(
     if len(prefix) < _PREFIX_MIN:
         fail(f"pass at least {_PREFIX_MIN} characters of the session's ID", code=2)
 
-    async def run(kv: KvnodeClient) -> str:
-        ids = [s.session_id for s in await kv.sessions() if s.session_id.startswith(prefix)]
+    async def run(kv: KvnodeClient) -> tuple[str, list[str], str]:
+        behaviors = {s.session_id: s.behavior for s in await kv.sessions()}
+        ids = [each for each in behaviors if each.startswith(prefix)]
         if len(ids) != 1:
             fail(f"{session} matches {', '.join(ids)}" if ids else f"no such session: {session}")
+        held, _ = await keys_by_session(kv)
         await kv.destroy_session(ids[0])
-        return ids[0]
+        return ids[0], held.get(ids[0], []), behaviors[ids[0]]
 
-    destroyed = cluster.call(run)
-    finish(output, f"destroyed {destroyed}", session_id=destroyed)
+    destroyed, keys, behavior = cluster.call(run)
+    effect = f", which {behavior}d {_some(keys)}" if keys else ""
+    finish(output, f"destroyed {destroyed}{effect}", session_id=destroyed, keys=keys)

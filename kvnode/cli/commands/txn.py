@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import json
 import shlex
+from base64 import b64decode
 from collections.abc import Callable
-from typing import Annotated, Final
+from contextlib import suppress
+from typing import Annotated, Any, Final
 
 import typer
 
 from kvnode.cli.connection import Cluster
+from kvnode.cli.effects import (
+    DryRun,
+    ShowValues,
+    effect_of,
+    new_pair,
+    print_dry_run,
+    read_pairs,
+    require_dry_run,
+    with_effect,
+)
 from kvnode.cli.formatting import document
 from kvnode.cli.inputs import open_seekable
+from kvnode.cli.lock_holders import with_holders
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -20,6 +34,7 @@ from kvnode.cli.output import (
     preview_value,
     print_message,
 )
+from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
 from kvnode.errors import TransactionFailed
@@ -49,11 +64,24 @@ _OPERATIONS: Final[dict[str, tuple[str, Callable[..., object]]]] = {
     ),
 }
 """The argument syntax of each operation, and a function that adds the operation to a transaction."""
+_WRITING: Final = ("set", "cas", "lock", "unlock")
+_DELETING: Final = ("delete", "delete-cas", "delete-tree")
+_READING: Final = (
+    "get",
+    "get-or-empty",
+    "get-tree",
+    "check-index",
+    "check-session",
+    "check-not-exists",
+)
+_LOCKING: Final = ("lock", "unlock", "check-session")
 
 
 def txn(
     cluster: Cluster,
     file: Annotated[str, typer.Argument(help="File with the operations, or - for stdin.")] = "-",
+    dry_run: DryRun = False,
+    show_values: ShowValues = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Run several operations atomically. Exits with 1 if the transaction is rolled back.
@@ -61,10 +89,12 @@ def txn(
     The file holds either the JSON body of Consul's /v1/txn, or one operation per line with shell
     quoting: put KEY VALUE, cas KEY INDEX VALUE, get KEY, list PREFIX, delete KEY, delete-cas KEY INDEX,
     delete-tree PREFIX, check KEY INDEX, check-missing KEY, check-session KEY SESSION, lock KEY SESSION
-    VALUE, unlock KEY SESSION VALUE. The results are printed.
+    VALUE, unlock KEY SESSION VALUE. The results are printed. --dry-run prints the changes of keys
+    that would result if all conditions were met.
 
     Examples: kvnode kv txn changes.json · echo 'put app/color "dark red"' | kvnode kv txn
     """
+    require_dry_run(dry_run=dry_run, show_values=show_values)
     with open_seekable(file) as opened_file:
         given = opened_file.read()
     try:
@@ -72,13 +102,24 @@ def txn(
         operations = given if text.lstrip().startswith("[") else _operations(text)
     except ValueError as error:
         fail(str(error), code=2)
+    if dry_run:
+        before, after = cluster.call(lambda kv: _predict(kv, operations))
+        print_dry_run(before, after, output, show_values=show_values)
+    else:
+        cluster.call(lambda kv: _commit(kv, operations, output))
+
+
+async def _commit(kv: KvnodeClient, operations: bytes, output: Output) -> None:
     try:
-        reply = cluster.call(
-            lambda kv: kv.requester.request("PUT", "/v1/txn", body=operations, once=True)
-        )
+        reply = await kv.requester.request("PUT", "/v1/txn", body=operations, once=True)
     except TransactionFailed as error:
         lacks = error.permission and f"; the token lacks {error.permission}"
-        fail(f"nothing was changed: {error}{lacks}")
+        keys = []
+        with suppress(ValueError, LookupError):
+            parsed = _key_operations(operations)
+            failed = [parsed[position] for position, _ in error.failures]
+            keys = [each["key"] for each in failed if each.get("verb") in _LOCKING]
+        fail(await with_holders(kv, f"nothing was changed: {error}{lacks}", keys))
     pairs = parse_results(reply.body)
     if output is Output.json:
         emit_json([document(pair) for pair in pairs])
@@ -87,7 +128,53 @@ def txn(
     rows = [(pair.key, pair.modify_index, preview_value(pair.value)) for pair in pairs]
     if rows:
         emit_table(("key", "modify_index", "value"), rows)
-    print_message("done")
+    is_about_keys = False
+    with suppress(ValueError):  # the history does not have the changes of the catalog
+        is_about_keys = all(_key_operations(operations))
+    print_message(with_effect("done", await effect_of(kv, reply) if is_about_keys else None))
+
+
+def _key_operations(body: bytes) -> list[dict[str, Any]]:
+    """Return the fields of each operation by their names in lower case; none for one on the catalog.
+
+    Raises:
+        ValueError: The body is not a list of operations.
+    """
+
+    def lowered(fields: list[tuple[str, Any]]) -> dict[str, Any]:
+        return {name.lower(): value for name, value in fields}
+
+    try:
+        return [dict(each.get("kv") or {}) for each in json.loads(body, object_pairs_hook=lowered)]
+    except (AttributeError, TypeError):
+        raise ValueError("expected a list of operations") from None
+
+
+async def _predict(
+    kv: KvnodeClient, body: bytes
+) -> tuple[dict[str, KVPair], dict[str, KVPair | None]]:
+    """Return the present and the resulting states of the keys that a transaction writes."""
+    before: dict[str, KVPair] = {}
+    after: dict[str, KVPair | None] = {}
+    try:
+        for operation in _key_operations(body):
+            verb, key = operation.get("verb"), str(operation.get("key") or "")
+            if not operation or verb not in (*_WRITING, *_DELETING, *_READING):
+                fail(f"--dry-run cannot preview {verb or 'operations on the catalog'}", code=2)
+            if verb in _READING:
+                continue
+            found = await read_pairs(kv, key, recurse=verb == "delete-tree")
+            before |= found
+            if verb == "delete-tree":
+                after |= dict.fromkeys(name for name in (*found, *after) if name.startswith(key))
+            elif verb in _DELETING:
+                after[key] = None
+            else:
+                value = b64decode(operation.get("value") or "")
+                after[key] = new_pair(key, value, operation.get("flags") or 0)
+    except (ValueError, TypeError) as error:
+        fail(f"the transaction is invalid: {error}", code=2)
+    return before, after
 
 
 def _operations(text: str) -> bytes:

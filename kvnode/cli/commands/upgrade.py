@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import typer
@@ -13,7 +14,7 @@ from kvnode.cli.output import (
     emit_json,
     emit_table,
     fail,
-    finish,
+    finish_effect,
     print_message,
 )
 from kvnode.client import KvnodeClient
@@ -74,9 +75,12 @@ def finalize(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
     Examples: kvnode operator upgrade finalize
     """
-    found = cluster.call(lambda kv: _request(kv, "/upgrade/finalize", "POST"))
-    level = found["level"]
-    finish(output, f"the cluster's feature level is {level}", level=level)
+    before = None
+    with suppress(BadRequest):  # finalizing then reports the error
+        before = cluster.call(lambda kv: request_object(kv, "/upgrade"))["level"]
+    level = cluster.call(lambda kv: _request(kv, "/upgrade/finalize", "POST"))["level"]
+    state = f"the cluster's feature level is {level}"
+    finish_effect(output, level != before, f"finalized the upgrade: {state}", state, level=level)
 
 
 async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str, Any]:

@@ -64,7 +64,12 @@ def _put(line: Line) -> int:
         query[action] = session
         done, failure = f"Lock {action}d on: {key}", f"the lock on {key} was not {action}d"
     value = _value(line.argument(1), in_base64=line.is_on("base64"))
-    if not Api(line).write_key("PUT", key, query, value):
+    api = Api(line)
+    if not api.write_key("PUT", key, query, value):
+        if action in query:
+            from kvnode.cli.lock_holders import with_holders
+
+            failure = api.cluster.call(lambda kv: with_holders(kv, failure, [key]))
         return print_failure(failure)
     return print_lines([f"Success! {done}"])
 

@@ -11,6 +11,7 @@ import typer
 from kvnode.cli.consul.api import connection_options
 from kvnode.cli.consul.flags import HTTP_FLAGS, Line, NotConsulSyntax, names_of, parse
 from kvnode.cli.loader import one_command
+from kvnode.cli.output import IMITATES_CONSUL
 from kvnode.errors import BadRequest
 
 UNSUPPORTED_FLAGS: Final = {
@@ -43,10 +44,14 @@ class NativeCommand:
 
     def run(self) -> int:
         """Run the command, and return its exit code."""
+        # Consul's own wording for these is on stdout, or absent.
+        imitating = IMITATES_CONSUL.set(self._name in (["maint"], ["force-leave"]))
         try:
             self._root.main([*self._name, *self._translated_words()], prog_name="kvnode")
         except SystemExit as stop:
             return int(stop.code or 0)
+        finally:
+            IMITATES_CONSUL.reset(imitating)
         return 0
 
     def _translated_words(self) -> list[str]:

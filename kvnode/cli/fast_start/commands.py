@@ -23,17 +23,17 @@ from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Ta
 from kvnode.cli.formatting import (
     as_json,
     as_lines,
-    delete_outcome,
-    deleted_prefix,
     document,
     no_such_key,
     put_outcome,
+    report_deleted_key,
+    report_deleted_prefix,
     report_outcome,
 )
 from kvnode.cli.splitter import InvalidArguments, Option, sort
 from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
-from kvnode.errors import KvnodeError, RemoteProtocolError
+from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
 
 if TYPE_CHECKING:
     from kvnode.client.results import KVPair
@@ -122,9 +122,11 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
 def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
     key, query = _key(arguments), _numbers(options, "--cas")
     if "--recurse" not in options:
-        return report_outcome(
-            _in_json(options), *delete_outcome(key, _write(target, "DELETE", key, query))
-        )
+        existed = None
+        with suppress(BadRequest):  # the deletion then reports the error
+            existed = send(FastRequest(target, "GET", "/v1/kv/" + key)).status == 200
+        written = _write(target, "DELETE", key, query)
+        return report_deleted_key(_in_json(options), key, written, existed)
     if query or (is_interactive() and "--yes" not in options):
         raise _Unsupported
     counted = FastRequest(target, "GET", "/v1/kv/" + key, [("keys", ""), ("count", "")]).send()
@@ -132,7 +134,7 @@ def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) ->
         raise _Unsupported
     count = int(counted.body)
     _write(target, "DELETE", key, [("recurse", "")])
-    return report_outcome(_in_json(options), deleted_prefix(key, count), keys=count)
+    return report_deleted_prefix(_in_json(options), key, count)
 
 
 def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:

@@ -41,7 +41,13 @@ def test_copies_and_moves(run: Run) -> None:
     assert rejected.exit_code != 0
     assert "exists" in rejected.stderr
     moved = run("kv", "mv", "--recurse", "--overwrite", "beyond/a/", "beyond/b/", "-o", "json")
-    assert json.loads(moved.stdout) == {"success": True, "keys": 2}
+    assert json.loads(moved.stdout) == {
+        "success": True,
+        "keys": 2,
+        "created": 0,
+        "changed": 0,
+        "deleted": 2,
+    }
     assert run("kv", "mv", "beyond/b/1", "beyond/c").exit_code == 0
     assert run("kv", "list", "beyond/b/").stdout == "beyond/b/2\n"
     assert run("kv", "get", "beyond/c").stdout == "1"

@@ -48,15 +48,17 @@ async def test_leadership_moves_to_the_named_voter_or_to_any_other(tmp_path: Pat
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await cluster.ready()
 
-        async def transfer(*flags: str) -> None:
+        async def transfer(*flags: str) -> str:
             words = ["operator", "raft", "transfer-leader", "--http-addr", first.url, *flags]
             done = await asyncio.to_thread(CliRunner().invoke, app, words)
             assert done.exit_code == 0, done.output
+            return done.stderr
 
         first = await cluster.leader()
         await cluster.write(first, "key", "1")
-        await transfer()
+        reported = await transfer()
         second = await cluster.leader()
+        assert reported == f"transferred leadership to {second.name}\n"
         assert second is not first
         (third,) = [node for node in cluster.others(first) if node is not second]
         third.kill()  # the next write then shows that the first node has caught up

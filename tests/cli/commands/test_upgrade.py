@@ -32,7 +32,7 @@ def test_new_cluster_has_no_pending_upgrade(cluster_of_one: str) -> None:
     assert json.loads(found.stdout)["level"] == LEVEL
     assert str(LEVEL) in run(cluster_of_one, "operator", "upgrade", "finalize").stderr
     result = run(cluster_of_one, "operator", "upgrade", "finalize", "-o", "json")
-    assert json.loads(result.stdout) == {"success": True, "level": LEVEL}
+    assert json.loads(result.stdout) == {"success": True, "level": LEVEL, "modified": False}
 
 
 def test_members_show_the_version_of_kvnode(cluster_of_one: str) -> None:

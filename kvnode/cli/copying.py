@@ -1,0 +1,74 @@
+"""Copies and moves keys for ``kvnode kv cp`` and ``mv``, or previews that."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple
+
+from kvnode.cli.effects import effect_of, new_pair, print_dry_run, read_pairs, with_effect
+from kvnode.cli.formatting import counted_keys
+from kvnode.cli.lock_holders import with_holders
+from kvnode.cli.output import Output, finish, print_message
+from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.origin import number_in
+from kvnode.client.routes import kv_path, make_query
+from kvnode.errors import BadRequest
+
+COPY_KEYS_DEFAULT: Final = 5000
+"""The default of the setting ``copy_keys_max``, which a client cannot read."""
+
+
+class Transfer(NamedTuple):
+    """A copy or a move."""
+
+    verb: Literal["copy", "move"]
+    source: str
+    target: str
+    recurse: bool
+    overwrite: bool
+
+    async def apply(self, kv: KvnodeClient, output: Output) -> None:
+        """Write the keys, and report the effect."""
+        await kv.requester.require_kvnode("an atomic copy or move")
+        query = make_query(recurse=self.recurse, overwrite=self.overwrite)
+        query = [*query, (self.verb, self.source)]
+        try:
+            reply = await kv.requester.request("PUT", kv_path(self.target), query, once=True)
+        except BadRequest as error:
+            if "a session holds" not in str(error):
+                raise
+            message = await with_holders(kv, str(error), [self.source], recurse=self.recurse)
+            raise BadRequest(message) from error
+        count, effect = number_in(reply.headers, "X-Kvnode-Count"), None
+        if self.overwrite:  # otherwise every target is new
+            effect = await effect_of(kv, reply, self.target if self.verb == "copy" else "")
+        done = f"{'copied' if self.verb == 'copy' else 'moved'} {counted_keys(count)}"
+        finish(
+            output, with_effect(done, effect), keys=count, **(effect._asdict() if effect else {})
+        )
+
+    async def preview(self, kv: KvnodeClient, output: Output, *, show_values: bool) -> None:
+        """Print the changes. Raise ``BadRequest`` if the present keys would make the write fail."""
+        await kv.requester.require_kvnode("an atomic copy or move")
+        if self.source in ("", self.target):
+            raise BadRequest("the source must not be empty, or the same as the target")
+        sources = await read_pairs(kv, self.source, recurse=self.recurse)
+        if not sources:
+            raise BadRequest("this would fail: the source does not exist")
+        copies: dict[str, KVPair] = {}
+        for key, pair in sources.items():
+            name = self.target + key[len(self.source) :]
+            copies[name] = new_pair(name, pair.value, pair.flags, pair.ttl)
+        bounds = {"start": min(copies), "end": max(copies) + " "} if self.recurse else {}
+        targets = await read_pairs(kv, self.target, recurse=self.recurse, **bounds)
+        removed = dict.fromkeys(sources if self.verb == "move" else ())
+        if held := [key for key in removed if sources[key].session]:
+            message = "this would fail: a locked key cannot be moved"
+            raise BadRequest(await with_holders(kv, message, held[:1]))
+        existing = min(copies.keys() & targets.keys() - removed.keys(), default=None)
+        if existing and not self.overwrite:
+            raise BadRequest(f"this would fail: the key {existing} exists; --overwrite replaces it")
+        print_dry_run(sources | targets, removed | copies, output, show_values=show_values)
+        if len(copies) > COPY_KEYS_DEFAULT:
+            print_message(
+                f"kvnode: warning: by default, the limit is {COPY_KEYS_DEFAULT} keys (copy_keys_max)"
+            )

@@ -1,0 +1,130 @@
+"""Finds out what a write changed, or would change, and prints dry runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Annotated, NamedTuple
+
+import typer
+
+from kvnode.cli.formatting import NOTHING_CHANGED, document
+from kvnode.cli.output import Output, emit_json, emit_lines, fail, preview_value, print_message
+from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.origin import number_in
+from kvnode.client.results import parse_object, parse_pairs
+from kvnode.client.routes import Reply, kv_path, make_query
+from kvnode.errors import KvnodeError
+
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without making them.")]
+ShowValues = Annotated[
+    bool, typer.Option("--show-values", help="With --dry-run, also print the values.")
+]
+
+
+class Effect(NamedTuple):
+    """The numbers of keys that a write has changed."""
+
+    created: int
+    changed: int
+    deleted: int
+
+
+def route_below(route: str, prefix: str) -> str:
+    """Return the path of a route that takes a prefix, such as ``/log/``."""
+    return route + kv_path(prefix).removeprefix("/v1/kv/")
+
+
+async def effect_of(kv: KvnodeClient, reply: Reply, prefix: str = "") -> Effect | None:
+    """Look up the effect of a successful write on a prefix in the history.
+
+    Returns None if that is unknown, as on Consul, on an older version or with the history off.
+    """
+    index = number_in(reply.headers, "X-Kvnode-Index")
+    if not index:
+        return None
+    query = {"since": index - 1, "after": index + 1, "limit": 1}
+    with suppress(KvnodeError):  # the write has succeeded, so this must not fail the command
+        found = await kv.request("GET", route_below("/log/", prefix), params=query)
+        log = parse_object(found.body)
+        for write in log.get("Writes", ()):
+            return Effect(write["Created"], write["Changed"], write["Deleted"])
+        if log.get("IsComplete"):
+            return Effect(0, 0, 0)
+    return None
+
+
+def with_effect(done: str, effect: Effect | None) -> str:
+    """Append an effect to the message of a write, as in ``done: created 2, deleted 1``."""
+    if effect is None:
+        return done
+    counts = [f"{name} {count}" for name, count in effect._asdict().items() if count]
+    return f"{done}: {', '.join(counts) or NOTHING_CHANGED}"
+
+
+def require_dry_run(*, dry_run: bool, show_values: bool) -> None:
+    """Exit with 2 if ``--show-values`` is given alone, because the user then expects a preview."""
+    if show_values and not dry_run:
+        fail("--show-values requires --dry-run", code=2)
+
+
+def new_pair(key: str, value: bytes, flags: int, ttl: str = "") -> KVPair:
+    """Return a pair that is not stored yet, and therefore has no indexes."""
+    return KVPair(
+        key=key, value=value, flags=flags, ttl=ttl,
+        create_index=0, modify_index=0, lock_index=0, session=None,
+    )  # fmt: skip
+
+
+async def read_pairs(
+    kv: KvnodeClient, key: str, *, recurse: bool, **bounds: str
+) -> dict[str, KVPair]:
+    """Return a key or the keys under a prefix, with their TTLs. ``bounds`` are ``start`` and ``end``."""
+    query = make_query(recurse=recurse, ttl=True, **bounds)
+    reply = await kv.requester.request("GET", kv_path(key), query, safe=True, allow_missing=True)
+    return {pair.key: pair for pair in parse_pairs(reply.items)}
+
+
+def print_dry_run(
+    before: Mapping[str, KVPair],
+    after: Mapping[str, KVPair | None],
+    output: Output,
+    *,
+    show_values: bool,
+) -> None:
+    """Print the changes that would give keys the states ``after``, in which None means deleted."""
+    changes = {
+        key: (before.get(key), new)
+        for key, new in sorted(after.items())
+        if _content(before.get(key)) != _content(new)
+    }
+    signs = {key: "-" if not new else "~" if old else "+" for key, (old, new) in changes.items()}
+    added, changed, removed = ([key for key in signs if signs[key] == sign] for sign in "+~-")
+    same = len(after) - len(changes)
+    if output is Output.json:
+        shown = {"add": added, "change": changed, "remove": removed, "same": same}
+        emit_json(shown | ({"values": values_document(changes)} if show_values else {}))
+        return
+    emit_lines(
+        f"{signs[key]} {key}{values_text(*pairs) if show_values else ''}"
+        for key, pairs in changes.items()
+    )
+    print_message(
+        f"would add {len(added)} keys, change {len(changed)}, remove {len(removed)}; {same} unchanged"
+    )
+
+
+def values_text(old: KVPair | None, new: KVPair | None) -> str:
+    """Return the text that follows a key in a dry run with ``--show-values``."""
+    return " = " + " -> ".join(preview_value(pair.value) for pair in (old, new) if pair)
+
+
+def values_document(changes: Mapping[str, tuple[KVPair | None, KVPair | None]]) -> object:
+    """Return the old and the new state of each key, for JSON."""
+    return {
+        key: {"old": document(old), "new": document(new)} for key, (old, new) in changes.items()
+    }
+
+
+def _content(pair: KVPair | None) -> tuple[bytes, int, str] | None:
+    return None if pair is None else (pair.value, pair.flags, pair.ttl)

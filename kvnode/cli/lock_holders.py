@@ -1,0 +1,77 @@
+"""Names the sessions that hold locks. It does not import typer, so that ``kvnode lock`` starts quickly."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from kvnode.client.catalog_results import parse_sessions
+from kvnode.client.client import KvnodeClient
+from kvnode.client.locks import LOCK_KEY, SEMAPHORE_FLAGS
+from kvnode.client.results import KVPair
+from kvnode.errors import BadRequest, KvnodeError
+
+LOOKUP_S: Final = 3.0
+"""Timeout for naming holders, which only adds detail to a message that the user is waiting for."""
+_NAMED_MAX: Final = 5
+_LISTED_LOCKS_MAX: Final = 1000
+"""The most locks that a node lists."""
+
+
+async def with_holders(
+    kv: KvnodeClient, message: str, keys: Sequence[str], *, recurse: bool = False
+) -> str:
+    """Append the holders of keys, or with ``recurse`` of prefixes, to a message. Errors are ignored."""
+    with suppress(KvnodeError, TimeoutError):
+        async with asyncio.timeout(LOOKUP_S):
+            pairs: list[KVPair | None] = []
+            for key in keys:
+                pairs += await kv.list(key) if recurse else [await kv.get(key)]
+            return await _append(kv, message, [pair for pair in pairs if pair and pair.session])
+    return message
+
+
+async def with_lock_holders(kv: KvnodeClient, message: str, name: str, own_session: str) -> str:
+    """Append the other holders of a mutex or a semaphore to a message. Errors are ignored."""
+    prefix = name.strip("/") + "/"
+    with suppress(KvnodeError, TimeoutError, ValueError, LookupError, TypeError):
+        async with asyncio.timeout(LOOKUP_S):
+            pairs = [lock := await kv.get(prefix + LOCK_KEY)]
+            if lock and lock.flags == SEMAPHORE_FLAGS:  # waiting contenders hold their own keys too
+                pairs = [await kv.get(prefix + session) for session in lock.json()["Holders"]]
+            held = [pair for pair in pairs if pair and pair.session not in (None, own_session)]
+            if lock and lock.flags != SEMAPHORE_FLAGS and not lock.session:
+                return f"{message}; {lock.key} has no holder, but may be in its lock-delay"
+            return await _append(kv, message, held)
+    return message
+
+
+async def _append(kv: KvnodeClient, message: str, held: Sequence[KVPair]) -> str:
+    parts = [message]
+    for pair in held[:_NAMED_MAX]:
+        details = ""
+        with suppress(BadRequest):  # the token may read the key, but not the session
+            reply = await kv.request("GET", f"/v1/session/info/{pair.session}")
+            for session in parse_sessions(reply.items):
+                name = f"{session.name!r}, " if session.name else ""
+                expiry = f"TTL {session.ttl}" if session.ttl else "no TTL"
+                details = f" ({name}node {session.node}, {expiry})"
+        parts.append(f"{pair.key} is held by session {pair.session}{details}")
+    if len(held) > _NAMED_MAX:
+        parts.append(f"kvnode session list shows {len(held) - _NAMED_MAX} more")
+    return "; ".join(parts)
+
+
+async def keys_by_session(kv: KvnodeClient) -> tuple[dict[str, list[str]], bool]:
+    """Return the readable keys that each session holds, and whether the server has listed all of them."""
+    held: dict[str, list[str]] = {}
+    try:
+        reply = await kv.request("GET", "/v1/session/locks")
+    except BadRequest:  # Consul lacks the route
+        return held, False
+    locks = reply.json() if reply.status == 200 else ()
+    for lock in locks:
+        held.setdefault(lock["Session"], []).append(lock["Key"])
+    return held, reply.status == 200 and len(locks) < _LISTED_LOCKS_MAX
