@@ -84,6 +84,7 @@ class Feature(Enum):
     """A service's index advances whenever one of its instances loses a check."""
     ROOT_TOMBSTONE = 4, "a higher index after all keys are deleted"
     """Before it, the empty prefix gets no tombstone, so a list can fall back to an older index."""
+    BATCHES = 4, "[atomic batches](../reference/api/transactions.md#batches) of keys"
     RETENTION = (
         4,
         "a [longer history](../reference/api/history.md#retention) for keys that change rarely",

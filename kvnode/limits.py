@@ -73,6 +73,11 @@ UNKNOWN_FIELDS: Final = Limit(
     "JSON bodies", "the number of different unknown fields in a registration or transaction", 64
 )
 
+# -- Batches --------------------------------------------------------------------------------------
+
+BATCH_KEYS: Final = Limit("batches", "the number of keys in a batch", 5000)
+BATCH_BODY: Final = Limit("batches", "the body of a batch", 4 * MIB, "bytes")
+
 # -- Catalog --------------------------------------------------------------------------------------
 
 # Names are storage keys, and each check repeats those of its owner. Other fields only count toward the total.

@@ -191,6 +191,14 @@ def key_too_long(length: int, settings: HttpSettings) -> str:
     return f"Key is too long ({length} > {settings.key_bytes_max} bytes). The setting is key_bytes_max."
 
 
+def value_too_large(key: bytes, length: int, settings: HttpSettings) -> str:
+    """Return the error message for a value in a JSON body that exceeds ``value_bytes_max``."""
+    return (
+        f"Value for key {quote(key.decode())} is too large "
+        f"({length} > {settings.value_bytes_max} bytes). The setting is value_bytes_max."
+    )
+
+
 def rejected_write_response(rejection: Refused, command: Command, *, v1: bool) -> Response:
     """Build the response for a write that the store rejected because of its current state."""
     status, message = _describe_rejected(rejection, command)

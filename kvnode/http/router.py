@@ -20,6 +20,7 @@ from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve, unquote
 from kvnode.http.route_permissions import data_permissions_only
+from kvnode.limits import Limit
 from kvnode.net.api_error import ApiError
 from kvnode.store.readable import ReadableStore
 
@@ -79,6 +80,8 @@ class Route(NamedTuple):
     """True if the body is a KV value, which is limited by ``value_bytes_max`` instead of
     ``txn_bytes_max``.
     """
+    body_limit: Limit | None = None
+    """The limit of the body, if no setting applies."""
     upload: bool = False
     """True if the body is spooled to a file (``Request.upload``) and limited by ``upload_bytes_max``."""
     needs: Callable[[Request, ReadableStore], Iterable[Permission]] | None = None

@@ -48,6 +48,7 @@ _METHOD = {"Name": "m", "Type": "jwt", "Config": {"JWTValidationPubKeys": [PUBLI
 EXAMPLES: dict[str, Any] = {
     "/v1/session/create": {"NodeChecks": ["serfHealth"], "ServiceChecks": [{"ID": "serfHealth"}]},
     "/v1/txn": [{"KV": {"Verb": "set", "Key": "k"}}],
+    "/batch": [{"Key": "k", "Index": 0}],
     "/v1/catalog/register": {
         "Node": "n",
         "Address": "a",

@@ -28,6 +28,7 @@ from kvnode.store.commands.handover import HandOver, TakeBack
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.kv_expiry import KvExpire
@@ -91,6 +92,7 @@ COMMANDS: list[Command] = [
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
     KvExpire(((b"k", 7), (b"l", 8))),
+    KvBatch((KeyWrite(b"k", 0, b"v", 2**64 - 1, 10**9), KeyWrite(b"l", 7, None))),
     KvCopy(b"a/", b"b/", True, True, False, None, 10, 2**20, 4096),
     *[
         Idempotent(b"key", bytes(16), 100, 4096, command)
@@ -168,6 +170,7 @@ def test_command_numbers_are_never_reused() -> None:
         33: "KvCopy",
         34: "Idempotent",
         35: "ReapIdempotencyKeys",
+        36: "KvBatch",
         11: "Register",
         12: "Deregister",
         13: "UpdateCheck",
@@ -325,7 +328,7 @@ def test_which_commands_are_allowed_on_a_nearly_full_volume() -> None:
     adding = {type(command) for command in COMMANDS if adds_data(command)}
     assert adding == {
         *(KvSet, KvLock, SessionCreate, Txn, EventFire, KvPut, KvAdd, KvCopy, Idempotent),
-        *(Register, Permitted),
+        *(KvBatch, Register, Permitted),
     }
     assert not adds_data(Txn((TxnOp(Verb.DELETE, b"k"), TxnOp(Verb.UNLOCK, b"k")), 0))
 

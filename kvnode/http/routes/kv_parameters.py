@@ -286,8 +286,11 @@ def _parse_general(key: bytes, options: QueryOptions, body: bytes, settings: Htt
 
 def _ttl_ns(options: QueryOptions, settings: HttpSettings) -> int:
     ttl_ns = _TTL.parse(options)
-    if ttl_ns is None:
-        return 0
+    return 0 if ttl_ns is None else check_ttl(ttl_ns, options.values["ttl"][0], settings)
+
+
+def check_ttl(ttl_ns: int, written: str, settings: HttpSettings) -> int:
+    """Return a key's TTL, or raise an ``ApiError`` if it is out of range."""
     min_ns = max(1, round(settings.key_ttl_min_s * 10**9))
     if ttl_ns < min_ns:
         reason = f"the minimum is {format_duration(min_ns)} (setting key_ttl_min_s)"
@@ -295,7 +298,7 @@ def _ttl_ns(options: QueryOptions, settings: HttpSettings) -> int:
         reason = f"the maximum is {format_duration(TTL_MAX_NS)}"
     else:
         return ttl_ns
-    raise ApiError(400, f"Invalid ttl {quote(options.values['ttl'][0])}: {reason}")
+    raise ApiError(400, f"Invalid ttl {quote(written)}: {reason}")
 
 
 def _parse_add(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> KvAdd:

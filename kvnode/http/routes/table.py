@@ -15,6 +15,7 @@ from kvnode.http.routes import ui_api, unsupported
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
 from kvnode.http.routes.agent_token import AgentTokenRoute
+from kvnode.http.routes.batch import BatchRoutes
 from kvnode.http.routes.catalog import CatalogRoutes
 from kvnode.http.routes.events import EventRoutes
 from kvnode.http.routes.feed import Feeds
@@ -56,6 +57,7 @@ def build_routes(
         *(feeds or Feeds(replica, settings)).routes(),
         *SessionRoutes(replica, settings, ownership).routes(),
         *TxnRoute(settings).routes(),
+        *BatchRoutes(settings).routes(),
         *CatalogRoutes(settings).routes(),
         *RegistrationRoutes(replica, settings, context.local_health, ownership).routes(),
         *QueryRoutes(replica, access, settings).routes(),

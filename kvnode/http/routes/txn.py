@@ -208,11 +208,7 @@ class _TxnBuilder:
         )
         settings = self._settings
         if len(value) > settings.value_bytes_max:
-            raise ApiError(
-                413,
-                f"Value for key {quote(key.decode())} is too large "
-                f"({len(value)} > {settings.value_bytes_max} bytes). The setting is value_bytes_max.",
-            )
+            raise ApiError(413, errors.value_too_large(key, len(value), settings))
         if key.startswith(b"/"):
             raise ApiError(
                 400,

@@ -255,6 +255,8 @@ class AiohttpConnection(web.RequestHandler):
 
 def _oversize(route: Route, request: Request, length: int | None, limit: int) -> ApiError:
     """Return the error for an oversized body. An invalid parameter takes precedence, as in Consul."""
+    if (fixed := route.body_limit) is not None:
+        return ApiError(413, f"{fixed.subject} is too large; the limit is {fixed.shown()}")
     if route.large_body:
         try:
             route.handler(request)

@@ -79,7 +79,9 @@ class Pipeline:
 
     def body_bytes_max(self, route: Route) -> int:
         """Return the size limit of a body that is held in memory."""
-        return self._value_bytes_max if route.large_body else self._txn_bytes_max
+        if route.large_body:
+            return self._value_bytes_max
+        return self._txn_bytes_max if route.body_limit is None else route.body_limit.maximum
 
 
 @final

@@ -25,6 +25,7 @@ from kvnode.raft.types import Index, Term
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command, unwrap
 from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.kv_batch import KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.txn import Txn
 from kvnode.store.results import RefusalReason, Refused, Result
@@ -446,6 +447,8 @@ def _operations(request: WriteRequest) -> int:
     command = unwrap(request.command)
     if isinstance(command, KvCopy):
         return _COPY_OPERATIONS
+    if isinstance(command, KvBatch):
+        return len(command.writes)
     return len(command.ops) if isinstance(command, Txn) else 0
 
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from kvnode.errors import KvnodeError
+from kvnode.features import Feature
 from kvnode.raft.types import NodeId
 from kvnode.replica.clocks.key_timers import Timed
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
@@ -22,6 +23,7 @@ from kvnode.replica.facade import Consistency
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import Idempotent, ReapIdempotencyKeys
 from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.kv_expiry import KvExpire
@@ -58,7 +60,7 @@ class KvExtensions(Workload):
     """Checks key expiry, idempotent writes and the atomicity of moves."""
 
     name = "beyond consul"
-    commands = (KvPut, KvAdd, KvCopy, KvExpire, Idempotent, ReapIdempotencyKeys)
+    commands = (KvPut, KvAdd, KvBatch, KvCopy, KvExpire, Idempotent, ReapIdempotencyKeys)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
@@ -129,7 +131,12 @@ class KvExtensions(Workload):
             self.bench.write(client, node, Txn(tuple(ops), 0), text="put what moves")
             return
         source, target = client.rng.sample(SIDES, 2)
-        command = KvCopy(source, target, True, True, False, None, 100, 10_000, 100)
+        command: Command = KvCopy(source, target, True, True, False, None, 100, 10_000, 100)
+        pair = self.bench.oracle.get(source + NAMES[0])
+        if pair is not None and pair.modify_index % 2 and node.level >= Feature.BATCHES.level:
+            writes = [KeyWrite(target + name, 0, name) for name in NAMES]
+            writes += [KeyWrite(source + name, pair.modify_index, None) for name in NAMES]
+            command = KvBatch(tuple(writes))
         self.bench.write(client, node, command, text=f"move {source!r} to {target!r}")
 
     def _look(self, client: Client, node: SimNode) -> None:
@@ -200,6 +207,8 @@ class KvExtensions(Workload):
                 self.bench.note("prefix moved" if value == len(NAMES) else "move refused")
                 if value is True or (isinstance(value, int) and value != len(NAMES)):
                     raise Violation(f"{index}: {command} moved {value}")
+                self._check_side(list(list_keys(self.bench.oracle, b"m/")), f"entry {index}")
+            case KvBatch():
                 self._check_side(list(list_keys(self.bench.oracle, b"m/")), f"entry {index}")
             case Txn():
                 self._moving = self._moving or bool(list_keys(self.bench.oracle, b"m/"))
