@@ -7,6 +7,7 @@
     │   ├── BadArchive              a snapshot archive is corrupt, unsupported or malicious
     │   ├── Compacted               an index is outside the retained history
     │   ├── TransactionFailed       a condition of a transaction was not met
+    │   ├── Conflict                keys were changed again, so an undo or a plan was not applied
     │   ├── PermissionDenied        the ACLs deny the request
     │   └── LevelTooLow             a member's version is too old for the feature
     ├── NotNow                      temporary; ``took_effect`` tells whether a retry is safe
@@ -147,6 +148,19 @@ class TransactionFailed(BadRequest):
         super().__init__("; ".join(f"operation {position}: {why}" for position, why in failures))
         self.failures = failures
         self.permission = ""
+
+
+class Conflict(BadRequest):
+    """Applying a plan would discard later changes of some keys.
+
+    Attributes:
+        keys: Those keys.
+    """
+
+    def __init__(self, keys: list[str]) -> None:
+        more = f" and {len(keys) - 3} more" if len(keys) > 3 else ""
+        super().__init__(f"changed again: {', '.join(keys[:3])}{more}")
+        self.keys = keys
 
 
 class BadArchive(BadRequest):

@@ -27,6 +27,9 @@ Guarantees:
 ``client.changes(prefix)`` follows a change feed (``feed``, ``events``). Whenever a stream ends, it
 resumes from its position at the next address, without gaps or duplicates.
 
+Undo, rollback and import share one mechanism (``undo``): ``sources`` and ``write_log`` read two states,
+``differences`` compares them, and ``applying`` writes the result with compare-and-set.
+
 The logic exists once, as coroutines that wait only through ``runtime`` and a ``transport``. Under asyncio
 they use aiohttp (``connections``). ``SyncKvnodeClient`` runs them in the calling thread (``scope``), where
 they use ``plain`` and never suspend. Both clients run renewals (``holding``) and heartbeats
@@ -45,8 +48,10 @@ import kvnode.errors  # noqa: F401  (in 0.1.0, importing this package also impor
 
 if TYPE_CHECKING:
     from kvnode.client.acl import AclKind
+    from kvnode.client.applying import Applied
     from kvnode.client.catalog_results import CatalogNode, HealthCheck, ServiceInstance, SessionInfo
     from kvnode.client.client import KvnodeClient
+    from kvnode.client.differences import Difference, Plan, Source, compare
     from kvnode.client.feed import ChangeFeed
     from kvnode.client.handles import LiveConfigHandle, LockHandle, ServiceHandle, SessionHandle
     from kvnode.client.holding import Lock, Session
@@ -75,14 +80,17 @@ if TYPE_CHECKING:
     )
     from kvnode.client.tls import ClientTls
     from kvnode.client.transactions import Transaction
+    from kvnode.client.write_log import Write, WriteLog
 
 __all__ = [
     "AclKind",
     "Answer",
+    "Applied",
     "CatalogNode",
     "Change",
     "ChangeFeed",
     "ClientTls",
+    "Difference",
     "HealthCheck",
     "History",
     "KVPair",
@@ -95,6 +103,7 @@ __all__ = [
     "LockHandle",
     "Member",
     "Page",
+    "Plan",
     "RaftPeer",
     "Registration",
     "Reply",
@@ -106,6 +115,7 @@ __all__ = [
     "SessionHandle",
     "SessionInfo",
     "Skipped",
+    "Source",
     "SyncChangeFeed",
     "SyncIterator",
     "SyncKvnodeClient",
@@ -114,12 +124,17 @@ __all__ = [
     "SyncServiceHandle",
     "SyncSessionHandle",
     "Transaction",
+    "Write",
+    "WriteLog",
+    "compare",
 ]
 
 _MODULES = {
     "acl": "AclKind",
+    "applying": "Applied",
     "catalog_results": "CatalogNode HealthCheck ServiceInstance SessionInfo",
     "client": "KvnodeClient",
+    "differences": "Difference Plan Source compare",
     "feed": "ChangeFeed",
     "handles": "LiveConfigHandle LockHandle ServiceHandle SessionHandle",
     "holding": "Lock Session",
@@ -131,6 +146,7 @@ _MODULES = {
     "sync_handles": "SyncLiveConfigHandle SyncLockHandle SyncServiceHandle SyncSessionHandle",
     "tls": "ClientTls",
     "transactions": "Transaction",
+    "write_log": "Write WriteLog",
 }
 """The public names of each module but ``results``. Modules are imported on first use."""
 

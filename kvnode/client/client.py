@@ -43,13 +43,14 @@ from kvnode.client.routes import (
 )
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
+from kvnode.client.undo import Undo
 from kvnode.errors import BadRequest
 from kvnode.text.decoding import parse_duration_s
 
 __all__ = ["Consistency", "KvnodeClient"]
 
 
-class KvnodeClient(Keys, Catalog, Acl):
+class KvnodeClient(Keys, Undo, Catalog, Acl):
     """An asynchronous client for one cluster. Use it as an async context manager, or call ``close``.
 
     Every duration is a number of seconds, a ``timedelta``, or a string such as ``10s``.

@@ -1,10 +1,10 @@
-"""Converts the durations that the client's methods accept."""
+"""Converts the durations and times that the client's methods accept."""
 
 from __future__ import annotations
 
 import math
 from contextlib import suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TypeAlias
 
 from kvnode.errors import BadRequest
@@ -12,6 +12,17 @@ from kvnode.text.decoding import parse_duration_s
 
 Duration: TypeAlias = float | timedelta | str
 """A number of seconds, a ``timedelta``, or a string such as ``10s`` or ``1m30s``."""
+Moment: TypeAlias = int | datetime | timedelta
+"""An index, a time, or the time that has passed since. A time without a zone is local."""
+
+
+def moment_parameter(moment: Moment) -> str:
+    """Format a point in the past for a query parameter."""
+    if isinstance(moment, timedelta):
+        moment = datetime.now(UTC) - moment
+    if isinstance(moment, datetime):
+        return moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
+    return str(moment)
 
 
 def seconds(name: str, duration: Duration) -> float:

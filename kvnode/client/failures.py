@@ -78,6 +78,8 @@ def error_from_response(
 ) -> KvnodeError:
     """Translate an error response, other than the 404 of a missing key."""
     lacks = headers.get("X-Kvnode-Lacks", "")
+    if status == 409 and url.path.endswith("/batch") and body.startswith(b"{"):
+        return parse_failures(body)
     if status == 409 and url.path.endswith("/v1/txn"):
         if body.startswith(b"{"):
             failed = parse_failures(body)
@@ -144,7 +146,13 @@ def _compacted(text: str) -> BadRequest:
     old = re.match(r"index (\d+) is compacted: the history begins at (\d+)", text)
     if old is not None:
         index, oldest = int(old[1]), int(old[2])
-        return Compacted(index, oldest, max(index, oldest))
+        error = Compacted(index, oldest, max(index, oldest))
+        error.args = (text,)  # it may name what is missing
+        return error
+    if text.startswith("the history begins after that time"):
+        error = Compacted(0, 0, 0)
+        error.args = (text.partition(";")[0],)
+        return error
     ahead = re.match(r"index (\d+) lies in the future: this cluster is at (\d+)", text)
     if ahead is not None:
         return Compacted(int(ahead[1]), 0, int(ahead[2]))

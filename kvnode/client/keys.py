@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import json
-from base64 import b64decode
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal
-from urllib.parse import unquote_to_bytes
 
 from kvnode.client import results
 from kvnode.client.background import Cleanups
-from kvnode.client.durations import Duration
+from kvnode.client.durations import Duration, Moment, moment_parameter
 from kvnode.client.origin import number_in, with_metadata
 from kvnode.client.requester import Requester
 from kvnode.client.results import Answer, History, KVPair, Page
@@ -22,6 +20,7 @@ from kvnode.client.routes import (
     kv_path,
     make_query,
     milliseconds,
+    next_after,
     raw_value,
     require_key,
 )
@@ -30,9 +29,6 @@ from kvnode.errors import NotNow
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.feed import ChangeFeed
     from kvnode.client.search import KeyMatch
-
-_BASE64_PREFIX = b"\0base64:"
-"""Marks a key in ``X-Kvnode-Next-After`` that is in base64, because percent-encoding was too long."""
 
 
 class Keys:
@@ -112,21 +108,23 @@ class Keys:
             oldest_index=number_in(reply.headers, "X-Kvnode-Oldest-Index"),
         )
 
-    async def get_as_of(self, key: str, index: int) -> KVPair | None:
-        """Return a key's pair as of ``index``, or None if the key did not exist then.
+    async def get_as_of(self, key: str, index: Moment, *, ttl: bool = False) -> KVPair | None:
+        """Return a key's pair as of an index or a time, or None if the key did not exist then.
+
+        ``index`` can be a ``datetime``, or a ``timedelta`` before now. With ``ttl``, also fetch the TTL.
 
         Raises:
             Compacted: The index is outside the retained history.
         """
-        query = make_query(as_of=index)
+        query = make_query(as_of=moment_parameter(index), ttl=ttl)
         reply = await self.requester.read_from_kvnode(
             "key history", kv_path(require_key(key)), query
         )
         return next(iter(results.parse_pairs(reply.items)), None)
 
-    async def roll_back(self, key: str, index: int) -> bool:
-        """Restore the value and flags that a key had at ``index``, or delete the key if it did not
-        exist then.
+    async def roll_back(self, key: str, index: Moment) -> bool:
+        """Restore the value, flags and TTL that a key had at an index or a time, or delete the key if it
+        did not exist then. For a prefix, see ``plan_roll_back``.
 
         A session that holds the key keeps it. ``LockIndex`` becomes 0, as with any plain write.
 
@@ -136,11 +134,11 @@ class Keys:
         Raises:
             Compacted: The index is outside the retained history.
         """
-        then, now = await self.get_as_of(key, index), await self.get(key)
+        then, now = await self.get_as_of(key, index, ttl=True), await self.get(key)
         if then is None:
             return now is None or await self.delete(key, cas=now.modify_index)
         cas = 0 if now is None else now.modify_index
-        return await self.put(key, then.value, flags=then.flags, cas=cas)
+        return await self.put(key, then.value, flags=then.flags, cas=cas, ttl_s=then.ttl or None)
 
     async def purge_history(self, key: str, *, recurse: bool = False) -> int:
         """Erase the earlier values of a key, or with ``recurse`` of a prefix. Return their number.
@@ -216,7 +214,7 @@ class Keys:
         """
         query = make_query(consistency, recurse=True, limit=limit, after=after, reverse=reverse)
         reply = await self.requester.read_from_kvnode("pagination", kv_path(prefix), query)
-        return Page(items=results.parse_pairs(reply.body), next_after=_next_after(reply))
+        return Page(items=results.parse_pairs(reply.body), next_after=next_after(reply))
 
     async def key_page(
         self,
@@ -238,7 +236,7 @@ class Keys:
             separator=separator or None,
         )
         reply = await self.requester.read_from_kvnode("pagination", kv_path(prefix), query)
-        return Page(items=results.parse_keys(reply.body), next_after=_next_after(reply))
+        return Page(items=results.parse_keys(reply.body), next_after=next_after(reply))
 
     async def search(
         self,
@@ -268,7 +266,7 @@ class Keys:
             after=after,
         )
         reply = await self.requester.request("GET", path, query, safe=True)
-        return Page(items=parse_matches(reply.body), next_after=_next_after(reply))
+        return Page(items=parse_matches(reply.body), next_after=next_after(reply))
 
     async def count(
         self, prefix: str = "", *, separator: str = "", consistency: Consistency = "default"
@@ -400,13 +398,3 @@ class Keys:
     async def delete_tree(self, prefix: str) -> bool:
         """Delete every key that begins with ``prefix``; the empty prefix deletes everything."""
         return results.parse_boolean(await self._write("DELETE", prefix, make_query(recurse=True)))
-
-
-def _next_after(reply: Reply) -> str | None:
-    shown = reply.headers.get("X-Kvnode-Next-After")
-    if shown is None:
-        return None
-    name = unquote_to_bytes(shown)
-    if name.startswith(_BASE64_PREFIX):
-        name = b64decode(name[len(_BASE64_PREFIX) :])
-    return name.decode(errors="surrogateescape")

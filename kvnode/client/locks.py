@@ -22,14 +22,14 @@ from contextlib import suppress
 from typing import Any, Final, Literal
 
 from kvnode.client import runtime
+from kvnode.client.differences import LOCK_FLAGS as LOCK_FLAGS
+from kvnode.client.differences import SEMAPHORE_FLAGS as SEMAPHORE_FLAGS
 from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
 from kvnode.client.routes import Query, Reply, blocking_query, kv_path
 from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError
 
-LOCK_FLAGS: Final = 3304740253564472344
-SEMAPHORE_FLAGS: Final = 16210313421097356768
 LOCK_KEY: Final = ".lock"
 WAIT_S: Final = 15.0
 """The wait time of one blocking query."""

@@ -168,13 +168,13 @@ def expecting(wanted: str, content: bytes | str, *, is_shown: bool = True) -> It
 def parse_pairs(body: bytes) -> tuple[KVPair, ...]:
     """Parse the response to a KV read."""
     with expecting("pairs", body, is_shown=False):
-        return tuple(_pair(item) for item in _array(body))
+        return tuple(parse_pair(item) for item in _array(body))
 
 
 def parse_results(body: bytes) -> tuple[KVPair, ...]:
     """Parse the response to a committed transaction."""
     with expecting("results", body, is_shown=False):
-        return tuple(_pair(item["KV"]) for item in json.loads(body)["Results"] or ())
+        return tuple(parse_pair(item["KV"]) for item in json.loads(body)["Results"] or ())
 
 
 def parse_failures(body: bytes) -> TransactionFailed:
@@ -192,7 +192,7 @@ def parse_revisions(body: bytes) -> tuple[Revision, ...]:
                 index=int(item["Index"]),
                 by=item["By"] or "",
                 pair=_optional_pair(item["Entry"]),
-                time=_change_time(item),
+                time=parse_time(item),
                 author=str(item.get("Author", "")),
                 purged=bool(item.get("Purged")),
             )
@@ -200,7 +200,8 @@ def parse_revisions(body: bytes) -> tuple[Revision, ...]:
         )
 
 
-def _change_time(item: Any) -> datetime | None:
+def parse_time(item: Any) -> datetime | None:
+    """Return the ``Time`` of a decoded change, if it has one. Call it within ``expecting``."""
     return datetime.fromisoformat(item["Time"]) if "Time" in item else None
 
 
@@ -221,7 +222,7 @@ def parse_change(event_id: str, data: str) -> Change:
             by=str(item["By"]),
             new=_optional_pair(item["New"]),
             old=_optional_pair(item["Old"]),
-            time=_change_time(item),
+            time=parse_time(item),
             author=str(item.get("Author", "")),
         )
 
@@ -229,7 +230,7 @@ def parse_change(event_id: str, data: str) -> Change:
 def parse_entry(data: str) -> Change:
     """Parse an entry of the state that a change feed begins with."""
     with expecting("an entry", data, is_shown=False):
-        pair = _pair(json.loads(data))
+        pair = parse_pair(json.loads(data))
     return Change(
         event_id="", index=pair.modify_index, key=pair.key, by="initial", new=pair, old=None
     )
@@ -305,7 +306,7 @@ def parse_peers(body: bytes) -> tuple[RaftPeer, ...]:
 
 
 def _optional_pair(item: dict[str, Any] | None) -> KVPair | None:
-    return None if item is None else _pair(item)
+    return None if item is None else parse_pair(item)
 
 
 def _array(body: bytes) -> list[Any]:
@@ -315,7 +316,8 @@ def _array(body: bytes) -> list[Any]:
     return items
 
 
-def _pair(item: dict[str, Any]) -> KVPair:
+def parse_pair(item: dict[str, Any]) -> KVPair:
+    """Convert one decoded entry. Call it within ``expecting``."""
     value = item["Value"]
     return KVPair(
         key=str(item["Key"]),

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import re
+from base64 import b64decode
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Literal, NamedTuple
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from yarl import URL
 
@@ -23,6 +24,8 @@ DEFAULT_WAIT_S = 300.0
 """The server's wait time for a blocking query without ``wait``."""
 _ROUTE_SUFFIX = re.compile(r"/(v1|ui)(/.*)?$")
 """A path after the base address, present when the user copied the URL of the web UI or of a route."""
+_BASE64_PREFIX = b"\0base64:"
+"""Marks a key in ``X-Kvnode-Next-After`` that is in base64, because percent-encoding was too long."""
 _NORMALIZED_SEGMENT = re.compile(r"//|/\.\.?(/|$)")
 
 
@@ -55,6 +58,17 @@ class Reply(NamedTuple):
     def json(self) -> Any:
         """Return the body, parsed as JSON."""
         return json.loads(self.body)
+
+
+def next_after(reply: Reply) -> str | None:
+    """Return the ``after`` of the next page, or None after the last one."""
+    shown = reply.headers.get("X-Kvnode-Next-After")
+    if shown is None:
+        return None
+    name = unquote_to_bytes(shown)
+    if name.startswith(_BASE64_PREFIX):
+        name = b64decode(name[len(_BASE64_PREFIX) :])
+    return name.decode(errors="surrogateescape")
 
 
 def raw_value(value: bytes | str) -> bytes:

@@ -280,6 +280,13 @@ class SyncKvnodeClient:
     search = _blocking(KvnodeClient.search)
     purge_history = _blocking(KvnodeClient.purge_history)
 
+    log = _blocking(KvnodeClient.log)
+    source = _blocking(KvnodeClient.source)
+    plan = _blocking(KvnodeClient.plan)
+    plan_roll_back = _blocking(KvnodeClient.plan_roll_back)
+    plan_undo = _blocking(KvnodeClient.plan_undo)
+    apply = _blocking(KvnodeClient.apply)
+
     sessions = _blocking(KvnodeClient.sessions)
     destroy_session = _blocking(KvnodeClient.destroy_session)
 

@@ -1,0 +1,111 @@
+"""Reads a prefix of a kvnode or Consul cluster as a ``Source``, and determines whether it is complete."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from typing import Any, Final
+
+from kvnode.client.differences import Source
+from kvnode.client.durations import Moment, moment_parameter
+from kvnode.client.origin import number_in
+from kvnode.client.requester import Requester
+from kvnode.client.results import KVPair, expecting, parse_object, parse_pair, parse_pairs
+from kvnode.client.routes import kv_path, make_query, next_after
+from kvnode.errors import BadRequest
+
+HIDDEN: Final = "ACLs may hide keys from the token"
+RENAMED: Final = "its name may not be valid UTF-8"
+_TRIMMED_KEYS: Final = "the history may lack deleted keys"
+_GLOBAL_MANAGEMENT: Final = "00000000-0000-0000-0000-000000000001"
+_PAST_PAGE: Final = 10_000
+_WHOLE: Final = 2**32
+"""A limit with which a page ends only at the server's size limit, so that most reads are one snapshot."""
+
+
+def log_path(prefix: str) -> str:
+    """Return the path that lists the writes under a prefix."""
+    return "/log/" + kv_path(prefix).removeprefix("/v1/kv/")
+
+
+def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
+    """Parse a key's state in the history. A string is the reason why it is unknown."""
+    if item is None:
+        return None
+    if "Missing" not in item:
+        return RENAMED if "\ufffd" in item["Key"] else parse_pair(item)
+    return "its value was purged" if item["Missing"] == "purged" else "the history lacks its value"
+
+
+async def read_present(requester: Requester, prefix: str) -> Source:
+    """Read the keys that the token can see now."""
+    pairs, missing, after = {}, {}, None
+    while True:
+        query = make_query(recurse=True, ttl=True, limit=_WHOLE, after=after)
+        reply = await requester.request(
+            "GET", kv_path(prefix), query, safe=True, allow_missing=True
+        )
+        for pair in parse_pairs(reply.items):
+            # JSON replaces invalid bytes, so such a name may not be the key's.
+            if "\ufffd" in pair.key and await read_key(requester, pair.key) != pair:
+                missing[pair.key[len(prefix) :]] = RENAMED
+            else:
+                pairs[pair.key[len(prefix) :]] = pair
+        if (after := next_after(reply)) is None:
+            return Source(prefix=prefix, pairs=pairs, missing=missing)
+
+
+async def read_key(requester: Requester, key: str) -> KVPair | None:
+    """Read one key with its TTL."""
+    query = make_query(ttl=True)
+    reply = await requester.request("GET", kv_path(key), query, safe=True, allow_missing=True)
+    return next(iter(parse_pairs(reply.items)), None)
+
+
+async def read_past(requester: Requester, prefix: str, as_of: Moment) -> Source:
+    """Read the keys that the token can see, as they were and as far as the history has them."""
+    pairs, missing, gaps, after, point = {}, {}, {}, None, moment_parameter(as_of)
+    while True:
+        query = make_query(
+            recurse=True, ttl=True, partial=True, as_of=point, limit=_PAST_PAGE, after=after
+        )
+        reply = await requester.read_from_kvnode("key history", kv_path(prefix), query)
+        with expecting("pairs", reply.body, is_shown=False):
+            for item in json.loads(reply.items):
+                if "Prefix" in item:
+                    gaps[item["Prefix"][len(prefix) :].partition("\ufffd")[0]] = _TRIMMED_KEYS
+                elif isinstance(state := parse_state(item), str):
+                    missing[item["Key"][len(prefix) :]] = state
+                elif state is not None:
+                    pairs[state.key[len(prefix) :]] = state
+        if (after := next_after(reply)) is None:
+            return Source(prefix=prefix, pairs=pairs, missing=missing, gaps=gaps)
+        point = str(number_in(reply.headers, "X-Consul-Index"))
+
+
+async def read_source(requester: Requester, prefix: str, as_of: Moment | None) -> Source:
+    """Read a prefix. It has a gap unless the token certainly sees all of it."""
+    source = await (
+        read_present(requester, prefix) if as_of is None else read_past(requester, prefix, as_of)
+    )
+    if await sees_all(requester, prefix):
+        return source
+    return replace(source, gaps={**source.gaps, "": HIDDEN})
+
+
+async def sees_all(requester: Requester, prefix: str) -> bool:
+    """Whether the token can certainly read every key under a prefix."""
+    try:
+        reply = await requester.request("GET", log_path(prefix), make_query(limit=0), safe=True)
+        return parse_object(reply.body).get("IsFiltered") is False
+    except BadRequest:
+        pass  # Consul and older versions of kvnode, which filter lists without reporting it
+    try:
+        reply = await requester.request("GET", "/v1/acl/token/self", safe=True)
+    except BadRequest as error:
+        return "ACL support disabled" in str(error)
+    with expecting("an ACL token", reply.body, is_shown=False):
+        # A deny rule of another policy or role would take precedence.
+        token = json.loads(reply.body)
+        policies = [policy["ID"] for policy in token.get("Policies") or ()]
+        return policies == [_GLOBAL_MANAGEMENT] and not token.get("Roles")

@@ -1,0 +1,105 @@
+"""The methods of ``KvnodeClient`` that list writes, compare sets of keys and apply the difference."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from kvnode.client.durations import Moment
+from kvnode.client.requester import Requester
+
+if TYPE_CHECKING:  # most applications never need these modules
+    from kvnode.client.applying import Applied, Progress
+    from kvnode.client.differences import OnConflict, Plan, Source
+    from kvnode.client.write_log import WriteLog
+
+
+class Undo:
+    """The base class of ``KvnodeClient`` with these methods. Only ``apply`` writes."""
+
+    requester: Requester
+
+    async def log(
+        self, prefix: str = "", *, since: Moment | None = None, limit: int = 100
+    ) -> WriteLog:
+        """Return up to ``limit`` recent writes under a prefix, and the history's reach. Requires kvnode.
+
+        ``since`` is an index, a ``datetime``, or a ``timedelta`` before now.
+        """
+        from kvnode.client.write_log import read_log
+
+        return await read_log(self.requester, prefix, since, limit)
+
+    async def source(self, prefix: str = "", *, as_of: Moment | None = None) -> Source:
+        """Read the keys under a prefix, now or in the past, for ``compare`` or ``plan``."""
+        from kvnode.client.sources import read_source
+
+        return await read_source(self.requester, prefix, as_of)
+
+    async def plan(self, source: Source, prefix: str, *, prune: bool = False) -> Plan:
+        """Plan the changes that give a prefix the keys of a source, which may be from another cluster.
+
+        ``prune`` also deletes the keys that the source is known not to have.
+        """
+        from kvnode.client.differences import compare, without_locks
+        from kvnode.client.sources import read_present
+
+        return without_locks(
+            compare(await read_present(self.requester, prefix), source, prune=prune)
+        )
+
+    async def plan_roll_back(self, prefix: str, as_of: Moment) -> Plan:
+        """Plan the changes that make a prefix what it was at an index or a time. Requires kvnode.
+
+        Raises:
+            Compacted: The history does not reach back that far.
+        """
+        from kvnode.client.differences import compare, without_locks
+        from kvnode.client.sources import HIDDEN, read_past, read_present, sees_all
+
+        # In this order, a key that is hidden in the past is also hidden now, or cannot be deleted anymore.
+        present = await read_present(self.requester, prefix)
+        plan = without_locks(compare(present, await read_past(self.requester, prefix, as_of)))
+        if await sees_all(self.requester, prefix):
+            return plan
+        return replace(plan, gaps={**plan.gaps, prefix: HIDDEN})
+
+    async def plan_undo(
+        self, writes: int | range | Iterable[int | range], prefix: str = ""
+    ) -> Plan:
+        """Plan the changes that revert writes, given by their indexes, and keep later ones. Requires kvnode.
+
+        A key that another write has changed since is a conflict. Keys outside ``prefix`` are ignored.
+
+        Raises:
+            Compacted: The history does not have one of the writes.
+        """
+        from kvnode.client.write_log import UndoPlanner
+
+        planner = UndoPlanner(self.requester, prefix)
+        return await planner.plan([writes] if isinstance(writes, int | range) else writes)
+
+    async def apply(
+        self, plan: Plan, *, on_conflict: OnConflict = "fail", progress: Progress | None = None
+    ) -> Applied:
+        """Apply a plan with compare-and-set, and return the effect. Locks and held keys are skipped.
+
+            await client.apply(await client.plan_undo(4711))
+
+        Up to 5,000 keys or 4 MiB are written atomically, or 128 keys on Consul. A larger plan takes several
+        writes; to resume it after an error, plan it again. TTLs start anew.
+
+        Args:
+            plan: The changes.
+            on_conflict: What to do with the plan's conflicts, and with keys that have changed since it was
+                made: ``fail``, ``skip`` or ``overwrite``. The latter keys are never deleted.
+            progress: If the plan takes several writes, this is called before the first and after each,
+                with the effect so far and the number of keys that are left.
+
+        Raises:
+            Conflict: Keys have changed. Nothing was written, except what ``progress`` has reported.
+        """
+        from kvnode.client.applying import PlanWriter
+
+        return await PlanWriter(self.requester, plan, on_conflict, progress).run()
