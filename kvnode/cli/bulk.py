@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from typing import Final
 
+from kvnode.cli.effects import Effect, effect_of
 from kvnode.cli.output import print_message, progress
 from kvnode.cli.streams import is_outcome_unknown
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
+from kvnode.client.durations import Moment
 from kvnode.client.results import parse_results
+from kvnode.client.routes import Reply
+from kvnode.client.sources import read_past
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
@@ -23,62 +26,11 @@ CONCURRENT_BATCHES: Final = 4
 BATCHED_VALUE_BYTES_MAX: Final = 16_384
 """A larger value is sent in its own request, which avoids base64 and JSON."""
 BATCH_RESULT_BYTES_MAX: Final = 16_000
-"""The server retains a result of up to 16 KiB, so such a batch can be retried after a leader change."""
+"""The server retains a result of up to 16 KiB, so such a batch can be retried after a leader item."""
 PAGE: Final = 500
 TXN_OPS_MAX: Final = 128
 TXN_BYTES_MAX: Final = 524_288
 """The default transaction limits of kvnode and Consul."""
-
-Change = Item | KVPair
-"""An item to store, or a pair to delete unless it has changed since it was read."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ImportPlan:
-    """The changes that an import makes."""
-
-    added: Sequence[Item]
-    changed: Sequence[Item]
-    removed: Sequence[KVPair]
-    same: int
-    """The number of keys that are already up to date."""
-
-    @property
-    def written(self) -> Sequence[Item]:
-        """The items to write: added and changed ones."""
-        return (*self.added, *self.changed)
-
-
-def plan(
-    items: Sequence[Item], present: Sequence[KVPair], *, prune: str | None = None
-) -> ImportPlan:
-    """Compare the desired keys with the existing ones.
-
-    Args:
-        items: The desired keys.
-        present: The existing pairs for those keys. With ``prune``, all pairs under that prefix.
-        prune: A prefix under which keys that are not in ``items`` are removed, or None to remove
-            nothing.
-    """
-    existing = {pair.key: pair for pair in present}
-    wanted = {item.key for item in items}
-    changed = [
-        item
-        for item in items
-        if item.key in existing
-        and (existing[item.key].value, existing[item.key].flags) != (item.value, item.flags)
-    ]
-    added = [item for item in items if item.key not in existing]
-    return ImportPlan(
-        added=added,
-        changed=changed,
-        removed=[
-            pair
-            for pair in present
-            if prune is not None and pair.key.startswith(prune) and pair.key not in wanted
-        ],
-        same=len(items) - len(added) - len(changed),
-    )
 
 
 async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence[KVPair]:
@@ -102,65 +54,72 @@ async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence
                 return pairs
 
 
-async def write_all(
-    kv: KvnodeClient, items: Sequence[Item], removed: Sequence[KVPair] = ()
-) -> None:
-    """Store ``items``, and delete the pairs in ``removed`` unless they have changed since they were
-    read. Nothing is deleted unless all items are stored.
+async def read_as_of(kv: KvnodeClient, prefix: str, as_of: Moment) -> Sequence[KVPair]:
+    """Return all pairs that were under a prefix, or raise ``BadRequest`` with what the history lacks."""
+    source = await read_past(kv.requester, prefix, as_of)
+    if unknown := [
+        f"{prefix}{name}: {why}" for name, why in {**source.missing, **source.gaps}.items()
+    ]:
+        more = f"; and {len(unknown) - 5} more" if len(unknown) > 5 else ""
+        raise BadRequest(
+            f"that state is incomplete ({'; '.join(unknown[:5])}{more}); choose a longer prefix, or see "
+            "the rest with kvnode kv rollback --recurse --dry-run"
+        )
+    return list(source.pairs.values())
+
+
+async def write_all(kv: KvnodeClient, items: Sequence[Item]) -> Effect | None:
+    """Store items without comparing them. Return the effect if they were one write, and it is known.
 
     Raises:
         KvnodeError: Not everything was written. If several requests were used, stderr reports the
             progress.
     """
-    changes: list[Change] = [*items, *removed]
-    if not changes or await _write_atomically(kv, changes):
-        return
-    if len(changes) > 1:
+    if not items:
+        return None
+    if (reply := await _write_atomically(kv, items)) is not None:
+        return await effect_of(kv, reply)
+    if len(items) > 1:
         print_message("too large for one transaction; writing in batches")
     kv.requester.use_pool()
-    for part, doing, done in ((items, "importing", "imported"), (removed, "removing", "removed")):
-        if part:
-            with progress(doing, len(part)) as advance:
-                await _BatchWriter(kv, part, done, advance).run()
+    with progress("importing", len(items)) as advance:
+        await _BatchWriter(kv, items, advance).run()
+    return None
 
 
-async def _write_atomically(kv: KvnodeClient, changes: Sequence[Change]) -> bool:
-    """Write everything in one transaction. Return False, with nothing written, if it does not fit."""
-    if len(changes) > TXN_OPS_MAX or sum(map(_request_bytes, changes)) > TXN_BYTES_MAX:
-        return False
-    if not all(_fits_json(change.key) for change in changes):
-        return False
+async def _write_atomically(kv: KvnodeClient, items: Sequence[Item]) -> Reply | None:
+    """Write everything in one transaction. Return None, with nothing written, if it does not fit."""
+    if len(items) > TXN_OPS_MAX or sum(map(_request_bytes, items)) > TXN_BYTES_MAX:
+        return None
+    if not all(_fits_json(item.key) for item in items):
+        return None
     try:
-        await _commit(kv, changes)
+        return await _commit(kv, items)
     except ValueTooLarge:
-        return False
+        return None
     except TransactionFailed as error:
-        why = "; ".join(f"{changes[position].key}: {why}" for position, why in error.failures)
+        why = "; ".join(f"{items[position].key}: {why}" for position, why in error.failures)
         if error.permission:
             why += f"; the token lacks {error.permission}"
         raise BadRequest(f"nothing was written: {why}") from error
-    return True
 
 
-async def _commit(kv: KvnodeClient, changes: Sequence[Change]) -> None:
+async def _commit(kv: KvnodeClient, items: Sequence[Item]) -> Reply:
     """Send one transaction. Unlike ``kv.transaction()``, this does not decode a result for every key."""
     transaction = Transaction(
         lambda body: kv.requester.request("PUT", "/v1/txn", body=body, once=True)
     )
-    for change in changes:
-        if isinstance(change, Item):
-            transaction.put(change.key, change.value, flags=change.flags)
-        else:
-            transaction.delete(change.key, cas=change.modify_index)
+    for item in items:
+        transaction.put(item.key, item.value, flags=item.flags)
     reply = await transaction.commit()
     if not reply.body.startswith(b'{"Results":[{'):
         parse_results(reply.body)  # raises if the response is from another kind of server
+    return reply
 
 
-def _request_bytes(change: Change) -> int:
+def _request_bytes(item: Item) -> int:
     """Estimate the size of an operation in a transaction's body, where values are in base64."""
-    value_bytes = len(change.value) if isinstance(change, Item) else 0
-    return 200 + 2 * len(change.key.encode(errors="replace")) + value_bytes * 4 // 3
+    return 200 + 2 * len(item.key.encode(errors="replace")) + len(item.value) * 4 // 3
 
 
 def _fits_json(key: str) -> bool:
@@ -172,18 +131,17 @@ def _fits_json(key: str) -> bool:
     return not key.startswith("/")
 
 
-def _is_batchable(change: Change) -> bool:
-    is_large = isinstance(change, Item) and len(change.value) > BATCHED_VALUE_BYTES_MAX
-    return not is_large and _fits_json(change.key)
+def _is_batchable(item: Item) -> bool:
+    return len(item.value) <= BATCHED_VALUE_BYTES_MAX and _fits_json(item.key)
 
 
-def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
-    """Group changes, in order, into transactions within the limits on the request and the result."""
-    batch: list[Change] = []
+def batches(items: Iterable[Item]) -> Iterator[list[Item]]:
+    """Group items, in order, into transactions within the limits on the request and the result."""
+    batch: list[Item] = []
     request_bytes = result_bytes = 0
-    for change in changes:
-        request = _request_bytes(change)
-        result = len(change.key.encode()) + 100  # flags, indexes, session and TTL
+    for item in items:
+        request = _request_bytes(item)
+        result = len(item.key.encode()) + 100  # flags, indexes, session and TTL
         if batch and (
             len(batch) == TXN_OPS_MAX
             or request_bytes + request > TXN_BYTES_MAX
@@ -191,7 +149,7 @@ def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
         ):
             yield batch
             batch, request_bytes, result_bytes = [], 0, 0
-        batch.append(change)
+        batch.append(item)
         request_bytes += request
         result_bytes += result
     if batch:
@@ -199,33 +157,32 @@ def batches(changes: Iterable[Change]) -> Iterator[list[Change]]:
 
 
 class _BatchWriter:
-    """Applies changes to distinct keys in concurrent transactions, and stops at the first failure.
+    """Writes distinct keys in concurrent transactions, and stops at the first failure.
 
     A rejected transaction has no effect, so it is split until a single key remains. That adapts to a
-    server with lower limits, and finds the key that is denied, invalid or concurrently changed.
+    server with lower limits, and finds the key that is denied or invalid.
     """
 
     def __init__(
-        self, kv: KvnodeClient, changes: Sequence[Change], verb: str, advance: Callable[[int], None]
+        self, kv: KvnodeClient, items: Sequence[Item], advance: Callable[[int], None]
     ) -> None:
         self._kv = kv
-        self._changes = changes
-        self._verb = verb
+        self._items = items
         self._advance = advance
         self._written = 0
         self._ops_max = TXN_OPS_MAX
         """Lowered after a rejection, so that later batches are split before they are sent."""
 
     async def run(self) -> None:
-        """Apply all changes."""
-        singles: list[Change] = []
-        batchable: list[Change] = []
-        for change in self._changes:
-            (batchable if _is_batchable(change) else singles).append(change)
-        await self._write_concurrently(([change] for change in singles), CONCURRENT_WRITES)
+        """Write all items."""
+        singles: list[Item] = []
+        batchable: list[Item] = []
+        for item in self._items:
+            (batchable if _is_batchable(item) else singles).append(item)
+        await self._write_concurrently(([item] for item in singles), CONCURRENT_WRITES)
         await self._write_concurrently(batches(batchable), CONCURRENT_BATCHES)
 
-    async def _write_concurrently(self, pending: Iterator[list[Change]], workers: int) -> None:
+    async def _write_concurrently(self, pending: Iterator[list[Item]], workers: int) -> None:
         async def work() -> None:
             for batch in pending:
                 await self._write(batch)
@@ -238,14 +195,15 @@ class _BatchWriter:
             # Not ``except*``: before Python 3.11.4, an error raised there is wrapped in a new group.
             raise failed.exceptions[0] from None
 
-    async def _write(self, batch: list[Change]) -> None:
+    async def _write(self, batch: list[Item]) -> None:
         try:
             if await self._try_transaction(batch):
                 self._written += len(batch)
                 self._advance(len(batch))
                 return
             if len(batch) == 1:
-                await self._write_one(batch[0])
+                await self._kv.put(batch[0].key, batch[0].value, flags=batch[0].flags)
+                self._written += 1
                 self._advance(1)
                 return
         except KvnodeError as error:
@@ -254,7 +212,7 @@ class _BatchWriter:
         await self._write(batch[: len(batch) // 2])
         await self._write(batch[len(batch) // 2 :])
 
-    async def _try_transaction(self, batch: list[Change]) -> bool:
+    async def _try_transaction(self, batch: list[Item]) -> bool:
         """Commit a batch. Return False if it certainly had no effect and needs smaller requests."""
         if len(batch) > self._ops_max or not _is_batchable(batch[0]):
             return False
@@ -267,17 +225,9 @@ class _BatchWriter:
             return False
         return True
 
-    async def _write_one(self, change: Change) -> None:
-        if isinstance(change, Item):
-            await self._kv.put(change.key, change.value, flags=change.flags)
-        elif not await self._kv.delete(change.key, cas=change.modify_index):
-            print_message(f"{change.key} was changed concurrently and is kept")
-            return
-        self._written += 1
-
-    def _report(self, batch: list[Change], error: KvnodeError) -> None:
+    def _report(self, batch: list[Item], error: KvnodeError) -> None:
         subject = batch[0].key if len(batch) == 1 else f"the batch that starts at {batch[0].key}"
         outcome = "may have been, too" if is_outcome_unknown(error) else "was not"
         # "At least", because other requests are still in flight.
-        count = f"at least {self._written} of {len(self._changes)}"
-        print_message(f"{count} keys were {self._verb}; {subject} {outcome}")
+        count = f"at least {self._written} of {len(self._items)}"
+        print_message(f"{count} keys were imported; {subject} {outcome}")

@@ -151,7 +151,7 @@ def _compacted(text: str) -> BadRequest:
         return error
     if text.startswith("the history begins after that time"):
         error = Compacted(0, 0, 0)
-        error.args = (text.partition(";")[0],)
+        error.args = (text,)
         return error
     ahead = re.match(r"index (\d+) lies in the future: this cluster is at (\d+)", text)
     if ahead is not None:

@@ -27,7 +27,7 @@ ADVICE: Final = (
     ),
     Advice(
         "GET /log/ shows how far back it reaches",
-        'request("GET", "/log/") shows how far back it reaches',
+        "log() shows how far back it reaches",
         "kvnode kv log shows how far back it reaches",
     ),
     *(

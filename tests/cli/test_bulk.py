@@ -53,15 +53,11 @@ async def test_batches_shrink_to_the_limit_of_the_server(
     assert len(rejected) == 1
 
 
-async def test_rejected_key_is_named_and_nothing_is_pruned(
-    kv: KvnodeClient, capsys: pytest.CaptureFixture[str]
-) -> None:
-    await kv.put("old", "1")
+async def test_rejected_key_is_named(kv: KvnodeClient, capsys: pytest.CaptureFixture[str]) -> None:
     key = "k" * 5000
     with pytest.raises(BadRequest):
-        await write_all(kv, [*ITEMS[:200], Item(key, b""), *ITEMS[200:]], await kv.list("old"))
+        await write_all(kv, [*ITEMS[:200], Item(key, b""), *ITEMS[200:]])
     assert f"of 301 keys were imported; {key} was not" in capsys.readouterr().err
-    assert await kv.get("old") is not None
 
 
 async def test_batch_with_an_unknown_outcome_is_reported_and_not_resent(
@@ -78,17 +74,6 @@ async def test_batch_with_an_unknown_outcome_is_reported_and_not_resent(
         await write_all(kv, ITEMS)
     assert "the batch that starts at bulk/000 may have been, too" in capsys.readouterr().err
     assert len(sent) == len(set(sent))
-
-
-async def test_prune_keeps_only_the_key_that_changed_concurrently(
-    kv: KvnodeClient, capsys: pytest.CaptureFixture[str]
-) -> None:
-    await write_all(kv, ITEMS)
-    pairs = await kv.list("bulk/")
-    await kv.put("bulk/150", "new")
-    await write_all(kv, [], pairs)
-    assert await stored(kv) == [Item("bulk/150", b"new")]
-    assert "bulk/150 was changed concurrently and is kept" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("key_bytes", "value_bytes"), [(10, 16_000), (25, 1), (4000, 1)])

@@ -1,11 +1,8 @@
-"""``kvnode kv history|diff|purge|rollback|changes``: earlier values of keys, and a feed of changes."""
+"""``kvnode kv history|purge|changes``: earlier values of keys, and a feed of changes."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
 from datetime import datetime
-from difflib import unified_diff
 from typing import Annotated, Any
 
 import typer
@@ -17,7 +14,6 @@ from kvnode.cli.key_watcher import exit_on_sigterm
 from kvnode.cli.output import (
     Output,
     OutputOption,
-    emit,
     emit_json,
     emit_line,
     emit_lines,
@@ -81,71 +77,6 @@ def _time(time: datetime | None) -> str | None:
     return None if time is None else time.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def diff(
-    cluster: Cluster,
-    key: Key,
-    old: Annotated[
-        int | None,
-        typer.Argument(min=0, help="Index of the old value. Default: before the latest change."),
-    ] = None,
-    new: Annotated[
-        int | None,
-        typer.Argument(min=0, help="Index of the new value. Default: the current value."),
-    ] = None,
-    output: OutputOption = Output.text,
-) -> None:
-    """Print the difference between two revisions of a key as a unified diff.
-
-    Without an index it shows the latest change, and exits with 1 if the history does not have one.
-
-    Examples: kvnode kv diff app/db · kvnode kv diff app/db 4711 · kvnode kv diff app/db 4711 4800
-    """
-    if old is None:
-        revisions = cluster.call(lambda kv: kv.history(key, limit=1)).revisions
-        if not revisions or not revisions[0].by:
-            fail(f"the history has no change of {key}")
-        old, new = revisions[0].index - 1, revisions[0].index
-    before = cluster.call(lambda kv: kv.get_as_of(key, old))
-    after = cluster.call(lambda kv: kv.get(key) if new is None else kv.get_as_of(key, new))
-    if before is None and after is None:
-        fail(f"{key} did not exist at either index")
-    text = "".join(_diff_lines(before, after))
-    if output is Output.json:
-        emit_json({"old": document(before), "new": document(after), "diff": text})
-    elif text:
-        emit(text.encode())
-    else:
-        print_message("the values are identical")
-
-
-def _diff_lines(before: KVPair | None, after: KVPair | None) -> Iterator[str]:
-    """Yield a unified diff. Control characters are escaped, so that a value cannot drive the terminal."""
-    names = [f"{p.key}@{p.modify_index}" if p else "/dev/null" for p in (before, after)]
-    names = [_escaped(name) for name in names]
-    old, new = (pair.value if pair else b"" for pair in (before, after))
-    if before and after and before.flags != after.flags:
-        yield f"flags: {before.flags} -> {after.flags}\n"
-    if old == new:
-        if before is None or after is None:
-            yield f"--- {names[0]}\n+++ {names[1]}\n"
-        return
-    try:
-        texts = [re.findall(r"[^\n]*\n|[^\n]+", value.decode()) for value in (old, new)]
-    except UnicodeDecodeError:
-        yield f"Binary values {names[0]} and {names[1]} differ\n"
-        return
-    # A missing final newline is usual in values, so it is reported only if it is a difference.
-    marks_end = bool(old and new) and old.endswith(b"\n") != new.endswith(b"\n")
-    for line in unified_diff(texts[0], texts[1], names[0], names[1]):
-        yield _escaped(line.removesuffix("\n")) + "\n"
-        if marks_end and not line.endswith("\n"):
-            yield "\\ No newline at end of value\n"
-
-
-def _escaped(line: str) -> str:
-    return "".join(c if c.isprintable() or c == "\t" else repr(c)[1:-1] for c in line)
-
-
 def purge(
     cluster: Cluster,
     key: Annotated[str, typer.Argument(help="The key, or with --recurse a prefix.")],
@@ -169,26 +100,6 @@ def purge(
     failure = f"no earlier value of {name} to purge; overwrite or delete a key first{hint}"
     done = f"purged {erased} of {name}; current values stay"
     finish(output, done, "" if count else failure, purged=count)
-
-
-def rollback(
-    cluster: Cluster,
-    key: Key,
-    index: Annotated[
-        int, typer.Argument(min=0, help="Index to roll back to; see kvnode kv history.")
-    ],
-    output: OutputOption = Output.text,
-) -> None:
-    """Restore the value and flags that a key had at an index, or delete the key if it did not exist
-    then.
-
-    Exits with 1, and writes nothing, if the key is changed concurrently.
-
-    Examples: kvnode kv rollback app/db 4711
-    """
-    done = cluster.call(lambda kv: kv.roll_back(key, index))
-    failure = "" if done else f"{key} was changed concurrently"
-    finish(output, f"rolled back {key} to index {index}", failure)
 
 
 def changes(

@@ -4,38 +4,52 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import replace
-from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.bulk import ImportPlan, plan, read_all, write_all
+from kvnode.cli.bulk import read_all, read_as_of, write_all
 from kvnode.cli.commands.kv import consistency
 from kvnode.cli.connection import Cluster, Stale
-from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
+from kvnode.cli.effects import DryRun, ShowValues, require_dry_run, with_effect
+from kvnode.cli.file_items import read_items
+from kvnode.cli.moments import call_on_history, moment_option
 from kvnode.cli.output import (
     Output,
     OutputOption,
     emit,
-    emit_json,
-    emit_lines,
     fail,
     finish,
     print_message,
 )
-from kvnode.cli.prefixes import relative_items, resolve_prefix
-from kvnode.client import KvnodeClient, KVPair
+from kvnode.cli.plans import (
+    Choice,
+    apply_plan,
+    exit_if_incomplete,
+    omissions,
+    print_changes,
+    print_omissions,
+    print_undo_hint,
+)
+from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
+from kvnode.cli.sources import (
+    Location,
+    OtherCaFile,
+    OtherClientCert,
+    OtherClientKey,
+    OtherCredentials,
+    OtherTokenFile,
+    file_source,
+    read_archive,
+    read_location,
+)
+from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source, compare
 from kvnode.client.client import Consistency
-from kvnode.formats import FileFormat, Item, read, write
+from kvnode.formats import FileFormat, Item, write
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
-from kvnode.formats.folders import read_folder
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
 
-_WARNINGS_MAX: Final = 20
-
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without applying them.")]
 Prune = Annotated[
     bool,
     typer.Option("--prune", help="Delete the keys under the prefix that are not in the input."),
@@ -63,6 +77,15 @@ def export(
             "--no-lists", help="Write keys that are numbered from 0 as a mapping, not as a list."
         ),
     ] = False,
+    as_of: Annotated[Any, moment_option("--as-of", "Export an earlier state")] = None,
+    snapshot: Annotated[
+        str,
+        typer.Option(
+            "--snapshot",
+            metavar="ARCHIVE",
+            help="Export from a snapshot archive, without a cluster: a file, - for stdin, or s3://….",
+        ),
+    ] = "",
     stale: Stale = False,
 ) -> None:
     """Export keys and values, in the JSON format of consul kv export or in another format.
@@ -72,17 +95,35 @@ def export(
     Only the consul format includes empty folders. Sessions and locks are not exported; use kvnode
     snapshot save for a full backup. To write a directory, use kvnode sync --once.
 
+    --as-of fails if the history lacks a key. No format has TTLs; to keep them, use kvnode kv import --from.
+
     Examples: kvnode kv export app/ > app.json · kvnode kv export --format yaml app/ > app.yaml ·
-    kvnode kv export --format configmap app/ | kubectl apply -f -
+    kvnode kv export --format configmap app/ | kubectl apply -f - ·
+    kvnode kv export app/ --as-of 1h · kvnode kv export app/ --snapshot backup.snap
     """
     if typed and form not in TREE_FORMATS:
         fail("--typed requires --format json, yaml or toml", code=2)
     mode = consistency(stale)
+    if sum((as_of is not None, bool(snapshot), stale)) > 1:
+        fail("--as-of, --snapshot and --stale are mutually exclusive", code=2)
+    literal = prefix if form is FileFormat.consul else prefix.lstrip("/")
+    earlier: Sequence[KVPair] | None = None
+    if snapshot:
+        earlier = list(read_archive(snapshot, literal).pairs.values())
+    elif as_of is not None:
+        earlier = call_on_history(cluster, lambda kv: read_as_of(kv, literal, as_of))
     if form is FileFormat.consul:
-        _export_pairs(prefix, cluster.call(lambda kv: read_all(kv, prefix, mode)))
+        if earlier is None:
+            _export_pairs(prefix, cluster.call(lambda kv: read_all(kv, prefix, mode)))
+        else:
+            _export_pairs(prefix, earlier)
         return
     try:
-        items = cluster.call(lambda kv: _read_relative(kv, prefix, mode))
+        if earlier is None:
+            items = cluster.call(lambda kv: _read_relative(kv, prefix, mode))
+        else:
+            folder = narrow_to_folder(literal, earlier)
+            items = relative_items(folder, [p for p in earlier if p.key.startswith(folder)])
         if not items:
             fail(f"no keys under {prefix!r}")
         emit(
@@ -107,13 +148,15 @@ async def _read_relative(kv: KvnodeClient, given: str, mode: Consistency) -> lis
 
 def _export_pairs(prefix: str, pairs: Sequence[KVPair]) -> None:
     """Write Consul's format. As in Consul the prefix is literal, so that a backup loses no keys."""
-    emit(write([Item(p.key, p.value, p.flags) for p in pairs], FileFormat.consul))
+    names = [pair.key.encode(errors="surrogateescape").decode(errors="replace") for pair in pairs]
+    items = [Item(name, pair.value, pair.flags) for name, pair in zip(names, pairs, strict=True)]
+    emit(write(items, FileFormat.consul))
     inside = sum(pair.key.startswith(f"{prefix}/") for pair in pairs)
     if prefix[-1:] != "/" and 0 < inside < len(pairs):
         print_message(
             f"keys outside {prefix}/ are included: {len(pairs) - inside}; add the slash to omit them"
         )
-    if renamed := sum("\ufffd" in pair.key for pair in pairs):
+    if renamed := sum("\ufffd" in name for name in names):
         print_message(
             f"keys that are not valid UTF-8 were renamed in the JSON: {renamed}; see kvnode "
             "snapshot save"
@@ -158,8 +201,21 @@ def import_(
             "inline comments are removed, and indentation is ignored.",
         ),
     ] = None,
+    source: Annotated[
+        str,
+        typer.Option(
+            "--from",
+            metavar="SOURCE",
+            help="Import the difference to a source of kvnode kv diff, with its TTLs, instead of DATA.",
+        ),
+    ] = "",
     dry_run: DryRun = False,
+    show_values: ShowValues = False,
     prune: Prune = False,
+    other_token_file: OtherTokenFile = "",
+    other_ca_file: OtherCaFile = "",
+    other_client_cert: OtherClientCert = "",
+    other_client_key: OtherClientKey = "",
     output: OutputOption = Output.text,
 ) -> None:
     """Import keys from an export, a directory or a configuration file. Other keys are left unchanged.
@@ -169,14 +225,44 @@ def import_(
     it fits. Otherwise the command warns and writes the keys in batches, so a failure leaves a partial
     import.
 
+    --prune and --from write only what differs, atomically up to 5,000 keys, and print the command that
+    undoes it. They skip locks and keys that a session holds, and delete only keys that the input is known
+    not to have. --from exits with 3 if it has skipped anything.
+
     Examples: kvnode kv import @app.json · kvnode kv import --prefix app/ settings.yaml color=red ·
-    kvnode kv import --prefix app/ --prune --dry-run ./config · consul kv export app/ | kvnode kv import
+    kvnode kv import --prefix app/ --prune --dry-run ./config · consul kv export app/ | kvnode kv import ·
+    kvnode kv import --from @backup.snap#shop/ --prune
     """
+    if source:
+        require_dry_run(dry_run=dry_run, show_values=show_values)
+        if data or form or document or variables or ini_dialect:
+            fail("--from cannot be combined with DATA or with options for file formats", code=2)
+        other = OtherCredentials(
+            other_token_file, other_ca_file, other_client_cert, other_client_key
+        )
+        location = Location.parse(source)
+        prefix = f"{prefix.rstrip('/')}/" if prefix else location.prefix
+        keys = read_location(cluster, location, other)
+        _check(list(keys.pairs), prefix, prune=prune)
+        plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune))
+        if dry_run:
+            _show(plan, output, values=True)
+        else:
+            exit_if_incomplete(_apply(cluster, plan, prefix, output))
+        return
     options = ReadOptions(
         documents=document, variables=variables, environment=os.environ, ini_dialect=ini_dialect
     )
     found = {item.key: item for given in data or ["-"] for item in read_items(given, form, options)}
-    store(cluster, list(found.values()), prefix, output, dry_run=dry_run, prune=prune)
+    store(
+        cluster,
+        list(found.values()),
+        prefix,
+        output,
+        dry_run=dry_run,
+        prune=prune,
+        values=show_values,
+    )
 
 
 def store(
@@ -187,39 +273,74 @@ def store(
     *,
     dry_run: bool,
     prune: bool,
+    values: bool = False,
 ) -> None:
     """Write items under a prefix, or print the changes of a dry run."""
-    if prune and not (prefix.endswith("/") and items):
+    require_dry_run(dry_run=dry_run, show_values=values)
+    _check([item.key for item in items], prefix, prune=prune)
+    if prune:
+        plan = cluster.call(lambda kv: kv.plan(file_source(items), prefix, prune=True))
+        if dry_run:
+            _show(plan, output, values=values)
+        else:
+            _apply(cluster, plan, prefix, output)
+        return
+    items = [Item(prefix + key, value, flags) for key, value, flags in items]
+    if dry_run:
+        below = _common_prefix([item.key for item in items])
+        pairs = cluster.call(lambda kv: read_all(kv, below, "default"))
+        present = Source(prefix="", pairs={pair.key: pair for pair in pairs})
+        _show(compare(present, file_source(items), prune=False), output, values=values)
+    else:
+        effect = cluster.call(lambda kv: write_all(kv, items))
+        finish(output, with_effect(f"imported {len(items)} keys", effect), written=len(items))
+
+
+def _check(names: Sequence[str], prefix: str, *, prune: bool) -> None:
+    """Exit with 2 if the input cannot be imported."""
+    if prune and not (prefix.endswith("/") and names):
         # Without the slash, pruning app would also delete apple/.
         fail("--prune requires a prefix that ends in a slash, and at least one key to keep", code=2)
-    if prefix:
-        items = [Item(prefix + key, value, flags) for key, value, flags in items]
-    for item in items:
-        if not (item.key and is_addressable(item.key)):
+    for key in (prefix + name for name in names):
+        if not (key and is_addressable(key)):
             fail(
-                f"nothing was written: {item.key!r} cannot be a key, because it has an empty, . or "
+                f"nothing was written: {key!r} cannot be a key, because it has an empty, . or "
                 ".. segment or a non-printable character; rename it, or change the prefix",
                 code=2,
             )
-    if not (dry_run or prune):
-        cluster.call(lambda kv: write_all(kv, items))
-        finish(output, f"imported {len(items)} keys", written=len(items))
-        return
-    below = prefix if prune else _common_prefix([item.key for item in items])
-    present = cluster.call(lambda kv: read_all(kv, below, "default"))
-    planned = plan(items, present, prune=prefix if prune else None)
-    if dry_run:
-        _show(planned, output)
-        return
-    print_message(f"removing {len(planned.removed)} keys under {prefix}")
-    cluster.call(lambda kv: write_all(kv, planned.written, planned.removed))
+
+
+def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied:
+    removed = sum(change.new is None for change in plan.changes)
+    if removed:
+        print_message(f"removing {removed} keys under {prefix}")
+    applied = apply_plan(cluster, plan, prefix, Choice.overwrite)
+    print_omissions(applied)
+    written = applied.created + applied.changed
     finish(
         output,
-        f"imported {len(planned.written)} keys; {planned.same} unchanged",
-        written=len(planned.written),
-        removed=len(planned.removed),
-        same=planned.same,
+        f"imported {written} keys; {applied.unchanged} unchanged; removed {applied.deleted}",
+        written=written,
+        removed=applied.deleted,
+        same=applied.unchanged,
+        indexes=applied.indexes,
+        **omissions(applied),
     )
+    if output is Output.text:
+        print_undo_hint(applied, prefix)
+    return applied
+
+
+def _show(plan: Plan, output: Output, *, values: bool) -> None:
+    print_changes(plan, output, values=values)
+    print_omissions(plan, "would skip")
+    if output is Output.text:
+        added = sum(change.old is None for change in plan.changes)
+        removed = sum(change.new is None for change in plan.changes)
+        print_message(
+            f"would add {added} keys, change {len(plan.changes) - added - removed}, "
+            f"remove {removed}; {plan.unchanged} unchanged"
+        )
 
 
 def _common_prefix(keys: Sequence[str]) -> str:
@@ -227,62 +348,3 @@ def _common_prefix(keys: Sequence[str]) -> str:
     first, last = min(keys, default=""), max(keys, default="")
     same = next((at for at, (a, b) in enumerate(zip(first, last, strict=False)) if a != b), None)
     return first[:same].rstrip(".")
-
-
-def _show(planned: ImportPlan, output: Output) -> None:
-    if output is Output.json:
-        emit_json({
-            "add": [item.key for item in planned.added],
-            "change": [item.key for item in planned.changed],
-            "remove": [pair.key for pair in planned.removed],
-            "same": planned.same,
-        })  # fmt: skip
-        return
-    signs = (("+", planned.added), ("~", planned.changed), ("-", planned.removed))
-    rows = sorted((each.key, sign) for sign, group in signs for each in group)
-    emit_lines(f"{sign} {key}" for key, sign in rows)
-    print_message(
-        f"would add {len(planned.added)} keys, change {len(planned.changed)}, "
-        f"remove {len(planned.removed)}; {planned.same} unchanged"
-    )
-
-
-def read_items(given: str, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:
-    """Read the items of one argument. The @ before a file name is optional."""
-    if given == "-" or given.strip()[:1] in ("", "[", "{"):
-        return _parsed(argument_bytes(given), "", form, options)
-    name = given.removeprefix("@")
-    location = path(name)
-    key, equals, value = given.partition("=")
-    try:
-        # Path.exists would raise for a value that is too long for a file name.
-        if equals and key and name == given and not os.path.exists(location):
-            return [Item(key, value.encode(errors="surrogateescape"))]
-        if location.is_dir():
-            return folder_items(location)
-        return _parsed(file_bytes(name), name, form, options)
-    except OSError as error:
-        fail(f"{name}: {error.strerror}", code=2)
-
-
-def _parsed(
-    content: bytes, name: str, form: FileFormat | None, options: ReadOptions
-) -> Sequence[Item]:
-    warnings: dict[str, None] = {}
-    try:
-        items = read(content, name, form, replace(options, warn=warnings.setdefault))
-    except ValueError as error:
-        fail(f"{name}: {error}" if name else f"not a valid export: {error}", code=2)
-    for warning in list(warnings)[:_WARNINGS_MAX]:
-        print_message(f"kvnode: warning: {name or 'input'}: {warning}")
-    if len(warnings) > _WARNINGS_MAX:
-        print_message(f"kvnode: {len(warnings) - _WARNINGS_MAX} more warnings")
-    return items
-
-
-def folder_items(folder: Path) -> Sequence[Item]:
-    """Return the files in a directory as keys, or exit with 2."""
-    try:
-        return read_folder(folder)
-    except (ValueError, OSError) as error:
-        fail(reason(error), code=2)

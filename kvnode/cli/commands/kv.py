@@ -30,6 +30,7 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
 )
 from kvnode.cli.inputs import argument_bytes
+from kvnode.cli.moments import call_on_history, moment_option
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -78,35 +79,32 @@ def get(
         bool, typer.Option("--recurse", help="Print all keys with the prefix KEY as a tree.")
     ] = False,
     stale: Stale = False,
-    as_of: Annotated[
-        int | None,
-        typer.Option(
-            "--as-of", min=0, help="Read the key as of this index; see kvnode kv history."
-        ),
-    ] = None,
+    as_of: Annotated[Any, moment_option("--as-of", "Read an earlier state")] = None,
     output: OutputOption = Output.text,
 ) -> None:
     """Print the value of a key, byte for byte. Exits with 1 if the key does not exist.
 
     Examples: kvnode kv get app/db · kvnode kv get --detailed app/db · kvnode kv get cert > cert.pem ·
-    kvnode kv get --as-of 4711 app/db · kvnode kv get --recurse app/
+    kvnode kv get --as-of 1h app/db · kvnode kv get --recurse app/
     """
     if recurse:
-        if as_of is not None:
-            fail("--recurse and --as-of are mutually exclusive", code=2)
-        _print_tree(
-            key, cluster.call(lambda kv: kv.list(key, consistency=consistency(stale))), output
-        )
+        if as_of is None:
+            pairs: Sequence[KVPair] = cluster.call(
+                lambda kv: kv.list(key, consistency=consistency(stale))
+            )
+        else:
+            from kvnode.cli.bulk import read_as_of
+
+            pairs = call_on_history(cluster, lambda kv: read_as_of(kv, key, as_of))
+        _print_tree(key, pairs, output)
         return
     if not key:
         fail("missing key; use --recurse to print all keys", code=2)
-    pair = cluster.call(
-        lambda kv: (
-            kv.get(key, consistency=consistency(stale), ttl=detailed or output is Output.json)
-            if as_of is None
-            else kv.get_as_of(key, as_of)
-        )
-    )
+    ttl = detailed or output is Output.json
+    if as_of is None:
+        pair = cluster.call(lambda kv: kv.get(key, consistency=consistency(stale), ttl=ttl))
+    else:
+        pair = call_on_history(cluster, lambda kv: kv.get_as_of(key, as_of, ttl=ttl))
     if pair is None:
         fail(no_such_key(key))
     if output is Output.json and not raw:

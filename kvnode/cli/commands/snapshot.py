@@ -18,11 +18,10 @@ import typer
 
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
 from kvnode.backup.archive.state import NAMES, Reader
-from kvnode.cli.archive_folder import is_source_name
+from kvnode.cli.archive_input import TRANSFER_S, open_archive, remote_archives
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
-from kvnode.cli.inputs import open_seekable, path
-from kvnode.cli.object_store import SCHEME, Archives
+from kvnode.cli.inputs import path
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -48,7 +47,6 @@ _STATE_BYTES_MAX: Final = 1 << 40
 """The limit for unpacking a local file. It is generous because the user trusts the file."""
 
 _CONFIRM_S: Final = 15.0
-_TRANSFER_S: Final = 600.0
 TransferTimeout = Annotated[
     float,
     duration_option(
@@ -133,7 +131,7 @@ def save(
     ] = False,
     source: Source = "",
     output: OutputOption = Output.text,
-    timeout: TransferTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = TRANSFER_S,
 ) -> None:
     """Save a point-in-time snapshot of the cluster's state.
 
@@ -146,7 +144,7 @@ def save(
     Examples: kvnode snapshot save backup.snap · kvnode snapshot save --stale rescue.snap ·
     kvnode snapshot save --keep 14 s3://backups/kvnode/
     """
-    remote = _remote(file, timeout, source)
+    remote = remote_archives(file, timeout, source)
     if (keep or keep_days) and (remote is None or not remote.is_folder):
         fail("--keep and --keep-days require a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
@@ -204,13 +202,13 @@ def inspect(
     file: Annotated[str, typer.Argument(help="Archive: a file, - for stdin, or s3://bucket/….")],
     source: Source = "",
     output: OutputOption = Output.text,
-    timeout: TransferTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = TRANSFER_S,
 ) -> None:
     """Verify an archive and print a summary of its contents. Exits with 1 if it cannot be restored.
 
     Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
     """
-    with _opened(file, timeout, source) as archive:
+    with open_archive(file, timeout, source) as archive:
         found = _summarize_or_exit(archive, file)
     if output is Output.json:
         emit_json(_document(found))
@@ -241,13 +239,13 @@ def verify(
     ] = False,
     source: Source = "",
     output: OutputOption = Output.text,
-    timeout: TransferTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = TRANSFER_S,
 ) -> None:
     """Verify an archive without a cluster. Exits with 1 if it cannot be restored.
 
     Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
     """
-    with _opened(file, timeout, source) as archive:
+    with open_archive(file, timeout, source) as archive:
         found = _summarize_or_exit(archive, file)
         print_message(
             f"Valid: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
@@ -301,7 +299,7 @@ def restore(
     ] = False,
     source: Source = "",
     output: OutputOption = Output.text,
-    timeout: TransferTimeout = _TRANSFER_S,
+    timeout: TransferTimeout = TRANSFER_S,
 ) -> None:
     """Replace keys, sessions, catalog and prepared queries with an archive's. This cannot be undone.
 
@@ -312,7 +310,7 @@ def restore(
     Examples: kvnode snapshot restore backup.snap · kvnode snapshot restore --replace-acls backup.snap
     """
     reports: list[RestoreReport] = []
-    with _opened(file, timeout, source) as archive:
+    with open_archive(file, timeout, source) as archive:
         loaded = _summarize_or_exit(archive, file).loaded
         size = archive.seek(0, os.SEEK_END)
         loading = f"the cluster is loading {loaded.keys:,} keys"
@@ -365,30 +363,6 @@ def _print_report(report: RestoreReport, loaded: LoadedArchive) -> None:
         print_message(f"warning: {warning}")
     for skipped in report.skipped:
         print_message(str(skipped))
-
-
-def _remote(file: str, timeout: float, source: str) -> Archives | None:
-    """Return the archives at an S3 address, or None for a local file."""
-    is_remote = file.startswith(SCHEME)
-    if source and not (is_remote and file.endswith("/")):
-        fail("--source requires a folder in S3: s3://bucket/folder/", code=2)
-    if source and not is_source_name(source):
-        fail("--source must be a letter or digit, then up to 127 of those or . _ -", code=2)
-    return Archives(file, timeout, source) if is_remote else None
-
-
-@contextmanager
-def _opened(file: str, timeout: float, source: str) -> Iterator[IO[bytes]]:
-    """Open an archive; one in S3 is copied to a temporary file first."""
-    remote = _remote(file, timeout, source)
-    if remote is None:
-        with open_seekable(file) as archive:
-            yield archive
-        return
-    with tempfile.TemporaryFile() as copy:
-        print_message(f"Read {remote.get(copy)}")
-        copy.seek(0)
-        yield copy
 
 
 def _kinds(found: ArchiveSummary) -> list[dict[str, object]]:

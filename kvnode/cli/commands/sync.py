@@ -8,8 +8,10 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.commands.import_export import DryRun, Prune, folder_items, store
+from kvnode.cli.commands.import_export import Prune, store
 from kvnode.cli.connection import Cluster
+from kvnode.cli.effects import DryRun, ShowValues
+from kvnode.cli.file_items import folder_items
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import Output, OutputOption, fail, print_message
@@ -31,6 +33,7 @@ def sync(
         ),
     ] = False,
     dry_run: DryRun = False,
+    show_values: ShowValues = False,
     prune: Prune = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -51,9 +54,17 @@ def sync(
         if not folder.is_dir():
             fail(f"{source} is not a directory", code=2)
         items = folder_items(folder)
-        store(cluster, items, _as_prefix(target), output, dry_run=dry_run, prune=prune)
+        store(
+            cluster,
+            items,
+            _as_prefix(target),
+            output,
+            dry_run=dry_run,
+            prune=prune,
+            values=show_values,
+        )
         return
-    if dry_run or prune:
+    if dry_run or prune or show_values:
         fail("--dry-run and --prune require --push", code=2)
     folder = path(target)
     if folder.exists() and not folder.is_dir():

@@ -137,7 +137,8 @@ def _export(line: Line) -> int:
 
 
 def _import(line: Line) -> int:
-    from kvnode.cli.commands.import_export import read_items, store
+    from kvnode.cli.commands.import_export import store
+    from kvnode.cli.file_items import read_items
     from kvnode.cli.output import Output
     from kvnode.formats.options import ReadOptions
 

@@ -27,7 +27,7 @@ def test_export_and_import_round_trip(run: Run, tmp_path: Path) -> None:
     assert [row["key"] for row in rows] == sorted(values, key=str.encode)
     run("kv", "delete", "--recurse", "exp/")
     done = run("kv", "import", stdin=exported)
-    assert (done.exit_code, done.stderr) == (0, "imported 41 keys\n")
+    assert (done.exit_code, done.stderr) == (0, "imported 41 keys: created 41\n")
     assert run("kv", "export", "exp/").stdout_bytes == exported
     file = tmp_path / "export.json"
     file.write_bytes(exported)

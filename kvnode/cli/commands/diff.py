@@ -1,0 +1,107 @@
+"""``kvnode kv diff``: compares two revisions of a key, or two sources of many keys."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Annotated
+
+import typer
+
+from kvnode.cli.connection import Cluster
+from kvnode.cli.formatting import counted_keys, document
+from kvnode.cli.moments import call_on_history, moment
+from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
+from kvnode.cli.plans import diff_lines, print_changes, print_omissions
+from kvnode.cli.sources import (
+    Location,
+    OtherCaFile,
+    OtherClientCert,
+    OtherClientKey,
+    OtherCredentials,
+    OtherTokenFile,
+    read_location,
+)
+from kvnode.cli.streams import report
+from kvnode.client import compare
+from kvnode.errors import KvnodeError
+
+
+def diff(
+    cluster: Cluster,
+    key: Annotated[str, typer.Argument(help="The key, or with --recurse the first source.")],
+    old: Annotated[
+        str | None,
+        typer.Argument(
+            help="Index or time of the old value, by default before the latest change. With "
+            "--recurse, the second source, by default the first one's prefix as it is now."
+        ),
+    ] = None,
+    new: Annotated[
+        str | None,
+        typer.Argument(help="Index or time of the new value. Default: the current value."),
+    ] = None,
+    recurse: Annotated[
+        bool, typer.Option("--recurse", help="Compare the names and values of two sources.")
+    ] = False,
+    other_token_file: OtherTokenFile = "",
+    other_ca_file: OtherCaFile = "",
+    other_client_cert: OtherClientCert = "",
+    other_client_key: OtherClientKey = "",
+    output: OutputOption = Output.text,
+) -> None:
+    """Print the difference between two revisions of a key, or between two sources of many keys.
+
+    Without an index it shows the latest change, and exits with 1 if the history does not have one.
+
+    A source is a folder (shop/), a folder at an index or a time (shop/@1h), a file or directory
+    (@shop.yaml), a folder in an export or a snapshot archive (@backup.snap#shop/), or a folder in another
+    kvnode or Consul cluster (https://HOST:PORT#shop/), which gets only its own credentials. With
+    --recurse, the exit code is 0 if the sources are equal, 1 if they differ, and 2 if that is not known.
+
+    Examples: kvnode kv diff app/db · kvnode kv diff app/db 4711 4800 · kvnode kv diff --recurse shop/@1h ·
+    kvnode kv diff --recurse staging/ prod/ · kvnode kv diff --recurse @backup.snap#shop/ shop/
+    """
+    if not recurse:
+        _diff_key(cluster, key, old, new, output)
+        return
+    first = Location.parse(key)
+    second = Location("", first.prefix, None) if old is None else Location.parse(old)
+    if new is not None or (old is None and (first == second or not (first.prefix or first.as_of))):
+        fail("--recurse compares two sources, such as staging/ prod/ or shop/@1h shop/", code=2)
+    if first.is_cluster and second.is_cluster and first.origin != second.origin:
+        fail("only one source can be in another cluster; select the other with --http-addr", code=2)
+    other = OtherCredentials(other_token_file, other_ca_file, other_client_cert, other_client_key)
+    try:
+        sources = [read_location(cluster, location, other) for location in (first, second)]
+    except KvnodeError as error:
+        report(error)
+        raise typer.Exit(2) from error
+    except typer.Exit as error:  # 1 would mean that the sources differ
+        raise typer.Exit(2) from error
+    plan = compare(replace(sources[0], prefix=""), sources[1])
+    print_changes(plan, output)
+    print_omissions(plan, "cannot compare")
+    print_message(f"{counted_keys(len(plan.changes))} different, {plan.unchanged} equal")
+    raise typer.Exit(1 if plan.changes else 2 if plan.skipped or plan.gaps else 0)
+
+
+def _diff_key(cluster: Cluster, key: str, old: str | None, new: str | None, output: Output) -> None:
+    first, last = moment(old), moment(new)
+    if first is None:
+        revisions = cluster.call(lambda kv: kv.history(key, limit=1)).revisions
+        if not revisions or not revisions[0].by:
+            hint = "; --recurse compares prefixes" if key.endswith("/") else ""
+            fail(f"the history has no change of {key}{hint}")
+        first, last = revisions[0].index - 1, revisions[0].index
+    before = call_on_history(cluster, lambda kv: kv.get_as_of(key, first))
+    after = cluster.call(lambda kv: kv.get(key) if last is None else kv.get_as_of(key, last))
+    if before is None and after is None:
+        fail(f"{key} did not exist at either index")
+    names = [f"{p.key}@{p.modify_index}" if p else "/dev/null" for p in (before, after)]
+    text = "".join(diff_lines(before, after, names))
+    if output is Output.json:
+        emit_json({"old": document(before), "new": document(after), "diff": text})
+    elif text:
+        emit(text.encode())
+    else:
+        print_message("the values are identical")

@@ -1,0 +1,58 @@
+"""Reads keys from the files, directories and inline data that a command's arguments name."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
+from kvnode.cli.output import fail, print_message
+from kvnode.formats import FileFormat, Item, read
+from kvnode.formats.folders import read_folder
+from kvnode.formats.options import ReadOptions
+
+_WARNINGS_MAX: Final = 20
+
+
+def read_items(given: str, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:
+    """Read the items of one argument. The @ before a file name is optional."""
+    if given == "-" or given.strip()[:1] in ("", "[", "{"):
+        return _parsed(argument_bytes(given), "", form, options)
+    name = given.removeprefix("@")
+    location = path(name)
+    key, equals, value = given.partition("=")
+    try:
+        # Path.exists would raise for a value that is too long for a file name.
+        if equals and key and name == given and not os.path.exists(location):
+            return [Item(key, value.encode(errors="surrogateescape"))]
+        if location.is_dir():
+            return folder_items(location)
+        return _parsed(file_bytes(name), name, form, options)
+    except OSError as error:
+        fail(f"{name}: {error.strerror}", code=2)
+
+
+def _parsed(
+    content: bytes, name: str, form: FileFormat | None, options: ReadOptions
+) -> Sequence[Item]:
+    warnings: dict[str, None] = {}
+    try:
+        items = read(content, name, form, replace(options, warn=warnings.setdefault))
+    except ValueError as error:
+        fail(f"{name}: {error}" if name else f"not a valid export: {error}", code=2)
+    for warning in list(warnings)[:_WARNINGS_MAX]:
+        print_message(f"kvnode: warning: {name or 'input'}: {warning}")
+    if len(warnings) > _WARNINGS_MAX:
+        print_message(f"kvnode: {len(warnings) - _WARNINGS_MAX} more warnings")
+    return items
+
+
+def folder_items(folder: Path) -> Sequence[Item]:
+    """Return the files in a directory as keys, or exit with 2."""
+    try:
+        return read_folder(folder)
+    except (ValueError, OSError) as error:
+        fail(reason(error), code=2)

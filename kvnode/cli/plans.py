@@ -1,0 +1,232 @@
+"""Prints the differences between two sources, and applies them with reports of progress and effect."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from difflib import unified_diff
+from enum import StrEnum
+from typing import Annotated, Any, Final
+
+import typer
+
+from kvnode.cli.connection import Cluster
+from kvnode.cli.effects import values_document
+from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys
+from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
+from kvnode.cli.streams import one_line
+from kvnode.client import Applied, KVPair, Plan
+from kvnode.client.differences import CHANGED_AGAIN, OnConflict
+from kvnode.errors import Conflict
+
+INCOMPLETE: Final = 3
+"""The exit code if keys were skipped, as for a restore."""
+_NAMES_MAX: Final = 20
+_INDEXES_MAX: Final = 100
+
+
+class Choice(StrEnum):
+    """The values of ``--on-conflict``."""
+
+    fail = "fail"
+    skip = "skip"
+    overwrite = "overwrite"
+
+    @property
+    def on_conflict(self) -> OnConflict:
+        """The value for the client."""
+        return self.value
+
+
+ChoiceOption = Annotated[
+    Choice, typer.Option("--on-conflict", help="What to do with keys that were changed again.")
+]
+
+
+def diff_lines(before: KVPair | None, after: KVPair | None, names: list[str]) -> Iterator[str]:
+    """Yield a unified diff. Control characters are escaped, so that a value cannot drive the terminal."""
+    names = [_escaped(name) for name in names]
+    old, new = (pair.value if pair else b"" for pair in (before, after))
+    if before and after and before.flags != after.flags:
+        yield f"flags: {before.flags} -> {after.flags}\n"
+    if old == new:
+        if before is None or after is None:
+            yield f"--- {names[0]}\n+++ {names[1]}\n"
+        return
+    try:
+        texts = [re.findall(r"[^\n]*\n|[^\n]+", value.decode()) for value in (old, new)]
+    except UnicodeDecodeError:
+        yield f"Binary values {names[0]} and {names[1]} differ\n"
+        return
+    # A missing final newline is usual in values, so it is reported only if it is a difference.
+    marks_end = bool(old and new) and old.endswith(b"\n") != new.endswith(b"\n")
+    for line in unified_diff(texts[0], texts[1], names[0], names[1]):
+        yield _escaped(line.removesuffix("\n")) + "\n"
+        if marks_end and not line.endswith("\n"):
+            yield "\\ No newline at end of value\n"
+
+
+def _escaped(line: str) -> str:
+    return "".join(c if c.isprintable() or c == "\t" else repr(c)[1:-1] for c in line)
+
+
+def _details(old: KVPair | None, new: KVPair | None) -> Iterator[str]:
+    """Yield the lines that show how the flags, the TTL and the value of a key differ."""
+    for name in ("flags", "ttl"):
+        before, after = (getattr(pair, name, None) or "none" for pair in (old, new))
+        if before != after and new is not None:
+            yield f"{name}: {before} -> {after}\n"
+    lines = list(diff_lines(old, new, ["old", "new"]))
+    lines = lines[bool(old and new and old.flags != new.flags) :]
+    lines = lines[2:] if lines[:1] == ["--- old\n"] else lines
+    is_short = sum(line.startswith("@@") for line in lines) == 1
+    yield from lines[is_short:]
+
+
+def print_changes(plan: Plan, output: Output, *, values: bool = True) -> None:
+    """Print the keys that a plan adds (+), changes (~) and removes (-), and its conflicts (!)."""
+    signs = {each.key: "-" if not each.new else "~" if each.old else "+" for each in plan.changes}
+    signs |= {each.key: "!" for each in plan.conflicts}
+    changes = sorted(plan.changes + plan.conflicts)
+    if output is Output.text:
+        lines = []
+        for key, old, new in changes:
+            lines.append(f"{signs[key]} {one_line(key)}\n")
+            lines += [f"    {line}" for line in _details(old, new)] if values else ()
+        emit("".join(lines).encode(errors="surrogateescape"))
+        return
+    groups = {"add": "+", "change": "~", "remove": "-"} | (
+        {"conflicts": "!"} if plan.conflicts else {}
+    )
+    result: dict[str, Any] = {
+        name: [key for key in signs if signs[key] == sign] for name, sign in groups.items()
+    }
+    result["same"] = plan.unchanged
+    if values:
+        result["values"] = values_document({key: (old, new) for key, old, new in changes})
+    emit_json(result | omissions(plan))
+
+
+def omissions(outcome: Plan | Applied) -> dict[str, Any]:
+    """Return the JSON fields for what was left out, if anything."""
+    return {name: found for name in ("skipped", "gaps") if (found := getattr(outcome, name))}
+
+
+def print_omissions(outcome: Plan | Applied, verb: str = "skipped") -> None:
+    """Name on stderr the keys and prefixes that were left out."""
+    lines = [f"{verb} {key}: {reason}" for key, reason in sorted(outcome.skipped.items())]
+    _print_some(lines, f"{verb} {{}} more; --output json names all")
+    gaps = [f"incomplete under {key or 'the root'}: {why}" for key, why in outcome.gaps.items()]
+    _print_some(gaps, "incomplete under {} more prefixes; --output json names all")
+
+
+def _print_some(lines: list[str], more: str) -> None:
+    for line in lines[:_NAMES_MAX]:
+        print_message(one_line(line))
+    if len(lines) > _NAMES_MAX:
+        print_message(more.format(len(lines) - _NAMES_MAX))
+
+
+class _Progress:
+    """Reports on a plan that takes several writes: with a bar on a terminal, and otherwise in lines."""
+
+    def __init__(self, stack: ExitStack) -> None:
+        self._stack = stack
+        self._advance: Callable[[int], None] | None = None
+        self._total = self._left = 0
+        self.applied: Applied | None = None
+
+    def __call__(self, applied: Applied, left: int) -> None:
+        if self._advance is None:
+            self._total = self._left = left
+            print_message(f"{counted_keys(left)} do not fit one write, so this is not atomic")
+            self._advance = self._stack.enter_context(progress("writing", left))
+        self._advance(self._left - left)
+        if (
+            left
+            and not sys.stderr.isatty()
+            and left * 10 // self._total != self._left * 10 // self._total
+        ):
+            print_message(f"{self._total - left} of {self._total} keys done")
+        self.applied, self._left = applied, left
+
+
+def apply_plan(cluster: Cluster, plan: Plan, prefix: str, choice: Choice) -> Applied:
+    """Apply a plan, or exit with 1 at a conflict. After a partial failure, report how to go on."""
+    on_conflict = choice.on_conflict
+    stack = ExitStack()
+    report = _Progress(stack)
+    try:
+        with stack:
+            return cluster.call(lambda kv: kv.apply(plan, on_conflict=on_conflict, progress=report))
+    except BaseException as error:
+        so_far = report.applied
+        is_partial = so_far is not None and _written(so_far) > 0
+        if so_far is not None and is_partial:
+            print_message(f"stopped early: {_effect(so_far, 'wrote')}; the same command resumes")
+            print_undo_hint(so_far, prefix)
+        if not isinstance(error, Conflict):
+            raise
+        _print_some(
+            [f"conflict: {key} was changed again" for key in error.keys], "{} more conflicts"
+        )
+        fail(
+            f"nothing {'more ' * is_partial}was written; pass --on-conflict skip to keep the later "
+            "changes, or --on-conflict overwrite to discard them"
+        )
+
+
+def _written(applied: Applied) -> int:
+    return applied.created + applied.changed + applied.deleted
+
+
+def _effect(applied: Applied, verb: str) -> str:
+    stored = counted_keys(applied.created + applied.changed)
+    done = f"{verb} {stored}, deleted {applied.deleted}" if _written(applied) else NOTHING_CHANGED
+    counts = ((applied.unchanged, "unchanged"), (len(applied.skipped), "skipped"))
+    return "; ".join([done, *(f"{count} {name}" for count, name in counts if count)])
+
+
+def print_undo_hint(applied: Applied, prefix: str) -> None:
+    """Print the command that reverts exactly the writes of a plan, or their range if there are many."""
+    if indexes := applied.indexes:
+        is_long = len(indexes) > _INDEXES_MAX
+        writes = f"{indexes[0]}..{indexes[-1]}" if is_long else ",".join(map(str, indexes))
+        print_message(f"to undo: kvnode kv undo {writes} {prefix and shlex.quote(prefix)}".rstrip())
+
+
+def restore(
+    cluster: Cluster, plan: Plan, prefix: str, choice: Choice, output: Output, *, dry_run: bool
+) -> None:
+    """Apply or print the plan of an undo or a rollback. Exit with 3 if anything was left out."""
+    if dry_run:
+        plan = plan if choice is Choice.fail else plan.resolved(choice.on_conflict)
+        print_changes(plan, output)
+        print_omissions(plan, "would skip")
+        deleted = sum(change.new is None for change in plan.changes)
+        stored = counted_keys(len(plan.changes) - deleted)
+        print_message(f"would restore {stored}, delete {deleted}; {plan.unchanged} unchanged")
+        if plan.conflicts:
+            changed = counted_keys(len(plan.conflicts))
+            fail(f"changed again, and marked with !: {changed}; choose with --on-conflict")
+        return
+    applied = apply_plan(cluster, plan, prefix, choice)
+    print_omissions(applied)
+    if output is Output.json:
+        facts = {
+            name: getattr(applied, name) for name in ("created", "changed", "deleted", "unchanged")
+        }
+        emit_json({"success": True, **facts, "indexes": applied.indexes, **omissions(applied)})
+    else:
+        print_message(_effect(applied, "restored"))
+        print_undo_hint(applied, prefix)
+    exit_if_incomplete(applied)
+
+
+def exit_if_incomplete(applied: Applied) -> None:
+    """Exit with 3 if anything was left out, except for conflicts, which the user has chosen to skip."""
+    if applied.gaps or any(reason != CHANGED_AGAIN for reason in applied.skipped.values()):
+        raise typer.Exit(INCOMPLETE)

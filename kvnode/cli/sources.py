@@ -1,0 +1,136 @@
+"""Reads the sources of ``kv diff`` and ``kv import --from``: prefixes, files, archives and other clusters."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import datetime
+from typing import Annotated, Any, Final, NamedTuple
+
+import typer
+
+from kvnode.cli.connection import Cluster
+from kvnode.cli.file_items import read_items
+from kvnode.cli.inputs import argument_text, path
+from kvnode.cli.moments import call_on_history, parse_moment
+from kvnode.cli.output import fail
+from kvnode.client import ClientTls, Source
+from kvnode.errors import BadArchive
+from kvnode.formats import Item
+from kvnode.formats.options import ReadOptions
+
+_GZIP: Final = b"\x1f\x8b"
+_PANEL: Final = "Other cluster"
+
+OtherTokenFile = Annotated[
+    str,
+    typer.Option(
+        "--other-token-file",
+        metavar="FILE",
+        rich_help_panel=_PANEL,
+        help="File with the ACL token for the other cluster. Default: $KVNODE_OTHER_TOKEN, or none.",
+    ),
+]
+
+
+def _other_file(name: str, content: str) -> Any:
+    return typer.Option(
+        name, metavar="FILE", rich_help_panel=_PANEL, help=f"{content} for the other cluster."
+    )
+
+
+OtherCaFile = Annotated[str, _other_file("--other-ca-file", "CA certificate")]
+OtherClientCert = Annotated[str, _other_file("--other-client-cert", "Client certificate")]
+OtherClientKey = Annotated[str, _other_file("--other-client-key", "Private key")]
+
+
+class OtherCredentials(NamedTuple):
+    """The files that the ``--other-…`` options name."""
+
+    token_file: str = ""
+    ca_file: str = ""
+    client_cert: str = ""
+    client_key: str = ""
+
+    def cluster(self, address: str, timeout_s: float) -> Cluster:
+        """Return a connection that uses none of our own cluster's options and variables."""
+        ca, cert, key = (os.path.expanduser(name) for name in self[1:])
+        token = os.environ.get("KVNODE_OTHER_TOKEN", "")
+        return Cluster(
+            addresses=[address],
+            timeout_s=timeout_s,
+            tls=ClientTls(ca_file=ca, cert_file=cert, key_file=key),
+            token=argument_text(f"@{self.token_file}") if self.token_file else token,
+        )
+
+
+class Location(NamedTuple):
+    """A source as it is written: ``[ORIGIN#]PREFIX[@WHEN]``, where a lone ``ORIGIN`` means all its keys."""
+
+    origin: str
+    """``@FILE`` or a URL, or empty for our own cluster."""
+    prefix: str
+    as_of: int | datetime | None
+
+    @classmethod
+    def parse(cls, text: str) -> Location:
+        """Split an argument. A prefix always means a folder."""
+        origin, as_of = "", None
+        if text.startswith(("@", "http://", "https://", "s3://")):
+            origin, _, text = text.rpartition("#") if "#" in text else (text, "", "")
+        prefix, at, when = text.rpartition("@")
+        # A prefix may contain @, as in npm/@scope/, but then it ends in a slash.
+        if at and not when.endswith("/"):
+            try:
+                text, as_of = prefix, parse_moment(when)
+            except ValueError as error:
+                fail(f"{error}; if it is part of the prefix, end it with a slash", code=2)
+        return cls(origin, f"{text.strip('/')}/".lstrip("/"), as_of)
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether it is in another cluster."""
+        return self.origin.startswith("http")
+
+
+def read_location(cluster: Cluster, location: Location, other: OtherCredentials) -> Source:
+    """Read a source, or exit."""
+    origin, prefix, as_of = location
+    if location.is_cluster:
+        cluster = other.cluster(origin, cluster.timeout_s)
+    if location.is_cluster or not origin:
+        return call_on_history(cluster, lambda kv: kv.source(prefix, as_of=as_of))
+    if as_of is not None:
+        fail(f"{origin} has no history; remove the @ and the time after the prefix", code=2)
+    if origin.startswith("s3://") or _is_archive(origin[1:]):
+        return read_archive(origin.removeprefix("@"), prefix)
+    given = "-" if origin == "@-" else origin
+    return file_source(read_items(given, None, ReadOptions(environment=os.environ)), prefix)
+
+
+def file_source(items: Sequence[Item], prefix: str = "") -> Source:
+    """Return the items of a file that are under a prefix."""
+    return Source.of(
+        (key[len(prefix) :], value, flags) for key, value, flags in items if key.startswith(prefix)
+    )
+
+
+def _is_archive(name: str) -> bool:
+    with suppress(OSError):
+        if path(name).is_file():  # reading from a pipe would consume it
+            with path(name).open("rb") as file:
+                return file.read(2) == _GZIP
+    return False
+
+
+def read_archive(name: str, prefix: str) -> Source:
+    """Read a prefix out of a snapshot archive in a file, on stdin or in S3, or exit with 2."""
+    from kvnode.backup.archive.keys import read_source
+    from kvnode.cli.archive_input import open_archive
+
+    with open_archive(name) as archive:
+        try:
+            return read_source(archive, prefix)
+        except BadArchive as error:
+            fail(f"{name}: {error}", code=2)
