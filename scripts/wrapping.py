@@ -13,14 +13,20 @@ _UNBREAKABLE: Final = re.compile(r"`[^`]*`| (?=(?:[-+*=>#]+|\d+[.)])(?: |$))")
 
 
 def wrap(line: str) -> str:
-    """Wrap a paragraph or a list item. Code spans stay on one line."""
+    """Wrap a paragraph or a list item. A code span stays on one line if it fits."""
     text = line.lstrip(" ").removeprefix("- ")
     marker = line[: len(line) - len(text)]
     return textwrap.fill(
-        _UNBREAKABLE.sub(lambda found: found[0].replace(" ", _GLUE), text),
+        _UNBREAKABLE.sub(_glue, text),
         WIDTH,
         initial_indent=marker,
         subsequent_indent=" " * len(marker),
         break_long_words=False,
         break_on_hyphens=False,
     ).replace(_GLUE, " ")
+
+
+def _glue(found: re.Match[str]) -> str:
+    """Join the words of a match. One that is longer than a line can still break after a comma."""
+    glued = found[0].replace(" ", _GLUE)
+    return glued if len(glued) <= WIDTH else glued.replace("," + _GLUE, ", ")
