@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from kvnode.cli.effects import effect_of, new_pair, print_dry_run, read_pairs, with_effect
+from kvnode.cli.effects import effect_of, new_pair, plan_of, read_pairs, with_effect
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.lock_holders import with_holders
 from kvnode.cli.output import Output, finish, print_message
+from kvnode.cli.plans import print_dry_run
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.routes import kv_path, make_query
@@ -67,7 +68,7 @@ class Transfer(NamedTuple):
         existing = min(copies.keys() & targets.keys() - removed.keys(), default=None)
         if existing and not self.overwrite:
             raise BadRequest(f"this would fail: the key {existing} exists; --overwrite replaces it")
-        print_dry_run(sources | targets, removed | copies, output, show_values=show_values)
+        print_dry_run(plan_of(sources | targets, removed | copies), output, values=show_values)
         if len(copies) > COPY_KEYS_DEFAULT:
             print_message(
                 f"kvnode: warning: by default, the limit is {COPY_KEYS_DEFAULT} keys (copy_keys_max)"

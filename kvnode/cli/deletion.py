@@ -8,9 +8,10 @@ from contextlib import suppress
 from typing import Final
 
 from kvnode.cli.bulk import read_all
-from kvnode.cli.effects import route_below, values_document, values_text
+from kvnode.cli.effects import plan_of, route_below
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
+from kvnode.cli.plans import print_changes
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object
 from kvnode.client.routes import kv_path
@@ -89,18 +90,18 @@ async def preview_deletion(
 ) -> None:
     """Print the keys that a deletion would remove."""
     keys = await matching_keys(kv, key, recurse=recurse)
-    pairs = {}
-    if show_values and keys:
-        is_single = not recurse and _addressable(key) == key
-        found = (
-            [await kv.get(key)] if is_single else await read_all(kv, _addressable(key), "default")
-        )
-        wanted = set(keys)
-        pairs = {pair.key: (pair, None) for pair in found if pair and pair.key in wanted}
+    if show_values:
+        readable = _addressable(key)
+        is_single = not recurse and readable == key
+        found = [await kv.get(key)] if is_single else await read_all(kv, readable, "default")
+        before = {pair.key: pair for pair in found if pair}
+        print_changes(plan_of(before, dict.fromkeys(keys)), output)
+    elif output is Output.json:
+        emit_json({"remove": keys})
+    else:
+        emit_lines(keys)
     if output is Output.json:
-        emit_json({"remove": keys} | ({"values": values_document(pairs)} if show_values else {}))
         return
-    emit_lines(name + (values_text(*pairs[name]) if name in pairs else "") for name in keys)
     print_message(f"would delete {counted_keys(len(keys))}")
     if recurse and keys and (warning := await undo_warning(kv, key, len(keys))):
         print_message(warning)

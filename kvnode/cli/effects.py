@@ -1,4 +1,4 @@
-"""Finds out what a write changed, or would change, and prints dry runs."""
+"""Finds out what a write changed, or would change."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Annotated, NamedTuple
 
 import typer
 
-from kvnode.cli.formatting import NOTHING_CHANGED, document
-from kvnode.cli.output import Output, emit_json, emit_lines, fail, preview_value, print_message
+from kvnode.cli.formatting import NOTHING_CHANGED
+from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.differences import Difference, Plan, is_same
 from kvnode.client.origin import number_in
 from kvnode.client.results import parse_object, parse_pairs
 from kvnode.client.routes import Reply, kv_path, make_query
@@ -85,46 +86,8 @@ async def read_pairs(
     return {pair.key: pair for pair in parse_pairs(reply.items)}
 
 
-def print_dry_run(
-    before: Mapping[str, KVPair],
-    after: Mapping[str, KVPair | None],
-    output: Output,
-    *,
-    show_values: bool,
-) -> None:
-    """Print the changes that would give keys the states ``after``, in which None means deleted."""
-    changes = {
-        key: (before.get(key), new)
-        for key, new in sorted(after.items())
-        if _content(before.get(key)) != _content(new)
-    }
-    signs = {key: "-" if not new else "~" if old else "+" for key, (old, new) in changes.items()}
-    added, changed, removed = ([key for key in signs if signs[key] == sign] for sign in "+~-")
-    same = len(after) - len(changes)
-    if output is Output.json:
-        shown = {"add": added, "change": changed, "remove": removed, "same": same}
-        emit_json(shown | ({"values": values_document(changes)} if show_values else {}))
-        return
-    emit_lines(
-        f"{signs[key]} {key}{values_text(*pairs) if show_values else ''}"
-        for key, pairs in changes.items()
-    )
-    print_message(
-        f"would add {len(added)} keys, change {len(changed)}, remove {len(removed)}; {same} unchanged"
-    )
-
-
-def values_text(old: KVPair | None, new: KVPair | None) -> str:
-    """Return the text that follows a key in a dry run with ``--show-values``."""
-    return " = " + " -> ".join(preview_value(pair.value) for pair in (old, new) if pair)
-
-
-def values_document(changes: Mapping[str, tuple[KVPair | None, KVPair | None]]) -> object:
-    """Return the old and the new state of each key, for JSON."""
-    return {
-        key: {"old": document(old), "new": document(new)} for key, (old, new) in changes.items()
-    }
-
-
-def _content(pair: KVPair | None) -> tuple[bytes, int, str] | None:
-    return None if pair is None else (pair.value, pair.flags, pair.ttl)
+def plan_of(before: Mapping[str, KVPair], after: Mapping[str, KVPair | None]) -> Plan:
+    """Return the changes that would give keys the states ``after``, in which None means deleted."""
+    states = [Difference(key, before.get(key), after[key]) for key in sorted(after)]
+    changes = tuple(each for each in states if not is_same(each.old, each.new))
+    return Plan(changes=changes, unchanged=len(states) - len(changes))

@@ -14,8 +14,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.connection import Cluster
-from kvnode.cli.effects import values_document
-from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys
+from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
 from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
 from kvnode.cli.streams import one_line
 from kvnode.client import Applied, KVPair, Plan
@@ -106,8 +105,23 @@ def print_changes(plan: Plan, output: Output, *, values: bool = True) -> None:
     }
     result["same"] = plan.unchanged
     if values:
-        result["values"] = values_document({key: (old, new) for key, old, new in changes})
+        result["values"] = {
+            key: {"old": document(old), "new": document(new)} for key, old, new in changes
+        }
     emit_json(result | omissions(plan))
+
+
+def print_dry_run(plan: Plan, output: Output, *, values: bool) -> None:
+    """Print the changes of a plan, and on stderr their numbers."""
+    print_changes(plan, output, values=values)
+    print_omissions(plan, "would skip")
+    if output is Output.text:
+        added = sum(change.old is None for change in plan.changes)
+        removed = sum(change.new is None for change in plan.changes)
+        print_message(
+            f"would add {added} keys, change {len(plan.changes) - added - removed}, "
+            f"remove {removed}; {plan.unchanged} unchanged"
+        )
 
 
 def omissions(outcome: Plan | Applied) -> dict[str, Any]:

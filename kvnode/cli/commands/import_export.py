@@ -27,7 +27,7 @@ from kvnode.cli.plans import (
     apply_plan,
     exit_if_incomplete,
     omissions,
-    print_changes,
+    print_dry_run,
     print_omissions,
     print_undo_hint,
 )
@@ -246,7 +246,7 @@ def import_(
         _check(list(keys.pairs), prefix, prune=prune)
         plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune))
         if dry_run:
-            _show(plan, output, values=True)
+            print_dry_run(plan, output, values=True)
         else:
             exit_if_incomplete(_apply(cluster, plan, prefix, output))
         return
@@ -281,7 +281,7 @@ def store(
     if prune:
         plan = cluster.call(lambda kv: kv.plan(file_source(items), prefix, prune=True))
         if dry_run:
-            _show(plan, output, values=values)
+            print_dry_run(plan, output, values=values)
         else:
             _apply(cluster, plan, prefix, output)
         return
@@ -290,7 +290,7 @@ def store(
         below = _common_prefix([item.key for item in items])
         pairs = cluster.call(lambda kv: read_all(kv, below, "default"))
         present = Source(prefix="", pairs={pair.key: pair for pair in pairs})
-        _show(compare(present, file_source(items), prune=False), output, values=values)
+        print_dry_run(compare(present, file_source(items), prune=False), output, values=values)
     else:
         effect = cluster.call(lambda kv: write_all(kv, items))
         finish(output, with_effect(f"imported {len(items)} keys", effect), written=len(items))
@@ -329,18 +329,6 @@ def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied
     if output is Output.text:
         print_undo_hint(applied, prefix)
     return applied
-
-
-def _show(plan: Plan, output: Output, *, values: bool) -> None:
-    print_changes(plan, output, values=values)
-    print_omissions(plan, "would skip")
-    if output is Output.text:
-        added = sum(change.old is None for change in plan.changes)
-        removed = sum(change.new is None for change in plan.changes)
-        print_message(
-            f"would add {added} keys, change {len(plan.changes) - added - removed}, "
-            f"remove {removed}; {plan.unchanged} unchanged"
-        )
 
 
 def _common_prefix(keys: Sequence[str]) -> str:

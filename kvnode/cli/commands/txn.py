@@ -17,7 +17,7 @@ from kvnode.cli.effects import (
     ShowValues,
     effect_of,
     new_pair,
-    print_dry_run,
+    plan_of,
     read_pairs,
     require_dry_run,
     with_effect,
@@ -34,6 +34,7 @@ from kvnode.cli.output import (
     preview_value,
     print_message,
 )
+from kvnode.cli.plans import print_dry_run
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
@@ -104,7 +105,7 @@ def txn(
         fail(str(error), code=2)
     if dry_run:
         before, after = cluster.call(lambda kv: _predict(kv, operations))
-        print_dry_run(before, after, output, show_values=show_values)
+        print_dry_run(plan_of(before, after), output, values=show_values)
     else:
         cluster.call(lambda kv: _commit(kv, operations, output))
 
