@@ -14,7 +14,18 @@ from kvnode.replica.lifecycle import Event
 from kvnode.replica.methods import METHODS
 from tests.support.cluster import Cluster, Completion
 
-FOR_ANY_NODE = {"pod", "standing", "report", "who", "pledge", "join", "invite", "digest", "lead"}
+FOR_ANY_NODE = {
+    "pod",
+    "standing",
+    "report",
+    "who",
+    "pledge",
+    "join",
+    "invite",
+    "digest",
+    "lead",
+    "namesake",
+}
 
 
 @pytest.fixture
