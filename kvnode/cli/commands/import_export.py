@@ -323,11 +323,9 @@ def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied
         written=written,
         removed=applied.deleted,
         same=applied.unchanged,
-        indexes=applied.indexes,
         **omissions(applied),
     )
-    if output is Output.text:
-        print_undo_hint(applied, prefix)
+    print_undo_hint(applied, prefix)
     return applied
 
 

@@ -174,6 +174,31 @@ def test_other_cluster_gets_only_its_own_token_and_hidden_keys_are_not_pruned(
     admin("kv delete --recurse far/")
 
 
+def test_rollback_with_a_limited_token_leaves_hidden_keys_and_says_so(
+    admin: Admin, node_with_acls: str
+) -> None:
+    rules = 'key_prefix "part/" { policy = "write" } key "part/hidden" { policy = "deny" }'
+    with SyncKvnodeClient(node_with_acls, token=MANAGEMENT) as kv:
+        policy = kv.acl_create("policy", {"Name": "part", "Rules": rules})
+        secret = kv.acl_create("token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
+        index = kv.log(limit=0).index
+        admin("kv import --prefix part/ open=1 hidden=1")
+        done = admin(f"kv rollback --recurse part/ {index}", 3, token=secret)
+        assert "incomplete under part/: ACLs" in done.stderr
+        assert kv.keys("part/") == ("part/hidden",)
+        kv.delete_tree("part/")
+
+
+def test_interrupted_command_reports_its_effect_and_how_to_go_on(run: Run) -> None:
+    """The first key needs a request of its own, and the quota then rejects the others."""
+    run("quota", "set", "few/", "--keys", "2")
+    done = run("kv", "import", "--prefix", "few/", "--prune", "a\udce9=1", "b=1", "c=1")
+    assert run("quota", "delete", "few/").exit_code == 0
+    assert done.exit_code == 2
+    assert "not atomic" in done.stderr
+    assert "stopped early: wrote 1 key, deleted 0; the same command resumes\nto undo" in done.stderr
+
+
 @pytest.fixture
 def berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     with monkeypatch.context() as patch:
