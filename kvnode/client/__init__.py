@@ -47,87 +47,50 @@ from typing import TYPE_CHECKING, Any
 import kvnode.errors  # noqa: F401  (in 0.1.0, importing this package also imported it)
 
 if TYPE_CHECKING:
-    from kvnode.client.acl import AclKind
-    from kvnode.client.applying import Applied
-    from kvnode.client.catalog_results import CatalogNode, HealthCheck, ServiceInstance, SessionInfo
-    from kvnode.client.client import KvnodeClient
-    from kvnode.client.differences import Difference, Plan, Source, compare
-    from kvnode.client.feed import ChangeFeed
-    from kvnode.client.handles import LiveConfigHandle, LockHandle, ServiceHandle, SessionHandle
-    from kvnode.client.holding import Lock, Session
-    from kvnode.client.live_config import LiveConfig
-    from kvnode.client.registration import Registration
-    from kvnode.client.results import (
-        Answer,
-        Change,
-        History,
-        KVPair,
-        Member,
-        Page,
-        RaftPeer,
-        RestoreReport,
-        Revision,
-        Skipped,
-    )
-    from kvnode.client.routes import Reply
-    from kvnode.client.search import KeyMatch, LineMatch
-    from kvnode.client.sync import SyncChangeFeed, SyncIterator, SyncKvnodeClient
-    from kvnode.client.sync_handles import (
-        SyncLiveConfigHandle,
-        SyncLockHandle,
-        SyncServiceHandle,
-        SyncSessionHandle,
-    )
-    from kvnode.client.tls import ClientTls
-    from kvnode.client.transactions import Transaction
-    from kvnode.client.write_log import Write, WriteLog
-
-__all__ = [
-    "AclKind",
-    "Answer",
-    "Applied",
-    "CatalogNode",
-    "Change",
-    "ChangeFeed",
-    "ClientTls",
-    "Difference",
-    "HealthCheck",
-    "History",
-    "KVPair",
-    "KeyMatch",
-    "KvnodeClient",
-    "LineMatch",
-    "LiveConfig",
-    "LiveConfigHandle",
-    "Lock",
-    "LockHandle",
-    "Member",
-    "Page",
-    "Plan",
-    "RaftPeer",
-    "Registration",
-    "Reply",
-    "RestoreReport",
-    "Revision",
-    "ServiceHandle",
-    "ServiceInstance",
-    "Session",
-    "SessionHandle",
-    "SessionInfo",
-    "Skipped",
-    "Source",
-    "SyncChangeFeed",
-    "SyncIterator",
-    "SyncKvnodeClient",
-    "SyncLiveConfigHandle",
-    "SyncLockHandle",
-    "SyncServiceHandle",
-    "SyncSessionHandle",
-    "Transaction",
-    "Write",
-    "WriteLog",
-    "compare",
-]
+    from kvnode.client.acl import AclKind as AclKind
+    from kvnode.client.applying import Applied as Applied
+    from kvnode.client.catalog_results import CatalogNode as CatalogNode
+    from kvnode.client.catalog_results import HealthCheck as HealthCheck
+    from kvnode.client.catalog_results import ServiceInstance as ServiceInstance
+    from kvnode.client.catalog_results import SessionInfo as SessionInfo
+    from kvnode.client.client import KvnodeClient as KvnodeClient
+    from kvnode.client.differences import Difference as Difference
+    from kvnode.client.differences import Plan as Plan
+    from kvnode.client.differences import Source as Source
+    from kvnode.client.differences import compare as compare
+    from kvnode.client.feed import ChangeFeed as ChangeFeed
+    from kvnode.client.handles import LiveConfigHandle as LiveConfigHandle
+    from kvnode.client.handles import LockHandle as LockHandle
+    from kvnode.client.handles import ServiceHandle as ServiceHandle
+    from kvnode.client.handles import SessionHandle as SessionHandle
+    from kvnode.client.holding import Lock as Lock
+    from kvnode.client.holding import Session as Session
+    from kvnode.client.live_config import LiveConfig as LiveConfig
+    from kvnode.client.registration import Registration as Registration
+    from kvnode.client.results import Answer as Answer
+    from kvnode.client.results import Change as Change
+    from kvnode.client.results import History as History
+    from kvnode.client.results import KVPair as KVPair
+    from kvnode.client.results import Member as Member
+    from kvnode.client.results import Page as Page
+    from kvnode.client.results import RaftPeer as RaftPeer
+    from kvnode.client.results import RestoreReport as RestoreReport
+    from kvnode.client.results import Revision as Revision
+    from kvnode.client.results import Skipped as Skipped
+    from kvnode.client.routes import Reply as Reply
+    from kvnode.client.search import KeyMatch as KeyMatch
+    from kvnode.client.search import LineMatch as LineMatch
+    from kvnode.client.sync import SyncChangeFeed as SyncChangeFeed
+    from kvnode.client.sync import SyncIterator as SyncIterator
+    from kvnode.client.sync import SyncKvnodeClient as SyncKvnodeClient
+    from kvnode.client.sync_handles import SyncLiveConfigHandle as SyncLiveConfigHandle
+    from kvnode.client.sync_handles import SyncLockHandle as SyncLockHandle
+    from kvnode.client.sync_handles import SyncServiceHandle as SyncServiceHandle
+    from kvnode.client.sync_handles import SyncSessionHandle as SyncSessionHandle
+    from kvnode.client.tls import ClientTls as ClientTls
+    from kvnode.client.transactions import Transaction as Transaction
+    from kvnode.client.write_log import Write as Write
+    from kvnode.client.write_log import WriteLog as WriteLog
 
 _MODULES = {
     "acl": "AclKind",
@@ -140,6 +103,7 @@ _MODULES = {
     "holding": "Lock Session",
     "live_config": "LiveConfig",
     "registration": "Registration",
+    "results": "Answer Change History KVPair Member Page RaftPeer RestoreReport Revision Skipped",
     "routes": "Reply",
     "search": "KeyMatch LineMatch",
     "sync": "SyncChangeFeed SyncIterator SyncKvnodeClient",
@@ -148,22 +112,21 @@ _MODULES = {
     "transactions": "Transaction",
     "write_log": "Write WriteLog",
 }
-"""The public names of each module but ``results``. Modules are imported on first use."""
+"""The public names of each module. Modules are imported on first use."""
+_MODULE_OF = {name: module for module, names in _MODULES.items() for name in names.split()}
 
 _SUBMODULES = {"client", "events", "failures", "feed", "locks", "results", "snapshots", "tls"}
 """Submodules that ``import kvnode.client`` made available in 0.1.0, and still must."""
 
 if not TYPE_CHECKING:  # a type checker would otherwise accept any attribute
+    __all__ = sorted(_MODULE_OF)
 
     def __getattr__(name: str) -> Any:
         if name in _SUBMODULES:
             return import_module(f"{__name__}.{name}")
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        module = next(
-            (each for each, names in _MODULES.items() if name in names.split()), "results"
-        )
-        found = globals()[name] = getattr(import_module(f"{__name__}.{module}"), name)
+        found = globals()[name] = getattr(import_module(f"{__name__}.{_MODULE_OF[name]}"), name)
         return found
 
     def __dir__() -> list[str]:
