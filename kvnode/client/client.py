@@ -7,10 +7,10 @@ import math
 import os
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
-from typing import IO, Any, Self
+from typing import Any, Self
 from urllib.parse import parse_qsl, quote
 
-from kvnode.client import results, snapshots
+from kvnode.client import results
 from kvnode.client.acl import Acl
 from kvnode.client.callbacks import CallbackThread
 from kvnode.client.catalog import Catalog
@@ -30,7 +30,7 @@ from kvnode.client.holding import (
 from kvnode.client.keys import Keys
 from kvnode.client.live_config import Follower, LiveConfig
 from kvnode.client.requester import Requester
-from kvnode.client.results import KVPair, Member, RaftPeer, RestoreReport
+from kvnode.client.results import KVPair, Member, RaftPeer
 from kvnode.client.routes import (
     DEFAULT_WAIT_S,
     Consistency,
@@ -41,6 +41,7 @@ from kvnode.client.routes import (
     path_segment,
     raw_value,
 )
+from kvnode.client.snapshots import Snapshots
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
 from kvnode.client.undo import Undo
@@ -50,7 +51,7 @@ from kvnode.text.decoding import parse_duration_s
 __all__ = ["Consistency", "KvnodeClient"]
 
 
-class KvnodeClient(Keys, Undo, Catalog, Acl):
+class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
     """An asynchronous client for one cluster. Use it as an async context manager, or call ``close``.
 
     Every duration is a number of seconds, a ``timedelta``, or a string such as ``10s``.
@@ -388,69 +389,6 @@ class KvnodeClient(Keys, Undo, Catalog, Acl):
             **{"readmit-after": milliseconds(readmit_s or None, "readmit_s")},
         )
         await self.requester.request("DELETE", "/v1/operator/raft/peer", query)
-
-    # -- snapshots ------------------------------------------------------------------------------------
-
-    async def save_snapshot(
-        self,
-        sink: Callable[[bytes], None],
-        *,
-        stale: bool = False,
-        unconfirmed: bool = False,
-        timeout_s: Duration = 600.0,
-    ) -> int:
-        """Download the cluster's state as a Consul snapshot archive, and return its index.
-
-        Args:
-            sink: Called with each chunk, in order. After an error, discard the chunks that it received.
-            stale: Save the state of the contacted node, even without a leader.
-            unconfirmed: Do not count the download as a successful backup. Call ``confirm_snapshot`` once
-                the archive is stored.
-            timeout_s: The time limit of the whole download.
-        """
-        query = make_query(stale=stale, unconfirmed=unconfirmed)
-        limit_s = limit_seconds("timeout_s", timeout_s)
-        return await snapshots.save(await self.requester.open(), query, sink, limit_s)
-
-    async def confirm_snapshot(self) -> None:
-        """Report that an archive was stored, which sets ``kvnode_backup_last_success_timestamp_seconds``.
-
-        Raises:
-            BadRequest: The server is Consul, or kvnode before 0.3.0, which do not have this metric.
-        """
-        await self.requester.request("PUT", "/v1/snapshot/confirm", safe=True)
-
-    async def restore_snapshot(
-        self,
-        archive: IO[bytes],
-        size: int,
-        *,
-        progress: Callable[[int], None] = lambda _size: None,
-        once: str | None = None,
-        timeout_s: Duration = 600.0,
-        replace_acls: bool = False,
-        bump_index: int = 0,
-        on_report: Callable[[RestoreReport], None] | None = None,
-    ) -> int:
-        """Replace keys, sessions, catalog and prepared queries with an archive's; return the new index.
-
-        Args:
-            archive: A seekable file; it is read from its beginning.
-            size: The size of the archive in bytes.
-            progress: Called with the size of each block that was sent.
-            once: Restore only if the cluster has no keys. The key ``kvnode/restored`` gets this value.
-            timeout_s: The time limit of the whole restore.
-            replace_acls: Also replace the ACLs. By default a cluster that has ACLs keeps them.
-            bump_index: Continue this far above the archive's index, to cover the indexes and fencing tokens
-                that were issued after it was saved.
-            on_report: Called with the server's report. By default skipped records are logged as warnings.
-        """
-        options = {"acls": "replace" if replace_acls else None, "bump-index": bump_index or None}
-        query = make_query(report=True, **options, once=once)
-        limit_s, transport = limit_seconds("timeout_s", timeout_s), await self.requester.open()
-        return await snapshots.restore(
-            transport, query, archive, size, progress, on_report, limit_s
-        )
 
 
 def _wait_s(query: Mapping[str, str]) -> float:

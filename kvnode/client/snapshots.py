@@ -1,63 +1,132 @@
-"""Streams snapshot archives to and from the cluster, without holding them in memory."""
+"""The snapshot methods of ``KvnodeClient``, which stream archives without holding them in memory."""
 
 from __future__ import annotations
 
 import json
 import math
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import IO, Any, Final
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import IO
 
 from kvnode.client import runtime
+from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.failures import error_from_response
 from kvnode.client.origin import is_success, number_in
+from kvnode.client.requester import Requester
 from kvnode.client.results import RestoreReport, Skipped
-from kvnode.client.routes import Outgoing, Query, route_url
-from kvnode.client.transport import PIECE_BYTES, Stream, Transport
-from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
-
-PATH: Final = "/v1/snapshot"
+from kvnode.client.routes import Outgoing, Query, make_query, route_url
+from kvnode.client.transport import PIECE_BYTES, Stream
+from kvnode.errors import PeerUnreachable, RemoteProtocolError
 
 
-async def save(
-    connections: Transport, query: Query, sink: Callable[[bytes], None], timeout_s: float
-) -> int:
-    """Download an archive, and return its index. See ``KvnodeClient.save_snapshot``."""
+class Snapshots:
+    """The base class of ``KvnodeClient`` with its methods for snapshots."""
 
-    async def receive(response: Stream) -> int:
-        while piece := await response.read():
-            sink(piece)
+    requester: Requester
+
+    async def save_snapshot(
+        self,
+        sink: Callable[[bytes], None],
+        *,
+        stale: bool = False,
+        unconfirmed: bool = False,
+        timeout_s: Duration = 600.0,
+    ) -> int:
+        """Download the cluster's state as a Consul snapshot archive, and return its index.
+
+        Args:
+            sink: Called with each chunk, in order. After an error, discard the chunks that it received.
+            stale: Save the state of the contacted node, even without a leader.
+            unconfirmed: Do not count the download as a successful backup. Call ``confirm_snapshot`` once
+                the archive is stored.
+            timeout_s: The time limit of the whole download.
+        """
+        query = make_query(stale=stale, unconfirmed=unconfirmed)
+        async with self._stream_snapshot("GET", query, timeout_s) as response:
+            while piece := await response.read():
+                sink(piece)
         return number_in(response.headers, "X-Consul-Index")
 
-    return await _send_to_any(connections, "GET", query, lambda: None, receive, timeout_s)
+    async def confirm_snapshot(self) -> None:
+        """Report that an archive was stored, which sets ``kvnode_backup_last_success_timestamp_seconds``.
 
+        Raises:
+            BadRequest: The server is Consul, or kvnode before 0.3.0, which do not have this metric.
+        """
+        await self.requester.request("PUT", "/v1/snapshot/confirm", safe=True)
 
-async def restore(
-    connections: Transport,
-    query: Query,
-    archive: IO[bytes],
-    size: int,
-    progress: Callable[[int], None],
-    on_report: Callable[[RestoreReport], None] | None,
-    timeout_s: float,
-) -> int:
-    """Upload an archive, and return the index of the restore. See ``KvnodeClient.restore_snapshot``."""
-    options = tuple(name for name, _ in query if name in ("acls", "bump-index"))
+    async def restore_snapshot(
+        self,
+        archive: IO[bytes],
+        size: int,
+        *,
+        progress: Callable[[int], None] = lambda _size: None,
+        once: str | None = None,
+        timeout_s: Duration = 600.0,
+        replace_acls: bool = False,
+        bump_index: int = 0,
+        on_report: Callable[[RestoreReport], None] | None = None,
+    ) -> int:
+        """Replace keys, sessions, catalog and prepared queries with an archive's; return the new index.
 
-    async def pieces() -> AsyncGenerator[bytes, None]:
-        archive.seek(0)
-        while data := await runtime.read_file(lambda: archive.read(PIECE_BYTES)):
-            yield data
-            progress(len(data))
+        Args:
+            archive: A seekable file; it is read from its beginning.
+            size: The size of the archive in bytes.
+            progress: Called with the size of each block that was sent.
+            once: Restore only if the cluster has no keys. The key ``kvnode/restored`` gets this value.
+            timeout_s: The time limit of the whole restore.
+            replace_acls: Also replace the ACLs. By default a cluster that has ACLs keeps them.
+            bump_index: Continue this far above the archive's index, to cover the indexes and fencing tokens
+                that were issued after it was saved.
+            on_report: Called with the server's report. By default skipped records are logged as warnings.
+        """
 
-    async def receive(response: Stream) -> int:
-        body = await response.read_all()
+        async def pieces() -> AsyncGenerator[bytes, None]:
+            archive.seek(0)
+            while data := await runtime.read_file(lambda: archive.read(PIECE_BYTES)):
+                yield data
+                progress(len(data))
+
+        options = {"acls": "replace" if replace_acls else None, "bump-index": bump_index or None}
+        query = make_query(report=True, **options, once=once)
+        async with self._stream_snapshot("PUT", query, timeout_s, pieces, size) as response:
+            body = await response.read_all()
         index = number_in(response.headers, "X-Kvnode-Index")
-        report = _read_report(body) if body else _without_report(index, options)
+        given = tuple(name for name, value in options.items() if value)
+        report = _read_report(body) if body else _without_report(index, given)
         (on_report or _warn_if_incomplete)(report)
         return index
 
-    length = {"Content-Length": str(size)}
-    return await _send_to_any(connections, "PUT", query, pieces, receive, timeout_s, length)
+    @asynccontextmanager
+    async def _stream_snapshot(
+        self,
+        method: str,
+        query: Query,
+        timeout_s: Duration,
+        upload: Callable[[], AsyncIterable[bytes] | None] = lambda: None,
+        size: int | None = None,
+    ) -> AsyncIterator[Stream]:
+        """Send the request once, to the first node that accepts a connection."""
+        limit_s = limit_seconds("timeout_s", timeout_s) or math.inf
+        headers = {} if size is None else {"Content-Length": str(size)}
+        transport = await self.requester.open()
+        failure = PeerUnreachable("no address given", took_effect="no")
+        for base in transport.bases:
+            url = route_url(base, "/v1/snapshot", query)
+            request, is_sent = Outgoing(method, url, None, headers), False
+            try:
+                async with transport.stream(request, limit_s, upload=upload()) as response:
+                    is_sent = True
+                    if not is_success(response.status, response.headers):
+                        body = await response.read_all()
+                        raise error_from_response(url, response.status, response.headers, body)
+                    yield response
+                    return
+            except PeerUnreachable as error:
+                if is_sent or error.took_effect != "no":
+                    raise
+                failure = error
+        raise failure
 
 
 def _read_report(body: bytes) -> RestoreReport:
@@ -87,33 +156,3 @@ def _without_report(index: int, options: tuple[str, ...]) -> RestoreReport:
 def _warn_if_incomplete(report: RestoreReport) -> None:
     for skipped in report.skipped:
         runtime.LOG.warning("the restore %s", skipped)
-
-
-async def _send_to_any(
-    connections: Transport,
-    method: str,
-    query: Query,
-    body: Callable[[], Any],
-    receive: Callable[[Stream], Awaitable[int]],
-    timeout_s: float,
-    headers: dict[str, str] | None = None,
-) -> int:
-    """Send the request once, to the first node that accepts a connection."""
-    failure: KvnodeError = PeerUnreachable("no address given", took_effect="no")
-    for base in connections.bases:
-        request = Outgoing(method, route_url(base, PATH, query), None, headers or {})
-        is_sent = False
-        try:
-            async with connections.stream(
-                request, timeout_s or math.inf, upload=body()
-            ) as response:
-                is_sent = True
-                if not is_success(response.status, response.headers):
-                    text = await response.read_all()
-                    raise error_from_response(request.url, response.status, response.headers, text)
-                return await receive(response)
-        except PeerUnreachable as error:
-            if is_sent or error.took_effect != "no":
-                raise
-            failure = error
-    raise failure
