@@ -48,8 +48,7 @@ class LiveConfig(Mapping[str, str]):
     """
 
     def __init__(self, requester: Requester, prefix: str) -> None:
-        """Create an empty mapping. Only ``KvnodeClient.live_config`` calls this."""
-        self._requester = requester
+        """Create an empty mapping. Only ``KvnodeClient.live_config`` calls this. ``requester`` is unused."""
         self._prefix = prefix.rstrip("/") + "/" if prefix else ""
         self._state: State | None = None
         """The values and their flags. Replaced as a whole and never modified, so readers need no lock."""

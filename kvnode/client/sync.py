@@ -11,15 +11,7 @@ import threading
 import weakref
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from typing import (
-    Any,
-    Concatenate,
-    Generic,
-    ParamSpec,
-    Protocol,
-    Self,
-    TypeVar,
-)
+from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
 from kvnode.client import background, runtime
 from kvnode.client.background import Cleanups, Work
@@ -64,6 +56,18 @@ def _blocking(
     @wraps(method)
     def call(self: SyncKvnodeClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._calls().run(method(self._client, *args, **kwargs))
+
+    return call
+
+
+def _with_handle(
+    method: Callable[Concatenate[Any, P], object], convert: Callable[..., T]
+) -> Callable[Concatenate[SyncKvnodeClient, P], T]:
+    """Return a method that converts the handle of an asynchronous one to its blocking variant."""
+
+    @wraps(method)
+    def call(self: SyncKvnodeClient, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return convert(method(self._client, *args, **kwargs), self._run)
 
     return call
 
@@ -323,38 +327,11 @@ class SyncKvnodeClient:
     confirm_snapshot = _blocking(KvnodeClient.confirm_snapshot)
     restore_snapshot = _blocking(KvnodeClient.restore_snapshot)
 
-    @_same_signature(KvnodeClient.lock)
-    def lock(self, *args: Any, **kwargs: Any) -> SyncLockHandle:  # noqa: D102
-        handle = self._client.lock(*args, **kwargs)
-        return SyncLockHandle(handle._cleanups, handle._begin)._run_with(self._run)
-
-    @_same_signature(KvnodeClient.election)
-    def election(self, *args: Any, **kwargs: Any) -> SyncLockHandle:  # noqa: D102
-        handle = self._client.election(*args, **kwargs)
-        return SyncLockHandle(handle._cleanups, handle._begin)._run_with(self._run)
-
-    @_same_signature(KvnodeClient.session)
-    def session(self, *args: Any, **kwargs: Any) -> SyncSessionHandle:  # noqa: D102
-        handle = self._client.session(*args, **kwargs)
-        return SyncSessionHandle(handle._cleanups, handle._begin)._run_with(self._run)
-
-    @_same_signature(KvnodeClient.service)
-    def service(self, *args: Any, **kwargs: Any) -> SyncServiceHandle:  # noqa: D102
-        handle = self._client.service(*args, **kwargs)
-        return (
-            SyncServiceHandle(handle.service_id)
-            ._bind(handle._cleanups, handle._begin)
-            ._run_with(self._run)
-        )
-
-    @_same_signature(KvnodeClient.live_config)
-    def live_config(self, *args: Any, **kwargs: Any) -> SyncLiveConfigHandle:  # noqa: D102
-        handle = self._client.live_config(*args, **kwargs)
-        return (
-            SyncLiveConfigHandle(handle._requester, handle._prefix)
-            ._bind(handle._cleanups, handle._begin)
-            ._run_with(self._run)
-        )
+    lock = _with_handle(KvnodeClient.lock, SyncLockHandle._from)
+    election = _with_handle(KvnodeClient.election, SyncLockHandle._from)
+    session = _with_handle(KvnodeClient.session, SyncSessionHandle._from)
+    service = _with_handle(KvnodeClient.service, SyncServiceHandle._from)
+    live_config = _with_handle(KvnodeClient.live_config, SyncLiveConfigHandle._from)
 
     @_same_signature(KvnodeClient.changes)
     def changes(self, *args: Any, **kwargs: Any) -> SyncChangeFeed:  # noqa: D102

@@ -21,9 +21,14 @@ class _Run(Protocol):
 
 
 class _Blocking(ContextDecorator):
-    def _run_with(self, run: _Run) -> Self:
-        self._run = run
-        return self
+    _run: _Run
+
+    @classmethod
+    def _from(cls, handle: object, run: _Run) -> Self:
+        """Take over the attributes of an asynchronous handle that has not been started."""
+        blocking = cls.__new__(cls)
+        vars(blocking).update(vars(handle), _run=run)
+        return blocking
 
 
 class _SyncStartable(Startable, _Blocking):
