@@ -121,11 +121,10 @@ class Catalog:
             ("checks", service) if service else ("node", node) if node else ("state", status)
         )
         path = f"/v1/health/{route}/{path_segment(name, 'name')}"
+        body = await self._get(path, make_query(consistency))
         return tuple(
             check
-            for check in catalog_results.parse_checks(
-                await self._get(path, make_query(consistency))
-            )
+            for check in catalog_results.parse_checks(body)
             if status in ("any", check.status) and node.lower() in ("", check.node.lower())
         )
 
@@ -227,7 +226,7 @@ class Catalog:
         entry = {"Node": node, "ServiceID": service_id or "", "CheckID": check_id or ""}
         await self._put("/v1/catalog/deregister", entry)
 
-    async def _get(self, path: str, query: Query) -> bytes:
+    async def _get(self, path: str, query: Query = ()) -> bytes:
         return (await self.requester.request("GET", path, query, safe=True)).body
 
     async def _put(

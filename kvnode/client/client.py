@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, quote
 
 from kvnode.client import results
 from kvnode.client.acl import Acl
+from kvnode.client.background import Work
 from kvnode.client.callbacks import CallbackThread
 from kvnode.client.catalog import Catalog
 from kvnode.client.catalog_results import SessionInfo, parse_sessions
@@ -212,18 +213,12 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
             defaults: The values to start from in that case if there is no copy.
             follow_forks: Whether a forked child also updates the mapping and calls ``on_change``.
         """
-        return LiveConfigHandle(self.requester, prefix)._bind(
-            self._cleanups,
-            lambda handle: Follower(
-                handle,
-                self.requester,
-                self._callbacks,
-                on_change,
-                cache_dir,
-                defaults,
-                follow_forks,
-            ).begin(),
-        )
+
+        async def begin(config: LiveConfig) -> Work:
+            follower = Follower(self, config, on_change, cache_dir, defaults, follow_forks)
+            return await follower.begin()
+
+        return LiveConfigHandle(self.requester, prefix)._bind(self._cleanups, begin)
 
     # -- coordination ---------------------------------------------------------------------------------
 
@@ -355,21 +350,16 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
 
     async def leader(self) -> str:
         """Return the leader's peer address as ``host:port``, or an empty string if there is no leader."""
-        reply = await self.requester.request("GET", "/v1/status/leader", safe=True)
-        return results.parse_text(reply.body)
+        return results.parse_text(await self._get("/v1/status/leader"))
 
     async def members(self) -> tuple[Member, ...]:
         """Return the members that the contacted node knows, sorted by name."""
-        reply = await self.requester.request("GET", "/v1/agent/members", safe=True)
-        return results.parse_members(reply.body)
+        return results.parse_members(await self._get("/v1/agent/members"))
 
     async def raft_peers(self, *, stale: bool = False) -> tuple[RaftPeer, ...]:
         """Return the Raft peers, sorted by name. With ``stale``, this works without a leader."""
-        query = make_query(stale=stale)
-        reply = await self.requester.request(
-            "GET", "/v1/operator/raft/configuration", query, safe=True
-        )
-        return results.parse_peers(reply.body)
+        body = await self._get("/v1/operator/raft/configuration", make_query(stale=stale))
+        return results.parse_peers(body)
 
     async def transfer_leadership(self, node_id: str | None = None) -> None:
         """Transfer leadership to the given voter, by default the most up-to-date one."""

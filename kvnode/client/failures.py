@@ -9,7 +9,8 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 
 from yarl import URL
 
@@ -38,6 +39,17 @@ _NOT_APPLIED_MESSAGES = ("No cluster leader", "nothing was stored")
 is no leader, and kvnode appends the second to every other definite rejection.
 """
 _UNKNOWN_CHECK = re.compile("Unknown (check|service)|does not have associated TTL")
+_BY_CODE: dict[str, Callable[[str], KvnodeError]] = {
+    ErrorCode.NO_LEADER: NoLeader,
+    ErrorCode.OVERLOADED: Overloaded,
+    ErrorCode.UNAVAILABLE: NotNow,
+    ErrorCode.INVALID_REQUEST: BadRequest,
+    ErrorCode.OUTCOME_UNKNOWN: partial(NotNow, took_effect="unknown"),
+    ErrorCode.INTERNAL: partial(NotNow, took_effect="unknown"),
+}
+"""The error for each code of a 5xx response. ``conflict`` does not decide: the state may change, so it is
+neither a ``BadRequest`` nor a reason to retry immediately.
+"""
 
 
 class OutcomeUnknown(NotNow):
@@ -98,8 +110,11 @@ def error_from_response(
         return _compacted(text)
     if status < 500:
         return BadRequest(text)
-    if (coded := _from_code(headers.get(ERROR_HEADER, ""), text)) is not None:
-        return coded
+    code = headers.get(ERROR_HEADER, "")
+    if code == ErrorCode.OUTCOME_UNKNOWN and "leadership lost" in text:
+        return LeadershipLost(text)
+    if code in _BY_CODE:
+        return _BY_CODE[code](text)
     # Consul and older versions of kvnode send no error code.
     if "No cluster leader" in text:
         return NoLeader(text)
@@ -113,32 +128,9 @@ def error_from_response(
         or _UNKNOWN_CHECK.search(text)
     ):
         return BadRequest(text)
-    if took_effect == "unknown" and headers.get(ERROR_HEADER) == ErrorCode.CONFLICT:
+    if took_effect == "unknown" and code == ErrorCode.CONFLICT:
         return Rejected(text)
     return NotNow(text, took_effect=took_effect)
-
-
-def _from_code(code: str, text: str) -> KvnodeError | None:
-    """Translate a 5xx response by its error code. Return None if the code does not decide.
-
-    ``conflict`` is left to the caller: the state may change, so it is neither a ``BadRequest`` nor a reason
-    to retry immediately.
-    """
-    match code:
-        case ErrorCode.NO_LEADER:
-            return NoLeader(text)
-        case ErrorCode.OVERLOADED:
-            return Overloaded(text)
-        case ErrorCode.UNAVAILABLE:
-            return NotNow(text)
-        case ErrorCode.INVALID_REQUEST:
-            return BadRequest(text)
-        case ErrorCode.OUTCOME_UNKNOWN if "leadership lost" in text:
-            return LeadershipLost(text)
-        case ErrorCode.OUTCOME_UNKNOWN | ErrorCode.INTERNAL:
-            return NotNow(text, took_effect="unknown")
-        case _:
-            return None
 
 
 def _compacted(text: str) -> BadRequest:
@@ -167,17 +159,12 @@ def is_definite_rejection(text: str) -> bool:
 def _describe_certificate_error(error: Exception) -> str:
     """Describe a certificate verification failure and its remedy."""
     message = getattr(error, "verify_message", "") or str(error)
+    problem, remedy = "is not trusted", "pass its CA with tls=ClientTls(ca_file=...)"
     if "mismatch" in message or "not valid for" in message:
-        return (
-            f"its certificate is for another name ({message}); see tls=ClientTls(server_name=...)"
-        )
-    if "has expired" in message or "not yet valid" in message:
-        return (
-            f"its certificate is not trusted ({message}); renew it or its CA, or correct the clock"
-        )
-    return (
-        f"its certificate is not trusted ({message}); pass its CA with tls=ClientTls(ca_file=...)"
-    )
+        problem, remedy = "is for another name", "see tls=ClientTls(server_name=...)"
+    elif "has expired" in message or "not yet valid" in message:
+        remedy = "renew it or its CA, or correct the clock"
+    return f"its certificate {problem} ({message}); {remedy}"
 
 
 def _describe_tls_error(error: OSError) -> str:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from kvnode.client import results
 from kvnode.client.background import Cleanups
+from kvnode.client.callbacks import CallbackThread
 from kvnode.client.durations import Duration, Moment, moment_parameter
 from kvnode.client.origin import number_in, with_metadata
 from kvnode.client.requester import Requester
@@ -35,6 +36,7 @@ class Keys:
     """The base class of ``KvnodeClient`` with its key-value methods."""
 
     _cleanups: Cleanups
+    _callbacks: CallbackThread
     _frozen_after_s: float | None
 
     def __init__(self, requester: Requester) -> None:

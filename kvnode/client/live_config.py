@@ -22,9 +22,9 @@ from typing import Final, Literal
 
 from kvnode.client import background, runtime
 from kvnode.client.background import Job, TaskJob, ThreadJob, Work
-from kvnode.client.callbacks import CallbackThread
 from kvnode.client.config_copy import ConfigCopy, State
 from kvnode.client.holding import best_effort
+from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
 from kvnode.client.results import parse_pairs
@@ -104,16 +104,16 @@ class Follower:
 
     def __init__(
         self,
+        client: Keys,
         config: LiveConfig,
-        requester: Requester,
-        callbacks: CallbackThread,
         on_change: Callable[[LiveConfig], object] | None,
         cache_dir: str | os.PathLike[str] | None,
         defaults: Mapping[str, str] | None,
         follow_forks: bool,
     ) -> None:
-        self._config, self._requester, self._prefix = config, requester, config._prefix
-        self._callbacks, self._on_change, self._follow_forks = callbacks, on_change, follow_forks
+        self._config, self._requester, self._prefix = config, client.requester, config._prefix
+        self._callbacks = client._callbacks
+        self._on_change, self._follow_forks = on_change, follow_forks
         self._copy = None if cache_dir is None else ConfigCopy(cache_dir, self._prefix)
         self._defaults: State | None = None if defaults is None else (dict(defaults), {})
         self._context, self._is_blocking = copy_context(), runtime.is_blocking()
@@ -180,10 +180,8 @@ class Follower:
                     # After a failure, read without blocking to clear the error promptly.
                     index = await self._update(None if config.error else index)
                 except KvnodeError as error:
-                    is_new_denial = isinstance(config.error, NotNow) and isinstance(
-                        error, BadRequest
-                    )
-                    if config.error is None or is_new_denial:
+                    was_outage = isinstance(config.error, NotNow)
+                    if config.error is None or (was_outage and isinstance(error, BadRequest)):
                         LOG.warning(
                             "the configuration under %r may be out of date: %s", self._prefix, error
                         )

@@ -69,7 +69,7 @@ class Lease:
         self.ttl_s = ttl_s
         self.valid_until = 0.0
         """Until this time of the monotonic clock, the session cannot have expired."""
-        self.on_renewed: Callable[[float], None] | None = None
+        self.on_renewed: Callable[[float], None] = lambda _valid_until: None
         """Called with ``valid_until`` after each renewal."""
         self.may_renew: Callable[[], bool] = lambda: True
         """Called before each periodic renewal. False skips it."""
@@ -118,8 +118,7 @@ class Lease:
         if reply.status == 404:
             return False
         self.valid_until = sent_at + self.ttl_s
-        if self.on_renewed is not None:
-            self.on_renewed(self.valid_until)
+        self.on_renewed(self.valid_until)
         return True
 
     async def lost(self) -> str:
@@ -378,6 +377,4 @@ def make_lock(name: str, lease: Lease, limit: int, value: bytes) -> Held:
         raise BadRequest("a lock needs a name")
     if limit < 1:
         raise BadRequest(f"the limit of a lock must be at least 1, not {limit}")
-    if limit == 1:
-        return Mutex(name, lease, value)
-    return Semaphore(name, lease, limit, value)
+    return Mutex(name, lease, value) if limit == 1 else Semaphore(name, lease, limit, value)

@@ -120,8 +120,4 @@ def _status_line(status: int, text: str, *, page: bool) -> str:
     status_line = f"HTTP {status} {phrase}".strip()
     title = _TITLE.search(text) if page else None
     shown = " ".join(html.unescape(title[2]).split()) if title else "" if page else text
-    return (
-        status_line
-        if not shown or shown.lower() in status_line.lower()
-        else f"{status_line}: {shown[:200]}"
-    )
+    return status_line if shown.lower() in status_line.lower() else f"{status_line}: {shown[:200]}"

@@ -189,10 +189,8 @@ class KvnodeSettingsSource(EnvSettingsSource):
         for ((name, _), *rest), item in entries:
             first, *below = name.split("/")
             if self._fold(name) not in spellings and self._fold(first) in spellings:
-                name, rest = (
-                    first,
-                    [(each, False) for each in below] + rest,
-                )  # "db/host: x" in a file
+                name = first  # "db/host: x" in a file
+                rest = [(each, False) for each in below] + rest
             name = (
                 spellings.get(name)
                 or spellings.get(self._fold(name))
