@@ -255,11 +255,12 @@ class Follower:
         """Call ``on_change`` for the synchronous client. Its awaitable becomes a task of the loop."""
 
         async def finish(result: Awaitable[object]) -> None:
-            with self._logging_errors():
+            with self._logging_errors(SystemExit):
                 await result
 
         self._calling = os.getpid(), threading.get_ident(), done
-        with self._logging_errors(), runtime.application_code():
+        # Not even sys.exit() or a CancelledError may end the shared thread.
+        with self._logging_errors(BaseException), runtime.application_code():
             result = self._config._follower is self and on_change(self._config)
             if inspect.isawaitable(result):
                 if loop is not None:
@@ -269,12 +270,11 @@ class Follower:
         return done.set_result(None)
 
     @contextmanager
-    def _logging_errors(self) -> Iterator[None]:
+    def _logging_errors(self, *also: type[BaseException]) -> Iterator[None]:
+        logged: tuple[type[BaseException], ...] = (Exception, *also)
         try:
             yield
-        except (Exception, SystemExit) as error:  # sys.exit() must not end the shared thread
-            if isinstance(error, SystemExit) and not self._is_blocking:
-                raise
+        except logged:
             LOG.exception("on_change of the configuration under %r failed", self._prefix)
 
 

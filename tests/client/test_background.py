@@ -17,7 +17,14 @@ from queue import SimpleQueue
 
 import pytest
 
-from kvnode.client import KvnodeClient, SyncKvnodeClient, background, locks, loop_monitor
+from kvnode.client import (
+    KvnodeClient,
+    LiveConfig,
+    SyncKvnodeClient,
+    background,
+    locks,
+    loop_monitor,
+)
 from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.errors import LockLost, NotNow
 from tests.support.waiting import HANG_S, block_until
@@ -122,6 +129,22 @@ def test_callbacks_share_one_thread_and_a_lasting_loop(sync: SyncKvnodeClient) -
     assert results.get(timeout=HANG_S) == "started"
     sync.put("b/x", "1")
     assert results.get(timeout=HANG_S) is False
+
+
+@pytest.mark.parametrize("error", [ValueError, SystemExit, asyncio.CancelledError])
+def test_failed_callback_does_not_stop_the_updates(
+    sync: SyncKvnodeClient, error: type[BaseException]
+) -> None:
+    seen: SimpleQueue[str] = SimpleQueue()
+
+    def fail(config: LiveConfig) -> None:
+        seen.put(config["x"])
+        raise error
+
+    sync.live_config(error.__name__, on_change=fail).start()
+    for value in "12":
+        sync.put(f"{error.__name__}/x", value)
+        assert seen.get(timeout=HANG_S) == value
 
 
 def test_on_lost_waits_for_no_other_callback(sync: SyncKvnodeClient) -> None:
