@@ -29,24 +29,28 @@ class Setting(NamedTuple):
     default: Any
     help: str
     section: str
-    unit: str
-    """``bytes``, ``ms``, ``s`` or empty. A value may carry its own unit: ``64MiB``, ``1.5s``."""
-    bounds: tuple[float, float] | None
+    bounds: tuple[float, float] | None = None
     """The minimum and maximum value."""
-    choices: tuple[str, ...]
-    consul_flags: tuple[str, ...]
+    choices: tuple[str, ...] = ()
+    consul_flags: tuple[str, ...] = ()
     """Consul's flag names without the dash, where they differ from kvnode's."""
-    consul_json: tuple[str, ...]
+    consul_json: tuple[str, ...] = ()
     """The dotted paths of the equivalent keys in a Consul configuration file."""
-    secret: bool
+    secret: bool = False
     """Whether the value is kept out of errors, logs and ``repr``."""
-    form: StringFormat
+    form: StringFormat = "text"
     """The format of a string, or of each string in a list.
 
     ``host``: a host without a port; ``hosts``: several hosts; ``address``: a host with an optional
     port; ``pair``: ``key:value``; ``ttl``: ``name:duration``; ``whole``: never split or trimmed;
     ``endpoint``: a URL path prefix; ``header``: ``Name:value``; ``authority``: an address or ``*``.
     """
+
+    @property
+    def unit(self) -> str:
+        """``bytes``, ``ms``, ``s`` or empty. A value may carry its own unit: ``64MiB``, ``1.5s``."""
+        *before, last = self.name.removesuffix("_max").split("_")
+        return last if last in ("bytes", "ms", "s") and "per" not in before else ""
 
     @property
     def flag(self) -> str:
@@ -59,29 +63,7 @@ class Setting(NamedTuple):
         return "KVNODE_" + self.name.upper()
 
 
-def setting(
-    default: Value,
-    help: str,  # noqa: A002 - the conventional name
-    *,
-    section: str,
-    unit: str = "",
-    bounds: tuple[float, float] | None = None,
-    choices: tuple[str, ...] = (),
-    consul_flags: tuple[str, ...] = (),
-    consul_json: tuple[str, ...] = (),
-    secret: bool = False,
-    form: StringFormat = "text",
-) -> Any:
-    """Declare one setting; see ``Setting`` for the meaning of each argument."""
-    meta = {
-        "help": help,
-        "section": section,
-        "unit": unit,
-        "bounds": bounds,
-        "choices": choices,
-        "consul_flags": consul_flags,
-        "consul_json": consul_json,
-        "secret": secret,
-        "form": form,
-    }
-    return dataclasses.field(default=default, metadata=meta, repr=not secret)
+def setting(default: Value, text: str, *, form: StringFormat = "text", **options: Any) -> Any:
+    """Declare one setting with its help text. The keyword arguments are fields of ``Setting``."""
+    metadata = {"help": text, "form": form, **options}
+    return dataclasses.field(default=default, metadata=metadata, repr=not options.get("secret"))

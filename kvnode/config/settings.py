@@ -1,8 +1,8 @@
 """The settings of a node, one field each.
 
 A field's name is also its key in a configuration file. The flag (``--http-port``) and the environment
-variable (``KVNODE_HTTP_PORT``) are derived from it. A name ends in its unit (``_bytes``, ``_ms``,
-``_s``), and the name of a limit ends in ``_max``.
+variable (``KVNODE_HTTP_PORT``) are derived from it, and so is the unit: a name ends in ``_bytes``,
+``_ms`` or ``_s``, followed by ``_max`` for a limit. A rate (``_per_s``) has no unit.
 """
 
 from __future__ import annotations
@@ -210,7 +210,6 @@ class Config:
     dns_recursor_timeout_s: float = _dns(
         2.0,
         "Timeout for each upstream DNS server. 0 means 2 s.",
-        unit="s",
         bounds=(0, 3600),
         consul_json=("dns_config.recursor_timeout",),
     )
@@ -228,7 +227,6 @@ class Config:
     dns_node_ttl_s: float = _dns(
         0.0,
         "TTL of node records in DNS responses.",
-        unit="s",
         bounds=(0, 2_147_483_647),
         consul_json=("dns_config.node_ttl",),
     )
@@ -242,7 +240,6 @@ class Config:
     dns_soa_min_ttl_s: float = _dns(
         0.0,
         "TTL of negative responses (the minimum field of the SOA record).",
-        unit="s",
         bounds=(0, 2_147_483_647),
         consul_json=("dns_config.soa.min_ttl",),
     )
@@ -263,7 +260,6 @@ class Config:
         8192,
         "Maximum size of a UDP response, even if the client accepts more. It limits the amplification "
         "of queries with a spoofed source address.",
-        unit="bytes",
         bounds=(512, 65_467),
     )
     dns_enable_truncate: bool = _dns(
@@ -280,7 +276,6 @@ class Config:
     dns_max_stale_s: float = _dns(
         315_360_000.0,
         "Maximum staleness of the local state for --dns-allow-stale.",
-        unit="s",
         bounds=(0, 10_000_000_000),
         consul_json=("dns_config.max_stale",),
     )
@@ -337,7 +332,6 @@ class Config:
         3600.0,
         "Time without contact after which the leader removes a read replica. The replica joins "
         "again when it returns. 0 disables the removal.",
-        unit="s",
         bounds=(0, 31_536_000),
     )
     retry_join: tuple[str, ...] = _cluster(
@@ -384,7 +378,6 @@ class Config:
         0.0,
         "Time without contact with the leader after which a member is unhealthy. 0 means 200 ms, or "
         "two heartbeats if that is longer.",
-        unit="s",
         bounds=(0, 1_000_000_000),
         consul_json=("autopilot.last_contact_threshold",),
     )
@@ -397,7 +390,6 @@ class Config:
     autopilot_server_stabilization_s: float = _autopilot(
         0.0,
         "How long a new server must keep up with the leader before it becomes a voter. 0 means 1 s.",
-        unit="s",
         bounds=(0, 1_000_000_000),
         consul_json=("autopilot.server_stabilization_time",),
     )
@@ -446,14 +438,12 @@ class Config:
         "How long a node waits for its removal when it stops because of a scale-down. This is "
         "in addition to --shutdown-s; keep the sum below the pod's termination grace period. A leave "
         "request is retried for the shorter of this and --leader-wait-s.",
-        unit="s",
         bounds=(0, 3600),
     )
     scaled_away_grace_s: float = _kubernetes(
         15.0,
         "Time without contact after which the leader removes a member that was scaled down. This "
         "covers pods that died before they could request their removal.",
-        unit="s",
         bounds=(1, 86_400),
     )
 
@@ -639,17 +629,13 @@ class Config:
     value_bytes_max: int = _limits(
         512 * _KIB,
         "Maximum size of a value.",
-        unit="bytes",
         bounds=(1, 8 * _MIB),
         consul_json=("limits.kv_max_value_size",),
     )
-    key_bytes_max: int = _limits(
-        4096, "Maximum length of a key.", unit="bytes", bounds=(1, 64 * _KIB)
-    )
+    key_bytes_max: int = _limits(4096, "Maximum length of a key.", bounds=(1, 64 * _KIB))
     txn_bytes_max: int = _limits(
         512 * _KIB,
         "Maximum size of a transaction's request body.",
-        unit="bytes",
         bounds=(1, 8 * _MIB),
         consul_json=("limits.txn_max_req_len",),
     )
@@ -659,25 +645,21 @@ class Config:
     txn_read_bytes_max: int = _limits(
         4 * _MIB,
         "Maximum total size of the keys and values that a transaction returns.",
-        unit="bytes",
         bounds=(1 * _KIB, 6 * _MIB),
     )
     event_bytes_max: int = _limits(
         512,
         "Maximum total size of an event's name, payload and filters.",
-        unit="bytes",
         bounds=(1, 9 * _KIB),
     )
     list_bytes_max: int = _limits(
         64 * _MIB,
         "Maximum size of a list response. With pagination, a page ends before this size.",
-        unit="bytes",
         bounds=(1 * _KIB, 1 * _GIB),
     )
     url_bytes_max: int = _limits(
         16 * _KIB,
         "Maximum length of the HTTP request line. It must fit a percent-encoded key.",
-        unit="bytes",
         bounds=(256, 1 * _MIB),
     )
     copy_keys_max: int = _limits(
@@ -686,7 +668,6 @@ class Config:
     copy_bytes_max: int = _limits(
         16 * _MIB,
         "Maximum total size of the keys and values in one copy or move of a prefix.",
-        unit="bytes",
         bounds=(1 * _KIB, 1 * _GIB),
     )
     idempotency_keys_max: int = _limits(
@@ -697,7 +678,6 @@ class Config:
     uncommitted_bytes_max: int = _limits(
         64 * _MIB,
         "Maximum total size of uncommitted writes on the leader. Further writes are rejected.",
-        unit="bytes",
         bounds=(1 * _MIB, 4 * _GIB),
     )
     http_connections_max: int = _limits(
@@ -747,15 +727,13 @@ class Config:
         1024 * _MIB,
         "Maximum size of a snapshot archive uploaded for a restore. The upload is buffered in a "
         "file on the data volume.",
-        unit="bytes",
         bounds=(64 * _KIB, 1024 * 1024 * _MIB),
     )
 
-    tick_ms: int = _timing(50, "Interval of the Raft clock's ticks.", unit="ms", bounds=(1, 1000))
+    tick_ms: int = _timing(50, "Interval of the Raft clock's ticks.", bounds=(1, 1000))
     heartbeat_ms: int = _timing(
         100,
         "Interval between the leader's heartbeats. Must be a multiple of --tick-ms.",
-        unit="ms",
         bounds=(1, 60_000),
     )
     election_timeout_ms: int = _timing(
@@ -763,14 +741,12 @@ class Config:
         "Time without contact with the leader after which a node starts a leader election. Each "
         "node picks a random timeout between one and two times this value. Must be at least three "
         "times --heartbeat-ms.",
-        unit="ms",
         bounds=(3, 600_000),
     )
     commit_delay_ms: int = _timing(
         10,
         "While reads keep a node busy, concurrent writes wait for about this long, so that they "
         "share one sync. A single writer does not wait. 0 disables the delay.",
-        unit="ms",
         bounds=(0, 100),
     )
     read_mode: str = _timing(
@@ -785,7 +761,6 @@ class Config:
     leader_wait_s: float = _timing(
         7.0,
         "How long a request waits for a leader to be elected before it fails.",
-        unit="s",
         bounds=(0, 600),
         consul_json=("performance.rpc_hold_timeout",),
     )
@@ -793,14 +768,12 @@ class Config:
         10.0,
         "Timeout for committing a write, and for a request forwarded to the leader. The outcome "
         "of a write that times out is unknown.",
-        unit="s",
         bounds=(0.1, 600),
     )
     shutdown_s: float = _timing(
         20.0,
         "Time limit for a graceful shutdown, which transfers leadership and finishes pending "
         "requests. Keep it below the pod's termination grace period.",
-        unit="s",
         bounds=(0, 3600),
     )
     majority_wait_s: float = _timing(
@@ -809,7 +782,6 @@ class Config:
         "do not form a quorum. 0 disables the wait. The node does not wait if all voters are "
         "stopping or after SIGINT, and a second signal ends the wait. This is in addition to "
         "--shutdown-s; keep the sum below the pod's termination grace period.",
-        unit="s",
         bounds=(0, 3600),
     )
     old_data_keep_s: float = _timing(
@@ -817,13 +789,11 @@ class Config:
         "How long a node keeps its old data after it was removed from the cluster and joined "
         "again. Only the most recent copy is kept, and only while there is enough space. A copy that "
         "may hold writes that the cluster lacks is never deleted automatically.",
-        unit="s",
         bounds=(0, 100 * 365 * 86_400),
     )
     session_ttl_min_s: float = _timing(
         10.0,
         "Minimum TTL of a session.",
-        unit="s",
         bounds=(0, 86_400),
         consul_json=("session_ttl_min",),
     )
@@ -833,7 +803,6 @@ class Config:
         "`?passing` results. Sessions are not affected. After a graceful shutdown it is tripled, or "
         "in a StatefulSet ignored. It has no effect unless it is below node_failure_s. If that is "
         "raised, this defaults to the same value.",
-        unit="s",
         bounds=(1, 86_400),
     )
     node_failure_s: float = _timing(
@@ -841,7 +810,6 @@ class Config:
         "Time without contact with the leader after which a member's stored serfHealth check becomes "
         "critical, which invalidates the sessions that depend on it. Set it longer than a restart "
         "takes.",
-        unit="s",
         bounds=(1, 86_400),
     )
     dead_server_grace_s: float = _timing(
@@ -849,7 +817,6 @@ class Config:
         "Time without contact after which a member is removed, if autopilot's CleanupDeadServers "
         "is on and no StatefulSet is configured. 0 disables the removal. Fewer than half of the "
         "voters (rounded down) are removed.",
-        unit="s",
         bounds=(0, 31_536_000),
     )
     finalize_after_s: float = _timing(
@@ -857,26 +824,22 @@ class Config:
         "How long all members must run a newer version before the upgrade is finalized and new "
         "features are enabled. Until then, every node can be rolled back. With 0, only `kvnode "
         "operator upgrade finalize` finalizes it.",
-        unit="s",
         bounds=(0, 31_536_000),
     )
     key_ttl_min_s: float = _timing(
         1.0,
         "Minimum TTL of a key.",
-        unit="s",
         bounds=(0, 86_400),
     )
     idempotency_window_s: float = _timing(
         600.0,
         "Minimum time for which an Idempotency-Key is retained, unless --idempotency-keys-max is "
         "reached first.",
-        unit="s",
         bounds=(1, 604_800),
     )
     discovery_interval_s: float = _timing(
         1.0,
         "Interval between discovery attempts while another node is missing.",
-        unit="s",
         bounds=(0.05, 3600),
     )
 
@@ -889,7 +852,6 @@ class Config:
     log_bytes_max: int = _storage(
         32 * _MIB,
         "Maximum size of the applied entries in the Raft log; capped at a quarter of the volume.",
-        unit="bytes",
         bounds=(64 * _KIB, 64 * _GIB),
     )
     history_entries_max: int = _storage(
@@ -903,14 +865,12 @@ class Config:
         64 * _MIB,
         "Maximum size of the key history, including old values; capped at 1/32 of the volume. 0 "
         "disables the history.",
-        unit="bytes",
         bounds=(0, 64 * _GIB),
     )
     history_keep_s: float = _storage(
         7 * 86_400.0,
         "How long the history tries to keep the last ten revisions of keys that change rarely, within "
         "three quarters of its limits. With 0, it keeps only the latest changes. The leader's value applies.",
-        unit="s",
         bounds=(0, 3650 * 86_400),
     )
     heal_corruption: bool = _storage(
@@ -924,26 +884,22 @@ class Config:
         60.0,
         "Minimum pause between two background verifications of this node's files; 0 disables them. "
         "They read 4 MiB/s, and run for at most a tenth of the time.",
-        unit="s",
         bounds=(0, 365 * 86_400),
     )
     write_buffer_bytes: int = _storage(
         16 * _MIB,
         "Size of RocksDB's write buffer; capped at 1/64 of the volume.",
-        unit="bytes",
         bounds=(64 * _KIB, 4 * _GIB),
     )
     block_cache_bytes: int = _storage(
         32 * _MIB,
         "Size of RocksDB's block cache.",
-        unit="bytes",
         bounds=(64 * _KIB, 64 * _GIB),
     )
     recent_keys_bytes: int = _storage(
         272 * _MIB,
         "Size of the in-memory cache of recently read or written keys; capped at the memory of "
         "the machine or container minus 512 MiB.",
-        unit="bytes",
         bounds=(0, 64 * _GIB),
     )
 
@@ -966,21 +922,12 @@ class Config:
         return cls(**(values | own))
 
 
-def _declared() -> Mapping[str, Setting]:
-    hints = get_type_hints(Config)
-    return MappingProxyType(
-        {
-            field.name: Setting(
-                name=field.name,
-                kind=KINDS[hints[field.name]],
-                default=field.default,
-                **field.metadata,
-            )
-            for field in dataclasses.fields(Config)
-            if field.metadata
-        }
-    )
-
-
-SETTINGS: Mapping[str, Setting] = _declared()
+_TYPES = get_type_hints(Config)
+SETTINGS: Mapping[str, Setting] = MappingProxyType(
+    {
+        field.name: Setting(field.name, KINDS[_TYPES[field.name]], field.default, **field.metadata)
+        for field in dataclasses.fields(Config)
+        if field.metadata
+    }
+)
 """Every setting by name, in the order of the documentation."""
