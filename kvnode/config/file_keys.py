@@ -7,8 +7,8 @@ from typing import Any
 
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.notices import Findings, Notice, UnknownName
-from kvnode.config.protections import FileValue, has_requirement, is_loopback
+from kvnode.config.notices import FileValue, Findings, Notice, UnknownName
+from kvnode.config.protections import has_requirement, is_loopback
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -24,15 +24,13 @@ _BY_KEY: dict[str, tuple[Setting, int]] = {
 _LEVELS_MAX = 4
 
 
-def read_file_keys(
-    document: dict[str, Any], where: str, findings: Findings, keys: dict[str, FileValue]
-) -> dict[str, Value]:
-    """Return the valid settings of one file, and record each of its keys in ``keys``."""
+def read_file_keys(document: dict[str, Any], where: str, findings: Findings) -> dict[str, Value]:
+    """Return the valid settings of one file, and record each of its keys in ``findings``."""
     found: dict[str, Value] = {}
     ranks: dict[str, int] = {}
     for key, raw in _flattened(document, "", where, findings):
         place = f"{key} in {where}"
-        keys[key] = FileValue(raw, place)
+        findings.keys[key] = FileValue(raw, place)
         if key == "acl_datacenter":
             raw = True  # naming an ACL datacenter enables ACLs, regardless of acl.enabled
         elif key == "ports.https":
@@ -58,13 +56,12 @@ def read_file_keys(
     return found
 
 
-def apply_listeners(
-    found: dict[str, Value], keys: dict[str, FileValue], notices: list[Notice]
-) -> None:
+def apply_listeners(found: dict[str, Value], findings: Findings) -> None:
     """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files."""
+    keys = findings.keys
     https, http = keys.get("ports.https"), keys.get("addresses.http")
     if https is not None:
-        _apply_https_port(found, https, notices)
+        _apply_https_port(found, https, findings.notices)
     if https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
         keys.pop("addresses.https", None)  # there is no such listener
     elif "addresses.https" in keys:

@@ -7,7 +7,6 @@ import json
 import re
 import stat
 import unicodedata
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -24,10 +23,8 @@ _LOOKALIKE_CATEGORIES = frozenset({"Zs", "Pi", "Pf", "Cf"})
 _FORMATS = {".toml": "toml", ".json": "json", ".hcl": "hcl"}
 
 
-def read_documents(
-    path: Path, form: str, notices: list[Notice]
-) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the name and parsed content of a file, or of each file in a directory in order of name.
+def find_files(path: Path, notices: list[Notice]) -> list[Path]:
+    """Return a file, or the configuration files in a directory in order of name.
 
     Consul's manifests may point ``-config-file`` at a mounted directory that is empty or missing, so
     that case only produces a notice. A file that exists but cannot be read is an error, because it
@@ -35,18 +32,11 @@ def read_documents(
 
     Args:
         path: The file or directory.
-        form: ``toml``, ``json`` or ``hcl``; or ``auto`` to use the file extension.
         notices: Receives a notice for everything that is skipped.
 
     Raises:
-        SettingError: A file cannot be read or parsed.
+        SettingError: The path cannot be read.
     """
-    for file in find_files(path, notices):
-        yield str(file), read_document(file, form, notices)
-
-
-def find_files(path: Path, notices: list[Notice]) -> list[Path]:
-    """Return the files that ``read_documents`` reads, or raise ``SettingError``."""
     try:
         if not stat.S_ISDIR(path.stat().st_mode):
             return [path]
@@ -69,19 +59,16 @@ def _unreadable(path: Path, error: OSError) -> SettingError:
 
 
 def read_document(path: Path, form: str, notices: list[Notice]) -> dict[str, Any]:
-    """Read and parse one file, or raise ``SettingError``."""
+    """Read and parse one file, or raise ``SettingError``. With ``auto``, the extension is the format."""
     try:
         content = path.read_bytes()
     except OSError as error:
         raise _unreadable(path, error) from error
     if not content.strip():
         notices.append(Notice("config_file_empty", f"{path} is empty"))
-    return parse_document(content, str(path), _format_of(path, form))
-
-
-def _format_of(path: Path, form: str) -> str:
-    """Return ``form``, or for ``auto`` the format that the file's extension indicates, if any."""
-    return _FORMATS.get(path.suffix.lower(), form) if form == "auto" else form
+    if form == "auto":
+        form = _FORMATS.get(path.suffix.lower(), form)
+    return parse_document(content, str(path), form)
 
 
 def parse_document(content: bytes, where: str, form: str) -> dict[str, Any]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Iterator
 from itertools import groupby
 
 from kvnode.config.declaration import Setting
@@ -23,17 +22,15 @@ def default_of(setting: Setting) -> str:
 
 def flags_help() -> str:
     """Return the flags as plain text, for ``kvnode agent --help``."""
-    return "\n".join(_flag_lines())
-
-
-def _flag_lines() -> Iterator[str]:
+    lines = []
     for section, settings in groupby(SETTINGS.values(), key=lambda setting: setting.section):
-        yield f"{section}:"
+        lines.append(f"{section}:")
         for setting in settings:
             consul = "".join(f", -{flag}" for flag in setting.consul_flags)
             placeholder = "" if setting.kind == "bool" else f" {setting.unit or setting.kind}"
-            yield f"  {setting.flag}{consul}{placeholder}"
+            lines.append(f"  {setting.flag}{consul}{placeholder}")
             default = default_of(setting).strip("`")
             text = setting.help + (f" Default: {default}." if default else "")
-            yield textwrap.fill(text, 100, initial_indent=" " * 6, subsequent_indent=" " * 6)
-        yield ""
+            lines += textwrap.wrap(text, 100, initial_indent=" " * 6, subsequent_indent=" " * 6)
+        lines.append("")
+    return "\n".join(lines)

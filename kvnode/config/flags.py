@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.notices import Notice
-from kvnode.config.protections import FileValue, has_requirement
+from kvnode.config.notices import FileValue, Findings, Notice
+from kvnode.config.protections import has_requirement
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -20,13 +20,11 @@ _BY_FLAG: dict[str, Setting] = {
 }
 
 
-def read_flags(
-    argv: Sequence[str], notices: list[Notice], keys: dict[str, FileValue]
-) -> dict[str, Value]:
+def read_flags(argv: Sequence[str], findings: Findings) -> dict[str, Value]:
     """Return the settings that were given as flags.
 
-    Consul flags that have no effect are added to ``notices``, or to ``keys`` if they are security
-    settings.
+    Consul flags that have no effect are added to the notices of ``findings``, or to its keys if they
+    are security settings.
 
     Raises:
         SettingError: A flag is unknown, or its value is invalid.
@@ -40,12 +38,15 @@ def read_flags(
         setting = _BY_FLAG.get(name.replace("_", "-"))
         if setting is None:
             if name.startswith("no-") and (negated := _BY_FLAG.get(name[3:])) is not None:
-                _negate(negated, argument, bool(equals), found)
+                if negated.kind != "bool" or equals:
+                    problem = "only boolean flags can be negated, and without a value"
+                    raise SettingError(f"{argument}: {problem}")
+                found[negated.name] = False
             elif name == "log-json":
                 # Consul's boolean flag maps to a value of log_format.
                 found["log_format"] = "text" if value in ("false", "0") else "json"
             else:
-                _skip_consul_flag(name, value if equals else None, rest, notices, keys)
+                _skip_consul_flag(name, value if equals else None, rest, findings)
             continue
         if not equals:
             value = "true" if setting.kind == "bool" else _next(argument, rest)
@@ -84,31 +85,19 @@ def _next(argument: str, rest: Iterator[str]) -> str:
     return value
 
 
-def _negate(setting: Setting, argument: str, has_value: bool, found: dict[str, Value]) -> None:
-    if setting.kind != "bool" or has_value:
-        raise SettingError(f"{argument}: only boolean flags can be negated, and without a value")
-    found[setting.name] = False
-
-
 def _skip_consul_flag(
-    name: str,
-    value: str | None,
-    rest: Iterator[str],
-    notices: list[Notice],
-    keys: dict[str, FileValue],
+    name: str, value: str | None, rest: Iterator[str], findings: Findings
 ) -> None:
     if name in consul.SILENT_SWITCHES:
         return
-    if name in consul.IGNORED_SWITCHES | consul.IGNORED_VALUES:
-        if name in consul.IGNORED_VALUES and value is None:
-            value = _next(f"-{name}", rest)
-        if has_requirement(key := name.replace("-", "_")):
-            keys[key] = FileValue(value, f"-{name}")
-        else:
-            notices.append(
-                Notice("flag_ignored", f"-{name} is a Consul flag that has no effect here")
-            )
-        return
-    near = difflib.get_close_matches(name, _BY_FLAG, n=1)
-    hint = f"; did you mean --{near[0]}?" if near else ""
-    raise SettingError(f"--{name}: no such flag{hint}")
+    if name not in consul.IGNORED_SWITCHES | consul.IGNORED_VALUES:
+        near = difflib.get_close_matches(name, _BY_FLAG, n=1)
+        hint = f"; did you mean --{near[0]}?" if near else ""
+        raise SettingError(f"--{name}: no such flag{hint}")
+    if name in consul.IGNORED_VALUES and value is None:
+        value = _next(f"-{name}", rest)
+    if has_requirement(key := name.replace("-", "_")):
+        findings.keys[key] = FileValue(value, f"-{name}")
+    else:
+        detail = f"-{name} is a Consul flag that has no effect here"
+        findings.notices.append(Notice("flag_ignored", detail))

@@ -86,10 +86,10 @@ class _Parser:
             if self._kind not in ("word", "text"):
                 self._fail("expected a name")
             name, *labels = self._names()
-            if self._kind != "{":
-                if labels:
-                    self._fail(f"expected = or {{ after {name}")
-                self._take("=", f"expected = or {{ after {name}")
+            if self._kind == "=" and not labels:
+                self._advance()
+            elif self._kind != "{":
+                self._fail(f"expected = or {{ after {name}")
             value = self._parse_value()
             for label in reversed(labels):
                 value = self._build_object([(label, value)])
@@ -121,8 +121,10 @@ class _Parser:
         items = []
         while self._kind != "]":
             items.append(self._parse_value())
-            if self._kind != "]":
-                self._take(",", "expected a comma or ]")
+            if self._kind == ",":
+                self._advance()
+            elif self._kind != "]":
+                self._fail("expected a comma or ]")
         self._advance()
         return items
 
@@ -160,11 +162,6 @@ class _Parser:
         if letter is not None and letter not in _ESCAPES:
             self._fail(f"\\{letter} is not a valid escape; write a backslash as \\\\")
         return piece[0] if letter is None else _ESCAPES[letter]
-
-    def _take(self, sign: str, otherwise: str) -> None:
-        if self._kind != sign:
-            self._fail(otherwise)
-        self._advance()
 
     def _advance(self) -> None:
         match = self._match = next(self._tokens)

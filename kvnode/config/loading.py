@@ -24,8 +24,8 @@ from kvnode.config.invocation import (
     image_files,
 )
 from kvnode.config.misspellings import intended_setting, widens_access
-from kvnode.config.notices import Findings, Notice, UnknownName
-from kvnode.config.protections import FileValue, check_protections, has_peer_tls
+from kvnode.config.notices import FileValue, Findings, Notice, UnknownName
+from kvnode.config.protections import check_protections, has_peer_tls
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -95,9 +95,8 @@ def load_with_errors(
         SettingError: A flag is invalid, so the meaning of the following arguments is unknown.
     """
     findings = Findings()
-    notices = findings.notices
-    keys: dict[str, FileValue] = {}
-    flags = read_flags(argv, notices, keys)
+    notices, keys = findings.notices, findings.keys
+    flags = read_flags(argv, findings)
     variables = _read_variables(environ, findings)
     variables = _read_consul_addresses(environ, invocation, findings) | variables
     mounted: list[Path] = []
@@ -105,9 +104,8 @@ def load_with_errors(
         notices += ignored_image_variables(environ)
         with findings.collecting():
             mounted = image_files(environ, notices)
-    definitions: list[Definition] = []
     early_config = Config(**(variables | flags))  # type: ignore[arg-type]
-    files = _read_files(early_config, mounted, environ, findings, definitions, keys)
+    files, definitions = _read_files(early_config, mounted, environ, findings)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _apply_domain(given)
@@ -121,8 +119,8 @@ def load_with_errors(
     findings.errors += _conflicts(config, given)
     with findings.collecting():
         _check_https_port(config, keys)
-        _report_implied_tls(config, given, keys, notices)
-    check_protections(keys, config, findings)
+        _report_implied_tls(config, given, findings)
+    check_protections(config, findings)
     _report_unknown(config, findings)
     loaded = LoadedConfig(
         config, tuple(dict.fromkeys(notices)), frozenset(given), tuple(definitions)
@@ -186,23 +184,19 @@ def _skip_variable(name: str, value: str, reason: str, findings: Findings) -> No
 
 
 def _read_files(
-    where: Config,
-    mounted: list[Path],
-    environ: Mapping[str, str],
-    findings: Findings,
-    definitions: list[Definition],
-    keys: dict[str, FileValue],
-) -> dict[str, Value]:
+    where: Config, mounted: list[Path], environ: Mapping[str, str], findings: Findings
+) -> tuple[dict[str, Value], list[Definition]]:
     """Read the configuration files, then ``CONSUL_LOCAL_CONFIG`` (of Consul's image), then ``--hcl``.
 
     A later source wins. The files in the image's directory, ``mounted``, come first, unless a setting
-    names them too. Services and checks are added to ``definitions``, and all other keys to ``keys``.
+    names them too. The result is the settings, and the definitions of services and checks.
     """
     found: dict[str, Value] = {}
+    definitions: list[Definition] = []
 
     def read(document: dict[str, Any], name: str) -> None:
         definitions.extend(take_definitions(document, name))
-        merge_files(found, read_file_keys(document, name, findings, keys))
+        merge_files(found, read_file_keys(document, name, findings))
 
     texts = [("CONSUL_LOCAL_CONFIG", environ.get("CONSUL_LOCAL_CONFIG", ""))]
     files: list[Path] = []
@@ -218,8 +212,8 @@ def _read_files(
         with findings.collecting():
             read(parse_document(text.encode(), name, "hcl"), name)
     with findings.collecting():
-        apply_listeners(found, keys, findings.notices)
-    return found
+        apply_listeners(found, findings)
+    return found, definitions
 
 
 def _drop_cloud_joins(given: dict[str, Value], notices: list[Notice]) -> None:
@@ -358,10 +352,9 @@ def _check_https_port(config: Config, keys: Mapping[str, FileValue]) -> None:
         )
 
 
-def _report_implied_tls(
-    config: Config, given: Mapping[str, Value], keys: Mapping[str, FileValue], notices: list[Notice]
-) -> None:
+def _report_implied_tls(config: Config, given: Mapping[str, Value], findings: Findings) -> None:
     """Report where the TLS keys of a Consul file close more than they do in Consul."""
+    keys, notices = findings.keys, findings.notices
     certificate = next(filter(None, map(keys.get, SETTINGS["tls_cert_file"].consul_json)), None)
     if certificate is None or not config.tls_cert_file:
         return

@@ -17,6 +17,14 @@ class Notice(NamedTuple):
     detail: str
 
 
+class FileValue(NamedTuple):
+    """The value of one key in a configuration file."""
+
+    value: Any
+    place: str
+    """The key and its file, for error messages."""
+
+
 class UnknownName(NamedTuple):
     """A key or variable that is not a setting."""
 
@@ -29,7 +37,7 @@ class UnknownName(NamedTuple):
 
 
 class Findings:
-    """The warnings and errors that were found so far."""
+    """The warnings, errors and file keys that were found so far."""
 
     def __init__(self) -> None:
         self.notices: list[Notice] = []
@@ -37,6 +45,8 @@ class Findings:
         """Each one prevents the node from starting."""
         self.unknown: list[UnknownName] = []
         """Each one becomes a notice or an error, depending on the final settings."""
+        self.keys: dict[str, FileValue] = {}
+        """The last value of each key of the configuration files, by its dotted path."""
 
     @contextmanager
     def collecting(self) -> Iterator[None]:

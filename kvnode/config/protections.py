@@ -18,14 +18,6 @@ from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
 
 
-class FileValue(NamedTuple):
-    """The value of one key in a configuration file."""
-
-    value: Any
-    place: str
-    """The key and its file, for error messages."""
-
-
 class _Requirement(NamedTuple):
     """The condition under which the protection of a Consul key is in effect."""
 
@@ -132,6 +124,9 @@ _PRIMARY: Final = _Requirement(
     "--datacenter, and create the ACLs in this cluster",
     lambda config: config.acl_default_policy != "deny" or not config.acl_initial_management,
 )
+_SEGMENTS: Final = _unsupported(
+    "network segments are not supported; separate the nodes with a firewall", _never
+)
 _ONE_CERTIFICATE: Final = (
     "both ports use the same certificate, key and CA; move them to tls.defaults"
 )
@@ -171,12 +166,8 @@ _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {
         lambda _, value: value == "default",
         "admin partitions are not supported; run one cluster for each",
     ),
-    "segment": _unsupported(
-        "network segments are not supported; separate the nodes with a firewall", _never
-    ),
-    "segments": _unsupported(
-        "network segments are not supported; separate the nodes with a firewall", _never
-    ),
+    "segment": _SEGMENTS,
+    "segments": _SEGMENTS,
     "serf_lan_allowed_cidrs": _Requirement(
         lambda config, _: is_loopback(config.bind),
         "the peer port has no address filter; protect it with --peer-secret-file, TLS or a firewall, and "
@@ -214,14 +205,14 @@ def has_requirement(key: str) -> bool:
     return key in _REQUIREMENTS
 
 
-def check_protections(keys: Mapping[str, FileValue], config: Config, findings: Findings) -> None:
+def check_protections(config: Config, findings: Findings) -> None:
     """Check the final settings against the keys of all configuration files.
 
     Args:
-        keys: The last value of each key, by its dotted path.
         config: The settings from files, variables and flags together.
-        findings: Receives an error or a warning for each protection that would not take effect.
+        findings: Has the keys. Receives an error or a warning for each protection without effect.
     """
+    keys = findings.keys
     for key, given in keys.items():
         requirement = _REQUIREMENTS.get(key)
         if requirement is None or is_off(given.value):

@@ -58,14 +58,14 @@ def validate_string(setting: Setting, raw: str, where: str) -> str:
         raise SettingError(f"{where}: {raw!r} is not valid UTF-8")
     if not text.isprintable() and setting.form != "pair":  # Consul allows any value in metadata
         raise SettingError(f"{where}: {raw!r} contains a line break or an invisible character")
-    if setting.form == "url":
-        return _url(text, where)
-    if setting.form == "uuid":
-        return _uuid(text, where)
     if setting.form == "cidr":
         return _cidr(text, where)
     if setting.form == "origin":
         return _origin(text, where)
+    if setting.form == "url" and text and not _URL.fullmatch(text):
+        raise SettingError(f"{where}: {text!r} is not a URL that begins with http:// or https://")
+    if setting.form == "uuid" and text and not _UUID.fullmatch(text):
+        raise SettingError(f"{where}: {text!r} is not a UUID")
     if setting.form == "endpoint" and not text.startswith("/"):
         raise SettingError(f"{where}: {text!r} must start with a slash, like /v1/acl")
     if setting.form == "hosts":
@@ -75,7 +75,7 @@ def validate_string(setting: Setting, raw: str, where: str) -> str:
         _check_address(text, setting.form, where)
     elif setting.form == "authority" and text != "*":
         _check_address(text, "address", where)
-    return text
+    return text.lower() if setting.form == "uuid" else text
 
 
 def is_unicode(text: str) -> bool:
@@ -94,18 +94,6 @@ def _check_address(text: str, form: str, where: str) -> None:
         raise SettingError(f"{where}: {error}") from error
     if form != "address" and text.strip("[]") != address.host:
         raise SettingError(f"{where}: {text!r} includes a port; set the port separately")
-
-
-def _url(text: str, where: str) -> str:
-    if text and not _URL.fullmatch(text):
-        raise SettingError(f"{where}: {text!r} is not a URL that begins with http:// or https://")
-    return text
-
-
-def _uuid(text: str, where: str) -> str:
-    if text and not _UUID.fullmatch(text):
-        raise SettingError(f"{where}: {text!r} is not a UUID")
-    return text.lower()
 
 
 def _cidr(text: str, where: str) -> str:

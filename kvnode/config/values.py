@@ -82,14 +82,10 @@ def _text(setting: Setting, raw: Any, where: str) -> str:
 
 
 def _boolean(raw: Any, where: str) -> bool:
-    if isinstance(raw, bool):
-        return raw
     word = trim(str(raw)).lower()
-    if word in _TRUE:
-        return True
-    if word in _FALSE:
-        return False
-    raise SettingError(f"{where}: {raw!r} is neither true nor false")
+    if word not in _TRUE | _FALSE:
+        raise SettingError(f"{where}: {raw!r} is neither true nor false")
+    return word in _TRUE
 
 
 def _list(setting: Setting, raw: Any, where: str) -> tuple[str, ...]:

@@ -237,14 +237,14 @@ def _tagged_address(text: str) -> dict[str, Any]:
 def _read(files: Sequence[str]) -> list[_Definition]:
     """Return the definitions in files, with the services first, because checks refer to them."""
     from kvnode.config.definitions import take_definitions
-    from kvnode.config.files import read_documents
+    from kvnode.config.files import find_files, read_document
 
     found = []
     for file in files:
         if not path(file).exists():
             fail(f"{file}: no such file")
-        for where, document in read_documents(path(file), "auto", []):
-            found += take_definitions(document, where)
+        for source in find_files(path(file), []):
+            found += take_definitions(read_document(source, "auto", []), str(source))
     if not found or not all(isinstance(each.body, dict) for each in found):
         fail('expected definitions such as service { name = "web" } or {"service": {…}}', code=2)
     found.sort(key=lambda each: each.kind != "service")
