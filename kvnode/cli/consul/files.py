@@ -20,7 +20,7 @@ _DEBUG_S: Final = 120.0
 def _save(line: Line) -> int:
     from kvnode.cli.commands.snapshot import save
 
-    file, (api, timeout_s) = _archive(line), _transfer(line)
+    file, api, timeout_s = _transfer(line)
     if file == "-":
         raise NotConsulSyntax("- is not a file")
     captured = io.BytesIO()
@@ -33,20 +33,17 @@ def _save(line: Line) -> int:
 def _restore(line: Line) -> int:
     from kvnode.cli.commands.snapshot import restore
 
-    file, (api, timeout_s) = _archive(line), _transfer(line)
+    file, api, timeout_s = _transfer(line)
     restore(api.cluster, file, timeout=timeout_s)
     return print_lines(["Restored snapshot"])
 
 
-def _archive(line: Line) -> str:
+def _transfer(line: Line) -> tuple[str, Api, float]:
+    """Return the archive's file name, the connection and its timeout."""
     if not line.argument(0):
         raise BadRequest("missing file")
-    return line.argument(0)
-
-
-def _transfer(line: Line) -> tuple[Api, float]:
     timeout_s = line.seconds("timeout", _TRANSFER_S, least=0.1)
-    return Api(line, timeout_s), timeout_s
+    return line.argument(0), Api(line, timeout_s), timeout_s
 
 
 def _debug(line: Line) -> int:
