@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import structlog
@@ -36,32 +37,25 @@ _UNUSED: Final = frozenset(
 """Consul's other kinds. A node needs no token for its own work, but provisioning scripts set them."""
 
 
-class AgentTokenRoute:
-    """The handler that replaces this node's default or DNS token."""
+def routes(node: str, tokens: AgentTokens | None) -> tuple[Route, ...]:
+    """Return the route that replaces a token of this node. ``tokens`` is None if ACLs are disabled."""
+    needs = route_permissions.agent(Access.WRITE, node)
+    return (Route("PUT", "/v1/agent/token/", partial(_update, tokens), needs=needs),)
 
-    def __init__(self, node: str, tokens: AgentTokens | None) -> None:
-        """``tokens`` is None if ACLs are disabled."""
-        self._node = node
-        self._tokens = tokens
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the route."""
-        needs = route_permissions.agent(Access.WRITE, self._node)
-        return (Route("PUT", "/v1/agent/token/", self.update, needs=needs),)
-
-    async def update(self, request: Request) -> Response:
-        """Set this node's token for DNS queries, or for requests without a token."""
-        if self._tokens is None:
-            return disabled(request)
-        secret, name = _secret(request.body), request.name
-        if name in _KINDS:
-            await self._tokens.override(_KINDS[name], secret)
-            _LOG.info("agent_token_set", kind=_KINDS[name])
-        elif name in _UNUSED:
-            _LOG.info("agent_token_ignored", kind=name, reason="kvnode does not use this token")
-        else:
-            raise ApiError(404, f"Token {quote(name)} is unknown")
-        return Response(200, VARY)
+async def _update(tokens: AgentTokens | None, request: Request) -> Response:
+    """Set this node's token for DNS queries, or for requests without a token."""
+    if tokens is None:
+        return disabled(request)
+    secret, name = _secret(request.body), request.name
+    if name in _KINDS:
+        await tokens.override(_KINDS[name], secret)
+        _LOG.info("agent_token_set", kind=_KINDS[name])
+    elif name in _UNUSED:
+        _LOG.info("agent_token_ignored", kind=name, reason="kvnode does not use this token")
+    else:
+        raise ApiError(404, f"Token {quote(name)} is unknown")
+    return Response(200, VARY)
 
 
 def _secret(body: bytes) -> str:

@@ -17,7 +17,10 @@ from urllib.parse import quote_from_bytes
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.conditions import REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
+from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.listing.past_lists import Moment
+from kvnode.http.messages import JSON_TYPE
+from kvnode.http.operations import ReadResult
 from kvnode.http.parameters import (
     CONDITIONAL_HEADERS,
     DC,
@@ -173,6 +176,11 @@ def next_after(name: bytes | None) -> bytes:
     if len(quoted) > _HEADER_VALUE_MAX or name.startswith(_BASE64_CURSOR):
         quoted = quote_from_bytes(_BASE64_CURSOR + b64encode(name), safe="/")
     return NEXT_AFTER % quoted.encode()
+
+
+def json_page(listed: ListResult) -> ReadResult:
+    """Return one page of a JSON list, with the cursor of the next page."""
+    return ReadResult(listed.index, listed.body, next_after(listed.next_after) + JSON_TYPE)
 
 
 # -- writes ---------------------------------------------------------------------------------------

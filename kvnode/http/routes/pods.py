@@ -24,24 +24,20 @@ _DIGEST_SHOWN = 12
 """The number of digest digits in the table. The JSON output has all of them."""
 
 
-class PodsRoute:
-    """The handler for ``/pods``."""
+def routes(context: HttpContext) -> tuple[Route, ...]:
+    """Return the ``/pods`` route."""
+    handler = partial(_list_pods, context)
+    return (operator_route("GET", "/pods", handler, (_FORMAT,), needs=OPERATOR_READ),)
 
-    def __init__(self, context: HttpContext) -> None:
-        self._context = context
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the ``/pods`` route."""
-        return (operator_route("GET", "/pods", self.pods, (_FORMAT,), needs=OPERATOR_READ),)
-
-    async def pods(self, request: Request) -> Response:
-        """Query every pod for its status and show a table."""
-        pods, note = await query_pods(self._context)
-        format_ = _FORMAT.text(request.options)
-        if _wants_json(request.headers.get("Accept", "")) or format_ == "json":
-            body = dump_json([pod._asdict() for pod in pods])
-            return Response(200, JSON_TYPE, body + b"\n")
-        return Response(200, TEXT_TYPE, table(pods, note).encode())
+async def _list_pods(context: HttpContext, request: Request) -> Response:
+    """Query every pod for its status and show a table."""
+    pods, note = await query_pods(context)
+    format_ = _FORMAT.text(request.options)
+    if _wants_json(request.headers.get("Accept", "")) or format_ == "json":
+        body = dump_json([pod._asdict() for pod in pods])
+        return Response(200, JSON_TYPE, body + b"\n")
+    return Response(200, TEXT_TYPE, table(pods, note).encode())
 
 
 async def find_pods(context: HttpContext) -> tuple[tuple[str, ...], str]:

@@ -6,6 +6,8 @@ the key.
 
 from __future__ import annotations
 
+from functools import partial
+
 from kvnode.http import errors
 from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
@@ -19,25 +21,20 @@ from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.results import Result
 
 
-class PurgeRoute:
-    """The handler for ``/history/``."""
+def routes(settings: HttpSettings) -> tuple[Route, ...]:
+    """Return the purge route."""
+    route = data_route("DELETE", "/history/", partial(_purge, settings), (RECURSE, DC))
+    return (route._replace(rejects=SELECTORS, group=Group.KEYS, consul_path="/v1/kv/"),)
 
-    def __init__(self, settings: HttpSettings) -> None:
-        self._settings = settings
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the purge route."""
-        route = data_route("DELETE", "/history/", self.purge, (RECURSE, DC), rejects=SELECTORS)
-        return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
-
-    def purge(self, request: Request) -> Write:
-        """Erase the earlier values of a key from the history."""
-        key, tree = request.rest, RECURSE.is_on(request.options)
-        if not key and not tree:
-            raise ApiError(400, "Missing key name; add ?recurse to purge all keys")
-        if len(key) > self._settings.key_bytes_max:
-            raise ApiError(400, errors.key_too_long(len(key), self._settings))
-        return Write(PurgeHistory(key, tree), _purged, False)
+def _purge(settings: HttpSettings, request: Request) -> Write:
+    """Erase the earlier values of a key from the history."""
+    key, tree = request.rest, RECURSE.is_on(request.options)
+    if not key and not tree:
+        raise ApiError(400, "Missing key name; add ?recurse to purge all keys")
+    if len(key) > settings.key_bytes_max:
+        raise ApiError(400, errors.key_too_long(len(key), settings))
+    return Write(PurgeHistory(key, tree), _purged, False)
 
 
 def _purged(result: Result) -> Response:

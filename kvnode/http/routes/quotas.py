@@ -40,60 +40,54 @@ _LIMIT: Final = own_number(
 _SEPARATOR: Final = Parameter("separator", "Group the keys up to this string. Default: a slash.")
 
 
-class QuotaRoutes:
-    """The handlers for quotas and for the usage of keys."""
+def routes(settings: HttpSettings) -> tuple[Route, ...]:
+    """Return the routes for quotas and for the usage of keys."""
+    route = partial(data_route, group=Group.OPERATIONS, priority=Priority.OPERATOR)
+    grouping = (_SEPARATOR, _LIMIT, *_READING)
+    return (
+        route("GET", "/quotas", _list, _READING, needs=OPERATOR_READ),
+        route("PUT", "/quotas/", partial(_put, settings), (_KEYS, _BYTES, DC), rejects=SELECTORS),
+        route("DELETE", "/quotas/", _delete, (DC,), rejects=SELECTORS),
+        route("GET", "/usage/keys/", _count, grouping, consul_path="/v1/kv/"),
+    )
 
-    def __init__(self, settings: HttpSettings) -> None:
-        self._settings = settings
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the routes."""
-        route = partial(data_route, group=Group.OPERATIONS, priority=Priority.OPERATOR)
-        grouping = (_SEPARATOR, _LIMIT, *_READING)
-        return (
-            route("GET", "/quotas", self.read, _READING, needs=OPERATOR_READ),
-            route("PUT", "/quotas/", self.put, (_KEYS, _BYTES, DC), rejects=SELECTORS),
-            route("DELETE", "/quotas/", self.delete, (DC,), rejects=SELECTORS),
-            route("GET", "/usage/keys/", self.usage, grouping, consul_path="/v1/kv/"),
-        )
+def _list(request: Request) -> Read:
+    """List the quotas with their usage."""
+    document = Document("quotas", lambda view: (view.meta.data_index, Items(_quotas(view))))
+    return Read(request.options.validated(), lambda *_: Listing(document), v1=False)
 
-    def read(self, request: Request) -> Read:
-        """List the quotas with their usage."""
-        document = Document("quotas", lambda view: (view.meta.data_index, Items(_quotas(view))))
-        return Read(request.options.validated(), lambda *_: Listing(document), v1=False)
 
-    def put(self, request: Request) -> Write:
-        """Set the quota of a prefix."""
-        if len(request.rest) > self._settings.key_bytes_max:
-            raise ApiError(400, errors.key_too_long(len(request.rest), self._settings))
-        command = SetQuota(
-            request.rest, _KEYS.parse(request.options), _BYTES.parse(request.options)
-        )
-        if command.is_removal:
-            raise ApiError(400, "a quota needs a limit: add ?keys=, ?bytes= or both")
-        return Write(command, _stored, False)
+def _put(settings: HttpSettings, request: Request) -> Write:
+    """Set the quota of a prefix."""
+    if len(request.rest) > settings.key_bytes_max:
+        raise ApiError(400, errors.key_too_long(len(request.rest), settings))
+    command = SetQuota(request.rest, _KEYS.parse(request.options), _BYTES.parse(request.options))
+    if command.is_removal:
+        raise ApiError(400, "a quota needs a limit: add ?keys=, ?bytes= or both")
+    return Write(command, _stored, False)
 
-    def delete(self, request: Request) -> Write:
-        """Remove the quota of a prefix."""
-        return Write(SetQuota(request.rest), _stored, False)
 
-    def usage(self, request: Request) -> Read:
-        """Count the keys and bytes under a prefix, by folder."""
-        options, limit = request.options.validated(), _LIMIT.parse(request.options)
-        separator = _SEPARATOR.raw(options) or b"/"
-        query = _UsageQuery(
-            request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX)
-        )
-        document = Document(
-            ("usage", query),
-            lambda view: (view.meta.kv_index, Items(query.fields(view), named=True)),
-        )
+def _delete(request: Request) -> Write:
+    """Remove the quota of a prefix."""
+    return Write(SetQuota(request.rest), _stored, False)
 
-        def respond(store: ReadableStore, *_: object) -> Listing:
-            require_permissions(store, [Permission("key", Access.LIST, query.prefix)])
-            return Listing(document)
 
-        return Read(options, respond, v1=False)
+def _count(request: Request) -> Read:
+    """Count the keys and bytes under a prefix, by folder."""
+    options, limit = request.options.validated(), _LIMIT.parse(request.options)
+    separator = _SEPARATOR.raw(options) or b"/"
+    query = _UsageQuery(request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX))
+    document = Document(
+        ("usage", query),
+        lambda view: (view.meta.kv_index, Items(query.fields(view), named=True)),
+    )
+
+    def respond(store: ReadableStore, *_: object) -> Listing:
+        require_permissions(store, [Permission("key", Access.LIST, query.prefix)])
+        return Listing(document)
+
+    return Read(options, respond, v1=False)
 
 
 def _stored(result: Result) -> Response:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from kvnode.acl.filtered_store import (
@@ -15,12 +16,9 @@ from kvnode.gocompat.regexp import line_pattern
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.key_search import SearchQuery
-from kvnode.http.listing.list_builder import ListResult
-from kvnode.http.messages import JSON_TYPE
-from kvnode.http.operations import Listing, Read, ReadResult, Request
+from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, MAX_STALE, STALE, Number, Parameter
-from kvnode.http.route_permissions import data_permissions_only
-from kvnode.http.router import Group, Route, declare
+from kvnode.http.router import Group, Route, data_route
 from kvnode.http.routes import kv_parameters
 from kvnode.net.api_error import ApiError
 from kvnode.store.readable import ReadableStore
@@ -42,48 +40,34 @@ _LIMIT: Final = Number(
 _AFTER: Final = Parameter("after", "To get the next page, pass the value of X-Kvnode-Next-After.")
 
 
-class SearchRoute:
-    """The handler for ``/search/``."""
-
-    def __init__(self, settings: HttpSettings) -> None:
-        self._settings = settings
-
-    def routes(self) -> tuple[Route, ...]:
-        """Return the route."""
-        parameters = (_PATTERN, _IGNORE_CASE, _ONLY, _LIMIT, _AFTER)
-        reading = (CONSISTENT, STALE, MAX_STALE, DC)
-        route = Route("GET", "/search/", self.search, parameters + reading, namespaced=True)
-        return declare(
-            [route], needs=data_permissions_only, group=Group.KEYS, consul_path="/v1/kv/"
-        )
-
-    def search(self, request: Request) -> Read:
-        """Search the names and values of the keys under a prefix."""
-        prefix, options = request.rest, request.options.validated()
-        if len(prefix) > self._settings.key_bytes_max:
-            raise ApiError(400, errors.key_too_long(len(prefix), self._settings))
-        source, only = _PATTERN.text(options), _ONLY.text(options)
-        if not source:
-            raise ApiError(400, "the pattern is missing or empty")
-        if only not in (None, "names", "values"):
-            raise ApiError(400, "only must be names or values")
-        limit, after = _LIMIT.parse(options) or _LIMIT_DEFAULT, kv_parameters.parse_cursor(options)
-
-        def read(store: ReadableStore, *_: object) -> Listing:
-            require_permissions(store, [Permission("key", Access.LIST, prefix)])
-            if not reads_any_below(store, prefix):
-                raise unreadable_prefix(prefix)
-            try:  # compiling takes time, so it comes after the permissions
-                pattern = line_pattern(source, ignore_case=_IGNORE_CASE.is_on(options))
-            except ValueError as error:
-                raise ApiError(400, f"invalid pattern: {error}") from error
-            query = SearchQuery(prefix, pattern, only != "values", only != "names", after, limit)
-            return Listing(query, _listed)
-
-        return Read(options, read, v1=False)
+def routes(settings: HttpSettings) -> tuple[Route, ...]:
+    """Return the search route."""
+    parameters = (_PATTERN, _IGNORE_CASE, _ONLY, _LIMIT, _AFTER, CONSISTENT, STALE, MAX_STALE, DC)
+    route = data_route("GET", "/search/", partial(_search, settings), parameters)
+    return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
 
 
-def _listed(listed: ListResult) -> ReadResult:
-    return ReadResult(
-        listed.index, listed.body, kv_parameters.next_after(listed.next_after) + JSON_TYPE
-    )
+def _search(settings: HttpSettings, request: Request) -> Read:
+    """Search the names and values of the keys under a prefix."""
+    prefix, options = request.rest, request.options.validated()
+    if len(prefix) > settings.key_bytes_max:
+        raise ApiError(400, errors.key_too_long(len(prefix), settings))
+    source, only = _PATTERN.text(options), _ONLY.text(options)
+    if not source:
+        raise ApiError(400, "the pattern is missing or empty")
+    if only not in (None, "names", "values"):
+        raise ApiError(400, "only must be names or values")
+    limit, after = _LIMIT.parse(options) or _LIMIT_DEFAULT, kv_parameters.parse_cursor(options)
+
+    def read(store: ReadableStore, *_: object) -> Listing:
+        require_permissions(store, [Permission("key", Access.LIST, prefix)])
+        if not reads_any_below(store, prefix):
+            raise unreadable_prefix(prefix)
+        try:  # compiling takes time, so it comes after the permissions
+            pattern = line_pattern(source, ignore_case=_IGNORE_CASE.is_on(options))
+        except ValueError as error:
+            raise ApiError(400, f"invalid pattern: {error}") from error
+        query = SearchQuery(prefix, pattern, only != "values", only != "names", after, limit)
+        return Listing(query, kv_parameters.json_page)
+
+    return Read(options, read, v1=False)

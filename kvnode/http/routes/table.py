@@ -11,10 +11,22 @@ from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
 from kvnode.http.restore_gate import gated
 from kvnode.http.router import Route
-from kvnode.http.routes import ui_api, unsupported
+from kvnode.http.routes import (
+    agent_token,
+    pods,
+    purge,
+    quotas,
+    search,
+    times,
+    ui,
+    ui_api,
+    ui_overview,
+    unsupported,
+    usage,
+    write_log,
+)
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
-from kvnode.http.routes.agent_token import AgentTokenRoute
 from kvnode.http.routes.batch import BatchRoutes
 from kvnode.http.routes.catalog import CatalogRoutes
 from kvnode.http.routes.events import EventRoutes
@@ -22,21 +34,12 @@ from kvnode.http.routes.feed import Feeds
 from kvnode.http.routes.health import HealthRoutes
 from kvnode.http.routes.kv import KeyRoutes
 from kvnode.http.routes.operator import OperatorRoutes
-from kvnode.http.routes.pods import PodsRoute
-from kvnode.http.routes.purge import PurgeRoute
 from kvnode.http.routes.queries import QueryRoutes
-from kvnode.http.routes.quotas import QuotaRoutes
 from kvnode.http.routes.registration import RegistrationRoutes
 from kvnode.http.routes.root_key import RootKeyRoutes
-from kvnode.http.routes.search import SearchRoute
 from kvnode.http.routes.session import SessionRoutes
 from kvnode.http.routes.snapshot import SnapshotRoutes
-from kvnode.http.routes.times import TimesRoute
 from kvnode.http.routes.txn import TxnRoute
-from kvnode.http.routes.ui import UiRoutes
-from kvnode.http.routes.ui_overview import OverviewRoutes
-from kvnode.http.routes.usage import UsageRoute
-from kvnode.http.routes.write_log import WriteLogRoute
 
 
 def build_routes(
@@ -44,14 +47,12 @@ def build_routes(
     registry: CollectorRegistry,
     access: AccessControl | None = None,
     feeds: Feeds | None = None,
-    usage: UsageRoute | None = None,
+    admission: AdmissionControl | None = None,
 ) -> tuple[Route, ...]:
     """Collect the routes of all modules, in the order in which the manual lists them."""
     replica, settings = context.replica, context.settings
     ownership = context.ownership or Ownership(settings)
-    usage = usage or UsageRoute(
-        context, AdmissionControl(connections_max=0, requests_max=0, bytes_max=0), access
-    )
+    admission = admission or AdmissionControl(connections_max=0, requests_max=0, bytes_max=0)
     routes = (
         *KeyRoutes(settings).routes(),
         *(feeds or Feeds(replica, settings)).routes(),
@@ -64,21 +65,21 @@ def build_routes(
         *EventRoutes(settings).routes(),
         *SnapshotRoutes(context, registry).routes(),
         *AgentRoutes(context, registry).routes(),
-        *AgentTokenRoute(settings.node_name, access.agent_tokens if access else None).routes(),
+        *agent_token.routes(settings.node_name, access.agent_tokens if access else None),
         *OperatorRoutes(replica, settings).routes(),
-        *PodsRoute(context).routes(),
-        *QuotaRoutes(settings).routes(),
-        *usage.routes(),
-        *PurgeRoute(settings).routes(),
-        *WriteLogRoute(settings).routes(),
-        *SearchRoute(settings).routes(),
-        *TimesRoute(context.changed_at).routes(),
+        *pods.routes(context),
+        *quotas.routes(settings),
+        *usage.routes(context, admission, access),
+        *purge.routes(settings),
+        *write_log.routes(settings),
+        *search.routes(settings),
+        *times.routes(context.changed_at),
         *HealthRoutes(context).routes(),
         *AclRoutes(replica, access, settings).routes(),
         *unsupported.routes(acl_enabled=access is not None),
-        *UiRoutes(ui=settings.ui, root=not settings.root_key).routes(),
+        *ui.routes(ui=settings.ui, root=not settings.root_key),
         *(ui_api.routes() if settings.ui else ()),
-        *(OverviewRoutes(context).routes() if settings.ui else ()),
+        *(ui_overview.routes(context) if settings.ui else ()),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),
     )
     if settings.await_restore:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from kvnode.gocompat.go_text import parse_uint
@@ -20,28 +21,22 @@ _INDEXES: Final = Parameter(
 )
 
 
-class TimesRoute:
-    """The handler for ``/times``."""
+def routes(changed_at: Callable[[int], float | None]) -> tuple[Route, ...]:
+    """Return the ``/times`` route. ``changed_at`` returns the Unix time of an index, or None if unknown."""
+    route = Route("GET", "/times", partial(_times, changed_at), (_INDEXES,), needs=no_permission)
+    return declare([route], group=Group.OPERATIONS)
 
-    def __init__(self, changed_at: Callable[[int], float | None]) -> None:
-        """``changed_at`` returns the Unix time of an index, or None if it is unknown."""
-        self._changed_at = changed_at
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the ``/times`` route."""
-        route = Route("GET", "/times", self.times, (_INDEXES,), needs=no_permission)
-        return declare([route], group=Group.OPERATIONS)
-
-    def times(self, request: Request) -> Response:
-        """Read the approximate commit times of indexes, as far as this node knows them."""
-        indexes = (_INDEXES.text(request.options) or "").split(",")
-        if len(indexes) > INDEXES_MAX:
-            raise ApiError(400, f"at most {INDEXES_MAX} indexes are allowed per request")
-        try:
-            found = {index: self._changed_at(parse_uint(index)) for index in indexes}
-        except ValueError:
-            raise ApiError(400, "indexes must be numbers, such as indexes=7,12") from None
-        return Response(200, JSON_TYPE, dump_json({
-            index: datetime.fromtimestamp(time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-            for index, time in found.items() if time is not None
-        }))  # fmt: skip
+def _times(changed_at: Callable[[int], float | None], request: Request) -> Response:
+    """Read the approximate commit times of indexes, as far as this node knows them."""
+    indexes = (_INDEXES.text(request.options) or "").split(",")
+    if len(indexes) > INDEXES_MAX:
+        raise ApiError(400, f"at most {INDEXES_MAX} indexes are allowed per request")
+    try:
+        found = {index: changed_at(parse_uint(index)) for index in indexes}
+    except ValueError:
+        raise ApiError(400, "indexes must be numbers, such as indexes=7,12") from None
+    return Response(200, JSON_TYPE, dump_json({
+        index: datetime.fromtimestamp(time, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        for index, time in found.items() if time is not None
+    }))  # fmt: skip

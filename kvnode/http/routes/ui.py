@@ -41,33 +41,28 @@ def ui_files() -> dict[bytes, tuple[bytes, bytes]]:
     return files
 
 
-class UiRoutes:
-    """The handlers for the web UI."""
+def routes(*, ui: bool, root: bool) -> tuple[Route, ...]:
+    """Return the routes of the web UI. ``root`` also enables the route ``/``."""
+    files = ui_files() if ui else {}  # loaded now, so that no request reads the disk
+    route = partial(operator_route, needs=no_permission)
+    page = route("GET", "/ui/", partial(_page, files))
+    return (page, route("GET", "/", partial(_root, ui))) if root else (page,)
 
-    def __init__(self, *, ui: bool, root: bool = True) -> None:
-        """Load the files now, so that no request reads the disk. ``root`` also enables the route ``/``."""
-        self._root = root
-        self._files = ui_files() if ui else {}
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the routes of the web UI."""
-        route = partial(operator_route, needs=no_permission)
-        page = route("GET", "/ui/", self.page)
-        return (page, route("GET", "/", self.root)) if self._root else (page,)
+def _root(has_ui: bool, _request: Request) -> Response:
+    """Redirect to the web UI, or return "Consul Agent" if the UI is disabled."""
+    if has_ui:
+        return redirect("GET", b"/ui/")
+    return Response(200, TEXT_TYPE, b"Consul Agent")
 
-    def root(self, request: Request) -> Response:
-        """Redirect to the web UI, or return "Consul Agent" if the UI is disabled."""
-        if self._files:
-            return redirect("GET", b"/ui/")
-        return Response(200, TEXT_TYPE, b"Consul Agent")
 
-    def page(self, request: Request) -> Response:
-        """Read a file of the web UI."""
-        found = self._files.get(request.rest or b"index.html")
-        if found is None:
-            return own_text(404, "no such page")
-        head, content = found
-        tag = head.partition(b"ETag: ")[2].partition(b"\r\n")[0].decode()
-        if tag in request.headers.get("If-None-Match", ""):
-            return Response(304, head)
-        return Response(200, head, content)
+def _page(files: dict[bytes, tuple[bytes, bytes]], request: Request) -> Response:
+    """Read a file of the web UI."""
+    found = files.get(request.rest or b"index.html")
+    if found is None:
+        return own_text(404, "no such page")
+    head, content = found
+    tag = head.partition(b"ETag: ")[2].partition(b"\r\n")[0].decode()
+    if tag in request.headers.get("If-None-Match", ""):
+        return Response(304, head)
+    return Response(200, head, content)

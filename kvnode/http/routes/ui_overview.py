@@ -14,34 +14,31 @@ from kvnode.http.router import Route, operator_route
 from kvnode.http.routes.pods import query_pods
 
 
-class OverviewRoutes:
-    """The handlers for the overview. They work without a leader."""
+def routes(context: HttpContext) -> tuple[Route, ...]:
+    """Return the routes of the overview. They work without a leader."""
+    reads = agent(Access.READ, context.settings.node_name)
+    get = partial(operator_route, "GET")
+    cluster, activity = partial(_cluster, context), partial(_activity, context)
+    return (
+        get("/ui/api/cluster", cluster, needs=OPERATOR_READ, consul_path="/pods"),
+        get("/ui/api/activity", activity, needs=reads, consul_path="/v1/agent/metrics"),
+    )
 
-    def __init__(self, context: HttpContext) -> None:
-        self._context = context
 
-    def routes(self) -> tuple[Route, ...]:
-        """Return the routes of the overview."""
-        reads = agent(Access.READ, self._context.settings.node_name)
-        get = partial(operator_route, "GET")
-        return (
-            get("/ui/api/cluster", self.cluster, needs=OPERATOR_READ, consul_path="/pods"),
-            get("/ui/api/activity", self.activity, needs=reads, consul_path="/v1/agent/metrics"),
-        )
+async def _cluster(context: HttpContext, _request: Request) -> Response:
+    """List the members, and the problems that `kvnode status` reports (internal to the web UI)."""
+    pods, _ = await query_pods(context)
+    members = [pod._asdict() for pod in pods]
+    diagnosis = analyze(members) if members else Diagnosis()
+    body = {
+        "members": [member | {"up": is_up(member)} for member in members],
+        "leader": diagnosis.leader,
+        "problems": [problem._asdict() for problem in diagnosis.problems],
+        "warnings": diagnosis.warnings,
+    }
+    return Response(200, JSON_TYPE, dump_json(body))
 
-    async def cluster(self, request: Request) -> Response:
-        """List the members, and the problems that `kvnode status` reports (internal to the web UI)."""
-        pods, _ = await query_pods(self._context)
-        members = [pod._asdict() for pod in pods]
-        diagnosis = analyze(members) if members else Diagnosis()
-        body = {
-            "members": [member | {"up": is_up(member)} for member in members],
-            "leader": diagnosis.leader,
-            "problems": [problem._asdict() for problem in diagnosis.problems],
-            "warnings": diagnosis.warnings,
-        }
-        return Response(200, JSON_TYPE, dump_json(body))
 
-    def activity(self, request: Request) -> Response:
-        """Read the node's request rates, latency and lag of the last 15 minutes (internal to the web UI)."""
-        return Response(200, JSON_TYPE, dump_json(list(self._context.activity)))
+def _activity(context: HttpContext, _request: Request) -> Response:
+    """Read the node's request rates, latency and lag of the last 15 minutes (internal to the web UI)."""
+    return Response(200, JSON_TYPE, dump_json(list(context.activity)))

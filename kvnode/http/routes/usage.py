@@ -27,56 +27,42 @@ _LIMIT: Final = own_number(
 _RATES: Final = ("ReadsPerSecond", "WritesPerSecond", "RejectedPerSecond")
 
 
-class UsageRoute:
-    """The handler for ``/usage/clients``."""
+def routes(
+    context: HttpContext, admission: AdmissionControl, access: AccessControl | None
+) -> tuple[Route, ...]:
+    """Return the ``/usage/clients`` route."""
 
-    def __init__(
-        self, context: HttpContext, admission: AdmissionControl, access: AccessControl | None
-    ) -> None:
-        self._node = context.settings.node_name
-        self._replica = context.replica
-        self._admission = admission
-        self._access = access
-
-    def routes(self) -> tuple[Route, ...]:
-        """Return the route."""
-        route = Route("GET", "/usage/clients", self.clients, (_LIMIT,), needs=OPERATOR_READ)
-        return (route._replace(group=Group.OPERATIONS, priority=Priority.ESSENTIAL),)
-
-    def clients(self, request: Request) -> Response:
+    def clients(request: Request) -> Response:
         """List this node's connections, watchers and request rates by token and address."""
-        admission, now = self._admission, asyncio.get_running_loop().time()
-        limit = _LIMIT.parse(request.options)
+        now, limit = asyncio.get_running_loop().time(), _LIMIT.parse(request.options)
         limit = 100 if limit is None else min(limit, _ROWS_MAX)
         tokens = _largest(admission.tokens, limit + 1, now)
         addresses = _largest(admission.addresses, limit + 1, now)
-        return json_response(
-            {
-                "Node": self._node,
-                "Connections": admission.connections,
-                "MaxConnections": admission.connections_max,
-                "Tokens": [
-                    self._token(request, each) | _counts(each, now) for each in tokens[:limit]
-                ],
-                "Addresses": [
-                    {"Address": each.key} | _counts(each, now) for each in addresses[:limit]
-                ],
-                "Truncated": max(len(tokens), len(addresses)) > limit,
-            }
-        )
+        document = {
+            "Node": context.settings.node_name,
+            "Connections": admission.connections,
+            "MaxConnections": admission.connections_max,
+            "Tokens": [describe(request, each) | _counts(each, now) for each in tokens[:limit]],
+            "Addresses": [{"Address": each.key} | _counts(each, now) for each in addresses[:limit]],
+            "Truncated": max(len(tokens), len(addresses)) > limit,
+        }
+        return json_response(document)
 
-    def _token(self, request: Request, usage: Usage) -> dict[str, Any]:
+    def describe(request: Request, usage: Usage) -> dict[str, Any]:
         """Describe a token. Its details require ``acl:read``."""
-        assert self._access is not None, "tokens are counted only with ACLs"
+        assert access is not None, "tokens are counted only with ACLs"
         token = None
-        if usage.accessor and self._access.allows(request.secret, Permission("acl", Access.READ)):
-            built_in = {each.row_id: each for each in self._access.built_in()}.get(usage.accessor)
-            token = find(self._replica.store.engine, Token, usage.accessor) or built_in
+        if usage.accessor and access.allows(request.secret, Permission("acl", Access.READ)):
+            built_in = {each.row_id: each for each in access.built_in()}.get(usage.accessor)
+            token = find(context.replica.store.engine, Token, usage.accessor) or built_in
         return {
             "Accessor": usage.accessor,
             "Description": token.description[:256] if token else "",
             "AuthMethod": token.auth_method if token else "",
         }
+
+    route = Route("GET", "/usage/clients", clients, (_LIMIT,), needs=OPERATOR_READ)
+    return (route._replace(group=Group.OPERATIONS, priority=Priority.ESSENTIAL),)
 
 
 def _largest(table: UsageTable, count: int, now: float) -> list[Usage]:

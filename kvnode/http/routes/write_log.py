@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 from kvnode.acl.filtered_store import reads_any_below, require_permissions, unreadable_prefix
@@ -11,13 +12,10 @@ from kvnode.features import Feature
 from kvnode.gocompat.go_text import INT64_MAX
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
-from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.listing.write_lists import ChangesQuery, WritesQuery
-from kvnode.http.messages import JSON_TYPE
-from kvnode.http.operations import Listing, Read, ReadResult, Request
+from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import CONSISTENT, DC, MAX_STALE, STALE, Number, Parameter, own_number
-from kvnode.http.route_permissions import data_permissions_only
-from kvnode.http.router import Group, Route, declare
+from kvnode.http.router import Group, Route, data_route
 from kvnode.http.routes import kv_parameters
 from kvnode.net.api_error import ApiError
 from kvnode.store.readable import ReadableStore
@@ -37,53 +35,41 @@ _BEFORE: Final = own_number("after", "To get the next page, pass the value of X-
 _AFTER: Final = Parameter(_BEFORE.name, _BEFORE.description)
 
 
-class WriteLogRoute:
-    """The handler for ``/log/``."""
-
-    def __init__(self, settings: HttpSettings) -> None:
-        self._settings = settings
-
-    def routes(self) -> tuple[Route, ...]:
-        """Return the route."""
-        parameters = (_SINCE, _WRITE, _LIMIT, _AFTER, CONSISTENT, STALE, MAX_STALE, DC)
-        route = Route("GET", "/log/", self.log, parameters, namespaced=True)
-        return declare(
-            [route], needs=data_permissions_only, group=Group.KEYS, consul_path="/v1/kv/"
-        )
-
-    def log(self, request: Request) -> Read:
-        """List the recent writes under a prefix, or the changes of one write."""
-        prefix, options, settings = request.rest, request.options.validated(), self._settings
-        if len(prefix) > settings.key_bytes_max:
-            raise ApiError(400, errors.key_too_long(len(prefix), settings))
-        write, limit = _WRITE.parse(options), _LIMIT.parse(options)
-        since = kv_parameters.parse_moment(_SINCE, options)
-        if write is not None and (since is not None or limit == 0):
-            raise ApiError(400, "write cannot be combined with since or with a limit of 0")
-        size = _LIMIT_DEFAULT if limit is None else limit
-        before = _BEFORE.parse(options) if write is None else None
-        after = kv_parameters.parse_cursor(options)
-
-        def read(store: ReadableStore, *_: object) -> Listing:
-            require_permissions(store, [Permission("key", Access.LIST, prefix)])
-            if size and not reads_any_below(store, prefix):
-                raise unreadable_prefix(prefix)
-            if write is not None:
-                return Listing(ChangesQuery(prefix, write, after, size), _listed)
-            stop = INT64_MAX if before is None else before
-            return Listing(WritesQuery(prefix, since, stop, size, self._undoable(store)), _listed)
-
-        return Read(options, read, v1=False)
-
-    def _undoable(self, store: ReadableStore) -> Share:
-        """Return the size of the largest write that the history keeps, by this node's settings."""
-        settings = self._settings
-        limits = settings.history_entries_max, store.meta.history_limit
-        retains = settings.history_keep_s and store.level() >= Feature.RETENTION.level
-        return Share.of_limits(*limits) if retains else Share(*limits)
+def routes(settings: HttpSettings) -> tuple[Route, ...]:
+    """Return the ``/log/`` route."""
+    parameters = (_SINCE, _WRITE, _LIMIT, _AFTER, CONSISTENT, STALE, MAX_STALE, DC)
+    route = data_route("GET", "/log/", partial(_log, settings), parameters)
+    return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
 
 
-def _listed(listed: ListResult) -> ReadResult:
-    return ReadResult(
-        listed.index, listed.body, kv_parameters.next_after(listed.next_after) + JSON_TYPE
-    )
+def _log(settings: HttpSettings, request: Request) -> Read:
+    """List the recent writes under a prefix, or the changes of one write."""
+    prefix, options = request.rest, request.options.validated()
+    if len(prefix) > settings.key_bytes_max:
+        raise ApiError(400, errors.key_too_long(len(prefix), settings))
+    write, limit = _WRITE.parse(options), _LIMIT.parse(options)
+    since = kv_parameters.parse_moment(_SINCE, options)
+    if write is not None and (since is not None or limit == 0):
+        raise ApiError(400, "write cannot be combined with since or with a limit of 0")
+    size = _LIMIT_DEFAULT if limit is None else limit
+    before = _BEFORE.parse(options) if write is None else None
+    after = kv_parameters.parse_cursor(options)
+
+    def read(store: ReadableStore, *_: object) -> Listing:
+        require_permissions(store, [Permission("key", Access.LIST, prefix)])
+        if size and not reads_any_below(store, prefix):
+            raise unreadable_prefix(prefix)
+        if write is not None:
+            return Listing(ChangesQuery(prefix, write, after, size), kv_parameters.json_page)
+        stop = INT64_MAX if before is None else before
+        query = WritesQuery(prefix, since, stop, size, _undoable(settings, store))
+        return Listing(query, kv_parameters.json_page)
+
+    return Read(options, read, v1=False)
+
+
+def _undoable(settings: HttpSettings, store: ReadableStore) -> Share:
+    """Return the size of the largest write that the history keeps, by this node's settings."""
+    limits = settings.history_entries_max, store.meta.history_limit
+    retains = settings.history_keep_s and store.level() >= Feature.RETENTION.level
+    return Share.of_limits(*limits) if retains else Share(*limits)

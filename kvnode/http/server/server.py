@@ -17,7 +17,6 @@ from kvnode.http.request_counters import RequestCounters
 from kvnode.http.router import Group, Router
 from kvnode.http.routes.feed import Feeds
 from kvnode.http.routes.table import build_routes
-from kvnode.http.routes.usage import UsageRoute
 from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import AccessLog
 from kvnode.http.server.aiohttp_server import AiohttpHandler
@@ -117,8 +116,8 @@ class HttpServer:
         )
         self.registry = build_registry(context, self.recorder, self.admission_control)
         feeds = Feeds(context.replica, settings, self.memory, runner.client_of)
-        usage = UsageRoute(context, self.admission_control, access)
-        self.router = Router(build_routes(context, self.registry, access, feeds, usage))
+        routes = build_routes(context, self.registry, access, feeds, self.admission_control)
+        self.router = Router(routes)
         self.recorder.client_routes = frozenset(
             [route.path for route in self.router.routes if route.group is not Group.OPERATIONS]
         )
