@@ -14,7 +14,6 @@ quarantined their data, they wait instead of starting an empty cluster.
 from __future__ import annotations
 
 import asyncio
-from typing import NamedTuple
 
 import structlog
 
@@ -24,21 +23,12 @@ from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.quarantine import check_quarantine_is_free, known_cluster
 from kvnode.errors import CorruptLog, DiskFailed
-from kvnode.raft.types import NodeId
+from kvnode.ports import Hello
 
 _LOG = structlog.get_logger("kvnode.agent")
 
 LEADER_WAIT_S = 30.0
 """How long to search for a leader. The other nodes may be in an election."""
-
-
-class ConfirmedLeader(NamedTuple):
-    """A leader that a quorum has confirmed."""
-
-    cluster_id: str
-    node_id: NodeId
-    name: str
-    term: int
 
 
 async def heal(config: Config, error: CorruptLog) -> bool:
@@ -58,35 +48,36 @@ async def heal(config: Config, error: CorruptLog) -> bool:
     return True
 
 
-async def _confirmed_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str:
+async def _confirmed_leader(config: Config, cluster_id: str) -> Hello | str:
     """Find a leader that has a quorum without this node, or return the reason why none was found."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + LEADER_WAIT_S
     while True:
         found = await _find_leader(config, cluster_id)
-        if isinstance(found, ConfirmedLeader) or loop.time() > deadline:
+        if isinstance(found, Hello) or loop.time() > deadline:
             return found
         await asyncio.sleep(config.discovery_interval_s)
 
 
-async def _find_leader(config: Config, cluster_id: str) -> ConfirmedLeader | str:
+async def _find_leader(config: Config, cluster_id: str) -> Hello | str:
     """Query every discovered address for its leadership."""
     addresses = await discovered_addresses(config)
     async with visitor_transport(config) as transport:
         responses = await query_all(transport, addresses, "lead")
     leaders = [
-        ConfirmedLeader(hello.cluster_id, hello.node_id, hello.name, term)
+        (hello, term)
         for hello, term in responses
         if type(term) is int and hello.cluster_id and hello.name != config.node_name
+        if cluster_id in ("", hello.cluster_id)
     ]
     if not addresses:
         return "no other node is known; set --retry-join or --join-srv"
-    ours = [leader for leader in leaders if not cluster_id or leader.cluster_id == cluster_id]
-    if not ours:
+    if not leaders:
         return (
             f"none of {len(addresses)} addresses is the leader of this node's cluster, confirmed by a quorum"
             " without this node"
         )
-    if len({leader.cluster_id for leader in ours}) > 1:
+    if len({hello.cluster_id for hello, _ in leaders}) > 1:
         return "leaders of several clusters responded, and this node's cluster ID is unreadable"
-    return max(ours, key=lambda leader: leader.term)
+    newest, _term = max(leaders, key=lambda leader: leader[1])
+    return newest
