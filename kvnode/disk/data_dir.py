@@ -82,6 +82,8 @@ class DataDir:
         """Whether this node may bootstrap a cluster. False if the directory holds quarantined data: the
         node was a member of a cluster that may still exist, and a new cluster would hide that one.
         """
+        self.is_locked = lock.locked
+        """Whether a file lock protects the directory. If not, call ``watch_epoch`` periodically."""
         self.warnings = warnings
         """Warnings to log at startup."""
 
@@ -145,11 +147,6 @@ class DataDir:
     def check_epoch(self) -> None:
         """Raise ``DirectoryInUse`` if another process has taken over the directory. Thread-safe."""
         self._lock.check()
-
-    @property
-    def is_locked(self) -> bool:
-        """Whether a file lock protects the directory. If not, call ``watch_epoch`` periodically."""
-        return self._lock.locked
 
     def watch_epoch(self) -> None:
         """Like ``check_epoch``, but bypass the NFS client cache. Thread-safe; called periodically."""

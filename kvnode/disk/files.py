@@ -155,49 +155,38 @@ class _TranslateErrors:
 class OsFile:
     """Implements ``File`` on a file descriptor."""
 
-    __slots__ = ("_fd", "_path")
+    __slots__ = ("_fd", "path")
 
     def __init__(self, path: str, fd: int) -> None:
         """Take ownership of ``fd``."""
-        self._path = path
-        self._fd = fd
-
-    @property
-    def path(self) -> str:
+        self.path = path
         """The path that the file was opened with."""
-        return self._path
+        self._fd = fd
 
     def pwrite(self, data: bytes, offset: int) -> None:
         """Write all of ``data`` at ``offset``, continuing after short writes."""
-        with _TranslateErrors("write", self._path):
+        with _TranslateErrors("write", self.path):
             written = os.pwrite(self._fd, data, offset)
-            if written < len(data):
-                view = memoryview(data)
-                while written < len(data):
-                    written += os.pwrite(self._fd, view[written:], offset + written)
+            while written < len(data):
+                written += os.pwrite(self._fd, memoryview(data)[written:], offset + written)
 
     def pread(self, size: int, offset: int) -> bytes:
         """Read ``size`` bytes at ``offset``, continuing after short reads until the end of the file."""
-        with _TranslateErrors("read", self._path):
-            data = os.pread(self._fd, size, offset)
-            if len(data) == size:
-                return data
-            parts = [data]
-            have = len(data)
-            while data and have < size:
-                data = os.pread(self._fd, size - have, offset + have)
-                parts.append(data)
-                have += len(data)
-            return b"".join(parts)
+        with _TranslateErrors("read", self.path):
+            data = part = os.pread(self._fd, size, offset)
+            while part and len(data) < size:
+                part = os.pread(self._fd, size - len(data), offset + len(data))
+                data += part
+            return data
 
     def sync(self) -> None:
         """Make the file's data and size durable."""
-        with _TranslateErrors("sync", self._path):
+        with _TranslateErrors("sync", self.path):
             _sync_data(self._fd)
 
     def truncate(self, size: int) -> None:
         """Set the file's size."""
-        with _TranslateErrors("truncate", self._path):
+        with _TranslateErrors("truncate", self.path):
             os.ftruncate(self._fd, size)
 
     def preallocate(self, size: int) -> None:
@@ -214,14 +203,14 @@ class OsFile:
 
     def size(self) -> int:
         """Return the file's length in bytes."""
-        with _TranslateErrors("stat", self._path):
+        with _TranslateErrors("stat", self.path):
             return os.fstat(self._fd).st_size
 
     def close(self) -> None:
         """Close the file without syncing it. Idempotent."""
         fd, self._fd = self._fd, -1
         if fd >= 0:
-            with _TranslateErrors("close", self._path):
+            with _TranslateErrors("close", self.path):
                 os.close(fd)
 
 

@@ -108,9 +108,8 @@ def open_identity(
         CorruptLog: The identity is corrupt, or it is missing although there is data (RC-50).
         RecoveryUnfinished: A disaster recovery was interrupted.
     """
-    path = f"{directory}/{IDENTITY_NAME}"
     quarantine_path = ""
-    identity = _read(fs, path) if fs.exists(path) else None
+    identity = read_identity(fs, directory)
     if identity is not None and identity.recovery_index:
         raise RecoveryUnfinished(f"the disaster recovery of {directory} was interrupted")
     if identity is not None and identity.set_aside:
@@ -182,12 +181,10 @@ def _read(fs: FileSystem, path: str) -> StoredIdentity:
     try:
         value = json.loads(read_bounded(fs, path, IDENTITY_BYTES_MAX))
         content = value["identity"]
-        checksum = value["crc32"]
-        if checksum != _checksum(content):
-            raise CorruptLog(corrupt_message)
+        is_intact = value["crc32"] == _checksum(content)
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise CorruptLog(corrupt_message) from error
-    if not isinstance(content, dict):
+    if not is_intact or not isinstance(content, dict):
         raise CorruptLog(corrupt_message)
     if content.get("format") not in (FORMAT, FORMAT_LEVELLED, FORMAT_RECOVERING):
         raise ForeignDirectory(

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from kvnode.disk.files import FileSystem
 from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
 from kvnode.disk.quarantine import write_corruption_marker
 from kvnode.errors import DirectoryInUse, KvnodeError
-from kvnode.ports import IdentityRecord, PeerBoot, Worker
+from kvnode.ports import PeerBoot, Worker
+
+_Written = Callable[[KvnodeError | None], None]
 
 
 class IdentityFile:
@@ -25,48 +28,38 @@ class IdentityFile:
         self.record = identity.record
         """The most recent durable identity."""
 
-    def save(
-        self, cluster_id: str, pledge: str, done: Callable[[KvnodeError | None], None]
-    ) -> None:
+    def save(self, cluster_id: str, pledge: str, done: _Written) -> None:
         """Durably store the cluster ID and the bootstrap pledge, then call ``done``."""
         assert self._newest.record.cluster_id in ("", cluster_id), (
             "a node never changes its cluster"
         )
-        self._update(self._newest.record._replace(cluster_id=cluster_id, pledge=pledge), done)
+        self._update(done, cluster_id=cluster_id, pledge=pledge)
 
-    def set_aside(self, done: Callable[[KvnodeError | None], None]) -> None:
+    def set_aside(self, done: _Written) -> None:
         """Durably request that the next start quarantines this node's data, then call ``done``."""
         self._write(self._newest._replace(set_aside=True), done)
 
-    def remember(
-        self, peers: tuple[PeerBoot, ...], done: Callable[[KvnodeError | None], None]
-    ) -> None:
+    def remember(self, peers: tuple[PeerBoot, ...], done: _Written) -> None:
         """Durably store the known boot numbers of the peers, then call ``done``."""
-        self._update(self._newest.record._replace(peers=peers), done)
+        self._update(done, peers=peers)
 
-    def raise_level(self, level: int, done: Callable[[KvnodeError | None], None]) -> None:
+    def raise_level(self, level: int, done: _Written) -> None:
         """Durably store a higher feature level, then call ``done``."""
-        self._update(self._newest.record._replace(level=level), done)
+        self._update(done, level=level)
 
-    def promise(self, promise_ms: int, done: Callable[[KvnodeError | None], None]) -> None:
+    def promise(self, promise_ms: int, done: _Written) -> None:
         """Durably store ``IdentityRecord.promise_ms``, then call ``done``."""
-        self._update(self._newest.record._replace(promise_ms=promise_ms), done)
+        self._update(done, promise_ms=promise_ms)
 
-    def supersede(
-        self, winner: str, address: str, done: Callable[[KvnodeError | None], None]
-    ) -> None:
+    def supersede(self, winner: str, address: str, done: _Written) -> None:
         """Durably store ``IdentityRecord.superseded_by`` and ``superseded_at``, then call ``done``."""
-        self._update(
-            self._newest.record._replace(superseded_by=winner, superseded_at=address), done
-        )
+        self._update(done, superseded_by=winner, superseded_at=address)
 
-    def record_first_address(
-        self, address: str, done: Callable[[KvnodeError | None], None]
-    ) -> None:
+    def record_first_address(self, address: str, done: _Written) -> None:
         """Durably store ``IdentityRecord.first_address``, then call ``done``."""
-        self._update(self._newest.record._replace(first_address=address), done)
+        self._update(done, first_address=address)
 
-    def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:
+    def fence(self, text: str, done: _Written) -> None:
         """Write the corruption marker, unless another process has started on the directory, then call
         ``done``.
         """
@@ -80,10 +73,10 @@ class IdentityFile:
 
         self._worker.submit(write_mark, lambda _none, error: done(error))
 
-    def _update(self, record: IdentityRecord, done: Callable[[KvnodeError | None], None]) -> None:
-        self._write(self._newest._replace(record=record), done)
+    def _update(self, done: _Written, **fields: Any) -> None:
+        self._write(self._newest._replace(record=self._newest.record._replace(**fields)), done)
 
-    def _write(self, identity: StoredIdentity, done: Callable[[KvnodeError | None], None]) -> None:
+    def _write(self, identity: StoredIdentity, done: _Written) -> None:
         def finish(_: None, error: KvnodeError | None) -> None:
             if error is None:
                 self.record = identity.record

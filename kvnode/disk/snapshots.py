@@ -15,6 +15,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterator
+from contextlib import closing
 from struct import Struct
 from zlib import crc32
 
@@ -64,15 +65,16 @@ class FileSnapshotStore:
             return None
         # the process that renamed it may have died before syncing
         self._fs.sync_dir(self._directory)
-        with _Reader(self._fs, self._path) as reader:
+        with closing(self._fs.open(self._path)) as file:
+            reader = _Reader(file)
             for _ in reader.chunks():
                 pass
             return reader.meta, self._path
 
     def read(self, handle: str) -> Iterator[bytes]:
         """Yield the chunks of a snapshot, verifying each of them and finally the trailer."""
-        with _Reader(self._fs, handle) as reader:
-            yield from reader.chunks()
+        with closing(self._fs.open(handle)) as file:
+            yield from _Reader(file).chunks()
 
     def discard(self) -> None:
         """Delete the complete snapshot durably, if there is one."""
@@ -144,21 +146,11 @@ class FileSnapshotWriter:
 class _Reader:
     """Reads a snapshot file, checking every byte of it."""
 
-    def __init__(self, fs: FileSystem, path: str) -> None:
-        self._path = path
-        self._file = fs.open(path)
+    def __init__(self, file: File) -> None:
+        self._path = file.path
+        self._file = file
         self._offset = 0
-        try:
-            self.meta = self._read_meta()
-        except BaseException:
-            self._file.close()
-            raise
-
-    def __enter__(self) -> _Reader:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._file.close()
+        self.meta = self._read_meta()
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks, then check the trailer."""

@@ -39,9 +39,8 @@ def open_anywhere(path: Path, options: Callable[[], Options]) -> Rdict:
 
 def _memory_file() -> int:
     """Return the descriptor of a new file in memory, which has no name."""
-    if hasattr(
-        os, "memfd_create"
-    ):  # Python lacks it if built for an old C library, as by conda-forge
+    # Python lacks it if built for an old C library, as by conda-forge.
+    if hasattr(os, "memfd_create"):
         return os.memfd_create("rocksdb-lock")
     with tempfile.TemporaryFile(dir="/dev/shm") as file:
         return os.dup(file.fileno())
