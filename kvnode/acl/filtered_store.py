@@ -289,7 +289,7 @@ class AclFilteredStore(ReadableStore):
         """The most recent meta record of ``whole``, and its filtered copy."""
 
     @property
-    def _meta(self) -> Meta:
+    def meta(self) -> Meta:
         """The store's current meta record, without the key count, which would reveal hidden keys."""
         meta, known = self._whole.meta, self._metas
         if known is None or known[0] is not meta:
@@ -336,7 +336,7 @@ class AclFilteredStore(ReadableStore):
         """Open a filtered point-in-time view. The caller must close it."""
         self._whole.require_data()
         return _FilteredView(
-            self.engine.snapshot(), self._meta, self.restored_index, self.cache, self.viewer
+            self.engine.snapshot(), self.meta, self.restored_index, self.cache, self.viewer
         )
 
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:

@@ -69,8 +69,8 @@ class ReadableStore:
 
     @property
     @abstractmethod
-    def _meta(self) -> Meta:
-        """The current meta record."""
+    def meta(self) -> Meta:
+        """The counters and indexes at ``applied_index``."""
 
     @property
     @abstractmethod
@@ -90,7 +90,7 @@ class ReadableStore:
     @property
     def applied_index(self) -> int:
         """Log index of the last applied entry; 0 before the first. Compare it only with Raft's indexes."""
-        return self._meta.applied_index
+        return self.meta.applied_index
 
     @property
     def data_index(self) -> int:
@@ -99,12 +99,12 @@ class ReadableStore:
         Records, results, changes and the history use data indexes. They equal log indexes until a restore
         raises them above the indexes of its archive (``Meta.index_offset``).
         """
-        return self._meta.data_index
+        return self.meta.data_index
 
     @property
     def data_version(self) -> DataVersion:
         """The current version of the whole store."""
-        return named(DataVersion, (self._meta.data_index, self.viewer, ""))
+        return named(DataVersion, (self.meta.data_index, self.viewer, ""))
 
     @property
     def catalog_version(self) -> DataVersion:
@@ -118,7 +118,7 @@ class ReadableStore:
 
     def _version_of(self, rows: str, index_of: Callable[[CatalogReader], int]) -> DataVersion:
         """Return the version of a part of the catalog, which is read once per state of the store."""
-        meta, known = self._meta, self._versions.get(rows)
+        meta, known = self.meta, self._versions.get(rows)
         if known is None or known[0] is not meta:  # every change replaces the meta record
             version = DataVersion(index_of(self.catalog()), self.viewer, rows)
             known = self._versions[rows] = (meta, version)
@@ -129,18 +129,13 @@ class ReadableStore:
         """The current version of the sessions."""
         return DataVersion(self.session_index(), self.viewer, "sessions")
 
-    @property
-    def meta(self) -> Meta:
-        """Counters and indexes at ``applied_index``."""
-        return self._meta
-
     def kv_index(self) -> int:
         """Return the index of the last change to any key, or 0. Responses report at least 1."""
-        return self._meta.kv_index
+        return self.meta.kv_index
 
     def session_index(self) -> int:
         """Return the index at which a session was last created or destroyed, or 0."""
-        return self._meta.session_index
+        return self.meta.session_index
 
     def key_index(self, pair: KVPair) -> int:
         """Return the index that a read of this key reports."""
@@ -150,7 +145,7 @@ class ReadableStore:
 
     def count(self) -> int:
         """Return the number of keys, in constant time."""
-        return self._meta.count
+        return self.meta.count
 
     def get(self, key: bytes) -> KVPair | None:
         """Return a key, or None."""
@@ -201,14 +196,14 @@ class ReadableStore:
 
     def evaluate(self, command: Txn) -> TxnOutcome:
         """Evaluate a transaction on the current state, and discard its writes."""
-        batch = Batch(self.engine, self._meta)
-        return finish(txn_apply.evaluate(batch, self._meta.data_index + 1, command))
+        batch = Batch(self.engine, self.meta)
+        return finish(txn_apply.evaluate(batch, self.meta.data_index + 1, command))
 
     # --- history ---------------------------------------------------------------------------
 
     def history_floor(self) -> int:
         """Return the index above which every change is recorded (see ``history.floor``)."""
-        return history.floor(self._meta)
+        return history.floor(self.meta)
 
     def changes(
         self,
@@ -219,7 +214,7 @@ class ReadableStore:
         bytes_max: int = 512 * 1024,
     ) -> history.Changes:
         """Return the changes under a prefix after ``since``, in order (see ``history.changes``)."""
-        return history.changes(self.engine, self._meta, since, prefix, rows_max, bytes_max)
+        return history.changes(self.engine, self.meta, since, prefix, rows_max, bytes_max)
 
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:
         """Return a key's newest revisions, see ``Past.revisions``."""
@@ -227,7 +222,7 @@ class ReadableStore:
 
     def past(self) -> Past:
         """Return a reader of the past, which is valid until the store changes."""
-        return Past(self.engine, self._meta)
+        return Past(self.engine, self.meta)
 
     def as_of(self, key: bytes, index: int) -> KVPair | None:
         """Return a key as it was at an index, or None. Raises ``Compacted`` if that is unknown."""
@@ -237,7 +232,7 @@ class ReadableStore:
 
     def stamp_at(self, index: int) -> Stamp | None:
         """Return the time and author of an entry that changed a key, see ``history.stamp_at``."""
-        return history.stamp_at(self.engine, self._meta, index)
+        return history.stamp_at(self.engine, self.meta, index)
 
     # --- cluster settings ------------------------------------------------------------------
 

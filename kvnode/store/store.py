@@ -102,14 +102,13 @@ class Store(ReadableStore):
             not raise or call ``apply_batch``.
         leftovers: Steps that free the memory of large batches. The caller of ``applying`` runs them in
             the background.
+        precomputed: The pending precomputation. None once its entry has been applied or it was discarded.
         restored_index: The index of the last restore, or 0. No read reports a lower index.
     """
 
     __slots__ = (
         "_events",
         "_level",
-        "_meta",
-        "_precomputed",
         "_quotas",
         "_ring",
         "_ring_first",
@@ -119,12 +118,14 @@ class Store(ReadableStore):
         "is_discarded",
         "leftovers",
         "listeners",
+        "meta",
+        "precomputed",
         "restored_index",
     )
 
     engine: Engine
     restored_index: int
-    _meta: Meta
+    meta: Meta
 
     def __init__(self, engine: Engine) -> None:
         """Open the store in an engine. An empty engine is an empty store.
@@ -137,25 +138,25 @@ class Store(ReadableStore):
         self.engine = engine
         self.listeners: dict[type[Change], Callable[..., None]] = {}
         self.leftovers: deque[Steps[None]] = deque()
-        self._precomputed: PrecomputedEntry | None = None
+        self.precomputed: PrecomputedEntry | None = None
         self._scratches: list[Scratch] = []
         """The temporary files of the current batch, or of one that was abandoned."""
         self._ring: list[int] = [0] * DIGESTS_KEPT
         self._open(engine)
 
     def _open(self, engine: Engine) -> None:
-        self._meta = read_meta(engine)
+        self.meta = read_meta(engine)
         self._events: tuple[cluster.UserEvent, ...] | None = None
         """The cached result of ``events``."""
-        self._ring_first = self._ring_last = self._meta.applied_index
-        self._ring[self._ring_first % DIGESTS_KEPT] = self._meta.digest
+        self._ring_first = self._ring_last = self.meta.applied_index
+        self._ring[self._ring_first % DIGESTS_KEPT] = self.meta.digest
         last_restore = restore.read_restore_record(engine.get, restore.DONE_KEY)
         self.restored_index = last_restore.number if last_restore is not None else 0
         self._level = 0
         self.cache.clear()
         self._quotas = read_prefixes(engine)
         self.is_discarded = False
-        history.finish_trim(engine, self._meta)
+        history.finish_trim(engine, self.meta)
         self.engine = engine
 
     def level(self) -> int:
@@ -213,10 +214,10 @@ class Store(ReadableStore):
             return []
         if not self.engine.is_settled:
             yield from self.settling()
-        meta = self._meta
+        meta = self.meta
         first = meta.applied_index + 1 if meta.applied_index else entries[0][0]
         batch = Batch(self.engine, meta, self._quotas)
-        precomputed = self._precomputed
+        precomputed = self.precomputed
         if precomputed is not None and precomputed.at == entries[0][0] and len(entries) == 1:
             batch.precomputed = precomputed.apply_to
         self._ring_last = entries[-1][0]
@@ -317,10 +318,10 @@ class Store(ReadableStore):
             self.engine.note_empty(start, stop)
 
     def _take_effect(self, batch: Batch, meta: Meta, first: int) -> None:
-        if not self._meta.applied_index:
+        if not self.meta.applied_index:
             # Index 0 is the empty store. If the first entry is above 1, earlier digests are unknown.
             self._ring_first = 0 if first == 1 else first
-        self._meta = meta
+        self.meta = meta
         self._quotas = batch.quotas
         is_in_overlay = batch.spill is None and batch.staged_rows is None
         if is_in_overlay and len(batch.overlay) <= WATCHED_ROWS_MAX:
@@ -363,8 +364,8 @@ class Store(ReadableStore):
 
         Returns None if the part has at least ``rows_max`` rows or more than ``SIZE_PROBE_BYTES_MAX`` bytes.
         """
-        if isinstance(part, KvDeleteTree) and self._meta.count < rows_max:
-            return self._meta.count
+        if isinstance(part, KvDeleteTree) and self.meta.count < rows_max:
+            return self.meta.count
         ((_, (start, stop), weight),) = extents_of(part)
         number = size = 0
         with closing(self.engine.scan(start, stop)) as rows:
@@ -382,10 +383,10 @@ class Store(ReadableStore):
 
         Returns None if there is no such delete, or if the entry is already precomputed.
         """
-        parts, precomputed = [part for part, _, _ in extents_of(command)], self._precomputed
+        parts, precomputed = [part for part, _, _ in extents_of(command)], self.precomputed
         if precomputed is not None and precomputed.at == at and precomputed.command in parts:
             return None
-        history_max = 2 * self._meta.history_limit if self._meta.recording else 0
+        history_max = 2 * self.meta.history_limit if self.meta.recording else 0
         for tree in [part for part in parts if isinstance(part, KvDeleteTree)]:
             size = history_bytes = 0
             with closing(self.engine.scan(*key_range(KV, tree.prefix))) as rows:
@@ -408,19 +409,14 @@ class Store(ReadableStore):
         """
         self.discard_precomputed()
         if isinstance(command, KvDeleteTree):
-            self._precomputed = PrecomputedTree(self.engine, self._meta, command, at)
+            self.precomputed = PrecomputedTree(self.engine, self.meta, command, at)
         else:
-            self._precomputed = PrecomputedCommand(self.engine, self._meta, command, at, bytes_max)
-        return self._precomputed
-
-    @property
-    def precomputed(self) -> PrecomputedEntry | None:
-        """The pending precomputation. None once its entry has been applied or it was discarded."""
-        return self._precomputed
+            self.precomputed = PrecomputedCommand(self.engine, self.meta, command, at, bytes_max)
+        return self.precomputed
 
     def discard_precomputed(self) -> None:
         """Discard the pending precomputation. This must not be called while its entry is being applied."""
-        precomputed, self._precomputed = self._precomputed, None
+        precomputed, self.precomputed = self.precomputed, None
         if precomputed is not None:
             precomputed.close()
 
@@ -443,7 +439,7 @@ class Store(ReadableStore):
         old = self.engine
         self.discard_precomputed()
         self._open(engine)
-        index = self._meta.data_index
+        index = self.meta.data_index
         changes: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
         changes += [EventFired(index), TtlChange(b"", 0, 0)]
         changes += [IndexChange(index, b""), CheckChange(None)]
@@ -470,7 +466,7 @@ class Store(ReadableStore):
     @property
     def is_new(self) -> bool:
         """Whether the store has never held a key, and no snapshot archive was ever restored."""
-        return not (self._meta.kv_index or self.restored_index)
+        return not (self.meta.kv_index or self.restored_index)
 
     def require_restore(self) -> None:
         """Raise ``NotNow`` while the store is new, for a node with ``await_restore``."""
@@ -481,7 +477,7 @@ class Store(ReadableStore):
         """Whether the command must be applied by ``restore.Rebuild`` and ``replace``, not
         ``apply_batch``.
         """
-        return restore.is_due(self.engine.get, self._meta.count, command)
+        return restore.is_due(self.engine.get, self.meta.count, command)
 
     def staging(self) -> restore.RestoreRecord | None:
         """Return the ID and piece count of the restore that is being staged, or None."""
@@ -496,7 +492,7 @@ class Store(ReadableStore):
 
         It detects corruption and bugs, but not an adversary who chooses the data.
         """
-        return f"{self._meta.digest:032x}"
+        return f"{self.meta.digest:032x}"
 
     def digest_at(self, index: int) -> str | None:
         """Return the digest after the log index ``index`` was applied.
@@ -504,7 +500,7 @@ class Store(ReadableStore):
         Returns None if the index is not applied yet, was applied before this process opened the store,
         or is more than ``DIGESTS_KEPT`` entries old.
         """
-        applied = self._meta.applied_index
+        applied = self.meta.applied_index
         if index > applied or index < self._ring_first or index <= self._ring_last - DIGESTS_KEPT:
             return None
         return f"{self._ring[index % DIGESTS_KEPT]:032x}"
@@ -513,7 +509,7 @@ class Store(ReadableStore):
 
     def trim_bound(self, rows: int, size: int, at_most: int) -> int:
         """Return the index up to which the history should be trimmed (see ``revisions.trim_bound``)."""
-        return revisions.trim_bound(self.engine, self._meta, rows, size, at_most)
+        return revisions.trim_bound(self.engine, self.meta, rows, size, at_most)
 
     def reap_bound(self, upto: int, at_most: int, order: bytes = TOMBSTONE_ORDER) -> int:
         """Return the highest index up to ``upto`` that covers at most ``at_most`` tombstones, or 0.
@@ -546,7 +542,7 @@ class Store(ReadableStore):
     def view(self) -> View:
         """Open a point-in-time view for a long read. The caller must close it."""
         self.require_data()
-        return View(self.engine.snapshot(), self._meta, self.restored_index, self.cache)
+        return View(self.engine.snapshot(), self.meta, self.restored_index, self.cache)
 
     def dump(self) -> Dump:
         """Open a snapshot of the current state as a stream of chunks. The caller must close it."""

@@ -30,8 +30,8 @@ def report_divergence(machine: Machine, sender: Hello, payload: Any) -> Completi
 def diverge(machine: Machine) -> None:
     """Make the machine's next entries produce a different state from the other machines'."""
     store = machine.replica.store
-    meta = store._meta
-    store._meta = meta._replace(digest=(meta.digest + 1) & DIGEST_MASK)
+    meta = store.meta
+    store.meta = meta._replace(digest=(meta.digest + 1) & DIGEST_MASK)
 
 
 def traffic(cluster: Cluster, seconds: float = 6.0) -> None:
@@ -89,8 +89,8 @@ def test_mismatch_without_a_majority_raises_an_alarm_and_stops_no_node() -> None
     assert "none has a majority" in leader.replica.status().reason
     assert leader.replica.status().state == "running"
     store = cluster.machines[1].replica.store
-    meta = store._meta
-    store._meta = meta._replace(digest=(meta.digest - 1) & DIGEST_MASK)
+    meta = store.meta
+    store.meta = meta._replace(digest=(meta.digest - 1) & DIGEST_MASK)
     traffic(cluster)
     assert leader.replica.status().reason == ""
 
