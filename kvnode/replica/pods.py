@@ -31,6 +31,7 @@ from kvnode.wire_limits import ADDRESSES_MAX
 QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. A listing makes two rounds."""
 
+_Response = tuple[Hello, Any] | None
 _REFUSED = f"[Errno {errno.ECONNREFUSED}]"
 _COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
 
@@ -96,7 +97,7 @@ def query(
         servers = {server.node_id: server for server in reported}
         compare_if_complete()
 
-    def on_status(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+    def on_status(address: str, value: _Response, error: KvnodeError | None) -> None:
         row = _row(address, value, error)
         node_id = NodeId(row.node_id)
         if not row.reachable and address in members:  # it cannot report its name
@@ -115,14 +116,16 @@ def query(
                 Consistency.STALE,
                 lambda _view, _error: on_status(own, (node.transport.hello, describe(node)), None),
             )
-            continue
-        node.transport.request_address(
-            address,
-            POD.name,
-            None,
-            QUERY_TIMEOUT_S,
-            partial(on_status, address),
-        )
+        else:
+            _request(node, address, POD, None, on_status)
+
+
+def _request(
+    node: NodeContext, address: str, method: PeerMethod, payload: Any, then: Callable[..., None]
+) -> None:
+    """Query an address. ``then`` receives the address, the response and the error."""
+    done = partial(then, address)
+    node.transport.request_address(address, method.name, payload, QUERY_TIMEOUT_S, done)
 
 
 def _query_leader(node: NodeContext, done: Callable[[Iterable[ServerHealth]], None]) -> None:
@@ -190,7 +193,7 @@ def _with_report(row: PodStatus, report: Any) -> PodStatus:
         return row
 
 
-def _row(address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None) -> PodStatus:
+def _row(address: str, value: _Response, error: KvnodeError | None) -> PodStatus:
     if value is None:
         return UNREACHABLE._replace(address=address, error=str(error))
     hello, response = value
@@ -238,36 +241,24 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
             complete = [_with_report(row, reports.get(row.address)) for row in unique]
             done([_finish(row, digests, common, newest) for row in complete], None)
 
-    def on_report(
-        address: str, value: tuple[Hello, Any] | None, _error: KvnodeError | None
-    ) -> None:
+    def on_report(address: str, value: _Response, _error: KvnodeError | None) -> None:
         reports[address] = value[1] if value is not None else None
         finish_if_complete()
 
-    def on_digest(
-        address: str, value: tuple[Hello, Any] | None, _error: KvnodeError | None
-    ) -> None:
+    def on_digest(address: str, value: _Response, _error: KvnodeError | None) -> None:
         digest = value[1] if value is not None else ""
         digests[address] = digest if isinstance(digest, str) else ""
         finish_if_complete()
 
     for row in reporting:
-        node.transport.request_address(
-            row.address, REPORT.name, None, QUERY_TIMEOUT_S, partial(on_report, row.address)
-        )
+        _request(node, row.address, REPORT, None, on_report)
     for row in ours:
         if row.node_id == node.raft.id:
             digest = node.store.digest_at(common) or ""
             own = (node.transport.hello, digest)
             node.scheduler.call_soon(on_digest, row.address, own, None)
-            continue
-        node.transport.request_address(
-            row.address,
-            DIGEST.name,
-            common,
-            QUERY_TIMEOUT_S,
-            partial(on_digest, row.address),
-        )
+        else:
+            _request(node, row.address, DIGEST, common, on_digest)
 
 
 def _finish(row: PodStatus, digests: dict[str, str], common: int, newest: int) -> PodStatus:
@@ -294,9 +285,7 @@ def query_values(
         # Skip nodes of other clusters, which would reject the request.
         pods = [pod for pod in rows if not pod.reachable or pod.cluster_id == node.cluster_id]
 
-        def on_response(
-            address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None
-        ) -> None:
+        def on_response(address: str, value: _Response, error: KvnodeError | None) -> None:
             stored = value[1] if value is not None else None
             found[address] = PodValue(
                 address, stored if isinstance(stored, bytes) else None, str(error) if error else ""
@@ -317,9 +306,7 @@ def query_values(
                 )
                 node.scheduler.call_soon(on_response, pod.address, None, error)
             else:
-                node.transport.request_address(
-                    pod.address, VALUE.name, key, QUERY_TIMEOUT_S, partial(on_response, pod.address)
-                )
+                _request(node, pod.address, VALUE, key, on_response)
 
     query_pods(addresses, on_pods)
 

@@ -88,6 +88,7 @@ class Replica:
         Raises:
             MustStop: The data on disk is inconsistent.
         """
+        self.identity, self.transport, self.scheduler = identity, transport, scheduler
         recovery = recover(recovered, journal, engines, snapshots)
         node = self.node = NodeContext(
             settings=settings,
@@ -254,21 +255,6 @@ class Replica:
     def settings(self) -> ReplicaSettings:
         """The node's settings."""
         return self.node.settings
-
-    @property
-    def identity(self) -> IdentityStore:
-        """The node's durable identity."""
-        return self.node.identity
-
-    @property
-    def transport(self) -> Transport:
-        """The connections to peers."""
-        return self.node.transport
-
-    @property
-    def scheduler(self) -> Scheduler:
-        """The node's clock and event loop."""
-        return self.node.scheduler
 
     @property
     def cluster_id(self) -> str:

@@ -183,14 +183,11 @@ class SnapshotReceiver:
         self._node.worker.submit(job, finished)
 
     def _committed(self, error: KvnodeError | None, done: ErrorCallback) -> None:
-        if error is None:
-            self._complete(done)
-            return
-        self._discard()
-        done(error)
-
-    def _complete(self, done: ErrorCallback) -> None:
         """Pass the durable snapshot to the core, which decides whether to install it."""
+        if error is not None:
+            self._discard()
+            done(error)
+            return
         node, sender, meta = self._node, self._sender, self._meta
         assert sender is not None, "begun"
         assert meta is not None, "begun"

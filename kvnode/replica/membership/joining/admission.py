@@ -52,7 +52,7 @@ class Admission:
         self._manager = manager
         self._upgrade = upgrade
         node.serve(JOIN, self.serve_join)
-        node.serve(JOIN_HOP, self.serve_join_hop)
+        node.serve(JOIN_HOP, lambda _follower, request, done: self._admit(request, done))
 
     def serve_join(self, sender: Hello, request: _JoinRequest, done: Done[Any]) -> None:
         """Handle a join request sent by the joining node itself."""
@@ -74,10 +74,6 @@ class Admission:
             if leader is not None and leader.level >= Feature.UPGRADES.level:
                 forwarded = list(request)
             self._leadership.request(JOIN_HOP.name, forwarded, done)
-
-    def serve_join_hop(self, _sender: Hello, request: _JoinRequest, done: Done[Any]) -> None:
-        """Handle a join request forwarded by a follower."""
-        self._admit(request, done)
 
     def _admit(self, request: _JoinRequest, done: Done[Any]) -> None:
         level = self._upgrade.level_needed()

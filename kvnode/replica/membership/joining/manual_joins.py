@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any, Final
 
 from kvnode.errors import BadRequest, KvnodeError
@@ -24,21 +25,16 @@ class ManualJoins:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._addresses: dict[str, None] = {}
-        node.serve(INVITE, self.serve_invite)
-
-    @property
-    def addresses(self) -> tuple[str, ...]:
+        self.addresses: deque[str] = deque(maxlen=MANUAL_JOINS_MAX)
         """The addresses, oldest first."""
-        return tuple(self._addresses)
+        node.serve(INVITE, self.serve_invite)
 
     def add(self, address: str) -> None:
         """Add an address for the next discovery round. Ignored unless this node is empty."""
         if self._node.is_empty and 0 < len(address) <= ADDRESS_CHARACTERS_MAX:
-            self._addresses.pop(address, None)
-            self._addresses[address] = None
-            while len(self._addresses) > MANUAL_JOINS_MAX:
-                del self._addresses[next(iter(self._addresses))]
+            if address in self.addresses:
+                self.addresses.remove(address)
+            self.addresses.append(address)
 
     def serve_invite(self, sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle ``invite``: look for a cluster at the sender's address too."""

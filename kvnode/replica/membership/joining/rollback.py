@@ -71,10 +71,8 @@ class RollbackDetector:
             return False
         # A restarted node must still have every entry that it acknowledged in this term.
         acknowledged = node.raft.match_index(hello.node_id)
-        return bool(acknowledged) and (hello.term, hello.last_index) < (
-            node.raft.term,
-            acknowledged,
-        )
+        has_less = (hello.term, hello.last_index) < (node.raft.term, acknowledged)
+        return bool(acknowledged) and has_less
 
     def on_hello(self, hello: Hello) -> None:
         """Record the run of an accepted peer. It is persisted if the peer is a member."""
@@ -102,7 +100,8 @@ class RollbackDetector:
         if self._saving:
             return
         node = self._node
-        peers = self._member_boots()
+        member = node.raft.membership.member
+        peers = tuple(sorted(p for p in self._known.values() if member(p.node_id) is not None))
         if peers == node.identity.record.peers:
             return
         self._saving = True
@@ -113,11 +112,6 @@ class RollbackDetector:
                 self._save()
 
         node.identity.remember(peers, node.if_durable(saved))
-
-    def _member_boots(self) -> tuple[PeerBoot, ...]:
-        """Return the runs of the current members, sorted."""
-        member = self._node.raft.membership.member
-        return tuple(sorted(p for p in self._known.values() if member(p.node_id) is not None))
 
     def on_rejected_as_rolled_back(self) -> None:
         """Mark the data directory and stop, because a member reported that this volume is an old copy."""

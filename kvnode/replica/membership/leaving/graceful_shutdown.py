@@ -301,12 +301,9 @@ class GracefulShutdown:
             if is_open and not node.stopped and node.scheduler.time() < deadline:
                 node.scheduler.call_later(node.settings.tick_s, end_when_done, deadline)
             else:
-                self._end()
+                assert self._done is not None
+                node.halt()
+                self._done()
 
         self._begin_drain()
         end_when_done(node.scheduler.time() + node.settings.stop_wait_s)
-
-    def _end(self) -> None:
-        assert self._done is not None
-        self._node.halt()
-        self._done()

@@ -19,6 +19,7 @@ data itself: the removed minority could not serve requests anyway, and it rejoin
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
@@ -217,17 +218,13 @@ def decode_health(value: Any) -> ClusterHealth:
     Raises:
         RemoteProtocolError: The value is malformed.
     """
-    try:
+    with suppress(TypeError, ValueError):
         healthy, tolerance, servers = value
         found = tuple([ServerHealth(*server) for server in servers])
-    except (TypeError, ValueError) as error:
-        raise RemoteProtocolError("malformed health report from the leader") from error
-    for server in found:
-        if tuple(map(type, server)) != _FIELD_TYPES:
-            raise RemoteProtocolError("malformed health report from the leader")
-    if type(healthy) is not bool or type(tolerance) is not int:
-        raise RemoteProtocolError("malformed health report from the leader")
-    return ClusterHealth(healthy, tolerance, found)
+        are_servers = all(tuple(map(type, server)) == _FIELD_TYPES for server in found)
+        if are_servers and type(healthy) is bool and type(tolerance) is int:
+            return ClusterHealth(healthy, tolerance, found)
+    raise RemoteProtocolError("malformed health report from the leader")
 
 
 _FIELD_TYPES = (str, str, str, bool, bool, bool, int, int, int, bool, int)

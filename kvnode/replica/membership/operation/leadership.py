@@ -63,8 +63,7 @@ class Leadership:
 
     def serve_transfer(self, _sender: Hello, target: NodeId | None, done: Done[Any]) -> None:
         """Handle a member's transfer request. An empty target means the best voter."""
-        target = target or None
-        self.transfer_here(target, done)
+        self.transfer_here(target or None, done)
 
     def _await_successor(self, term: Term, deadline: float, done: Done[Any]) -> None:
         node, raft = self._node, self._node.raft

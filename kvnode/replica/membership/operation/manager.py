@@ -46,7 +46,7 @@ class MembershipManager:
         self._banned_since: dict[str, float] = {}
         """For each banned name, when this node learned of the ban."""
         node.serve(REMOVE, self.serve_remove)
-        node.serve(FORCE_LEAVE, self.serve_force_leave)
+        node.serve(FORCE_LEAVE, lambda _sender, name, done: self.force_leave(name, done))
 
     # -- periodic work ----------------------------------------------------------------------------
 
@@ -290,10 +290,6 @@ class MembershipManager:
             self._remove_all(unreachable, done)
         else:
             node.scheduler.call_soon(done, bool(found), None)
-
-    def serve_force_leave(self, _sender: Hello, name: str, done: Done[Any]) -> None:
-        """Handle a member's ``force_leave`` request."""
-        self.force_leave(name, done)
 
     def _remove_all(self, node_ids: list[NodeId], done: Done[Any]) -> None:
         first, *rest = node_ids
