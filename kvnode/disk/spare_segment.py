@@ -78,20 +78,23 @@ class SpareSegment:
             self._begin(minimum)
             self._grow(minimum)
         size = self._wanted
-        self._close()
+        self.close()
         return size
 
     def drop(self) -> bool:
         """Remove the file, and return whether it existed."""
         existed = self._wanted > 0
-        self._close()
+        self.close()
         if existed:
             self._fs.unlink(self.path)
         return existed
 
     def close(self) -> None:
         """Close the file. The next start removes it."""
-        self._close()
+        if self._file is not None:
+            self._file.close()
+            self._file = None
+        self._have = self._wanted = 0
 
     def _begin(self, size: int) -> None:
         self._file = self._fs.create(self.path)
@@ -107,12 +110,6 @@ class SpareSegment:
                 self.drop()
                 raise
             self._have = size
-
-    def _close(self) -> None:
-        if self._file is not None:
-            self._file.close()
-            self._file = None
-        self._have = self._wanted = 0
 
 
 def _size_for(free: int, need: int) -> int:
