@@ -45,7 +45,7 @@ BUSY_CHANGES: Final = 3
 """A key is busy if the window has this many later changes of it, and the latest is in the newer half."""
 REFILL_S: Final = 600.0
 """Changes of one worth are retained at most as fast as they could fill their share in this time. A flood of
-writes to distinct keys would otherwise write each change a second time.
+writes to distinct keys would otherwise write each change a second time. Tree deletes are exempt.
 """
 SAMPLES_MAX: Final = 256
 _SAMPLE_PAUSE_US: Final = 10_000_000
@@ -60,6 +60,7 @@ _BRIEF: Final = int(Worth.BRIEF)
 _LATEST: Final = int(Worth.LATEST)
 _HOUR: Final = int(Worth.HOUR)
 _DAY: Final = int(Worth.DAY)
+_DELETE_TREE: Final = int(Cause.DELETE_TREE)
 _AUTOMATIC: Final = frozenset({int(Cause.EXPIRE), int(Cause.SESSION_END)})
 
 
@@ -98,8 +99,8 @@ class RetentionPolicy:
     """Plans the trims of one leader."""
 
     def __init__(self) -> None:
-        self._busy: dict[bytes, int] = {}
-        """For each busy key, the index below which its changes are dropped without a further lookup."""
+        self._busy: set[bytes] = set()
+        """The keys whose changes are dropped without a lookup, until a value outlives the window."""
         self._spent = [0.0] * len(Worth)
         """The rows of each worth that were retained recently."""
         self._planned_at = 0.0
@@ -146,8 +147,9 @@ class RetentionPolicy:
             limit = share.for_worth(entry.worth)
             yield from trim.measure(entry, limit)
             # An entry that does not fit would displace the history of other keys, and then itself.
-            if entry.size <= limit.size and self._spent[entry.worth] + entry.rows <= limit.rows:
-                self._spent[entry.worth] += entry.rows
+            spent = 0 if entry.is_tree else self._spent[entry.worth]
+            if entry.size <= limit.size and spent + entry.rows <= limit.rows:
+                self._spent[entry.worth] += 0 if entry.is_tree else entry.rows
                 retain.append((entry.index, entry.worth))
                 surplus += trim.surplus_of(entry.key) if entry.rows == 1 else []
             yield
@@ -160,8 +162,9 @@ class RetentionPolicy:
 class _Entry:
     """An entry that leaves the window."""
 
-    def __init__(self, index: int, key: bytes) -> None:
+    def __init__(self, index: int, key: bytes, cause: int) -> None:
         self.index = index
+        self.is_tree = cause == _DELETE_TREE
         self.key = key
         """The last key that was counted."""
         self.worth = _DROP
@@ -177,16 +180,14 @@ class _Trim:
         entries: Those of its entries that are worth retaining.
     """
 
-    def __init__(
-        self, engine: Engine, meta: Meta, busy: dict[bytes, int], has_room: list[bool]
-    ) -> None:
+    def __init__(self, engine: Engine, meta: Meta, busy: set[bytes], has_room: list[bool]) -> None:
         """``has_room`` states for each worth whether a change could be retained."""
         self._has_room = has_room
         self._engine = engine
         self._meta = meta
         self._busy = busy
         self._bursts: dict[bytes, int] = {}
-        """Like ``busy``, for keys that have stopped changing. Their last ten changes are retained."""
+        """For each key that has stopped changing, the index of the first of its last ten changes."""
         self._reader = RevisionReader(engine)
         self._samples = read_samples(engine.get)
         self._hour_index = self._day_index = 0
@@ -199,13 +200,13 @@ class _Trim:
             return
         with closing(self._engine.scan(start, stop)) as found:
             rows = list(islice(found, TRIM_ROWS_MAX))
-        entry = _Entry(0, b"")
+        entry = _Entry(0, b"", 0)
         sampled_us = last_us = last_index = 0
         for number, (raw, row) in enumerate(rows):
             index, key = decode_change_key(raw)
             cause, written_at, time_us = inline_summary(row) or self._indexed_summary(key, index)
             if index != entry.index:
-                entry = _Entry(index, key)
+                entry = _Entry(index, key, cause)
                 if time_us - sampled_us >= _SAMPLE_PAUSE_US:
                     self._sample(last_index, last_us)
                     self._sample(index - 1, time_us - 1)
@@ -215,7 +216,7 @@ class _Trim:
             entry.key, entry.rows = key, entry.rows + 1
             entry.size += change_bytes(raw, decode_change(raw, row))
             worth = self._worth(key, index, cause, written_at, entry.worth)
-            is_kept = worth != _DROP and self._has_room[worth]
+            is_kept = worth != _DROP and (self._has_room[worth] or entry.is_tree)
             if is_kept and worth > entry.worth:
                 if entry.worth == _DROP:
                     self.entries.append(entry)
@@ -240,24 +241,28 @@ class _Trim:
         if not written_at or cause in _AUTOMATIC:
             return _DROP if key in self._busy else _INCIDENTAL
         if written_at <= self._hour_index:
+            self._busy.discard(key)
             return _DAY if written_at <= self._day_index else _HOUR
+        if key in self._busy and cause != _DELETE_TREE:
+            if index - written_at < self._meta.data_index - self._meta.history_base:
+                return _DROP
+            self._busy.discard(key)
         if (
-            index < (self._busy.get(key) or self._bursts.get(key, 0))
+            index < self._bursts.get(key, 0)
             or known >= _LATEST
-            or not self._has_room[_LATEST]
+            or not (self._has_room[_LATEST] or cause == _DELETE_TREE)
         ):
             return _DROP
         later = self._later_changes(key, index, 1)
         if not later:
             return _LATEST
         is_recent = 2 * later[0] > index + self._meta.data_index
-        needed = 1 if key in self._busy else BUSY_CHANGES if is_recent else REVISIONS_KEPT
-        if needed > 1:
-            later = self._later_changes(key, index, needed)
+        needed = BUSY_CHANGES if is_recent else REVISIONS_KEPT
+        later = self._later_changes(key, index, needed)
         if len(later) < needed:
             return _BRIEF
-        if is_recent or key in self._busy:
-            self._busy[key] = later[0]
+        if is_recent:
+            self._busy.add(key)
         else:
             self._bursts[key] = later[-1]
         return _DROP

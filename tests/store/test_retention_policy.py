@@ -1,5 +1,6 @@
 """Which changes the leader retains beyond the window. A real trimmer runs on a store without a cluster."""
 
+import random
 from types import SimpleNamespace
 
 import pytest
@@ -145,6 +146,24 @@ def test_delete_that_does_not_fit_spares_other_keys(engine, value):
     assert leader.store.as_of(b"shop/never", small - 1) is None
     with pytest.raises(Compacted):
         leader.store.as_of(b"huge/0001", huge - 1)
+
+
+def test_second_large_delete_is_retained_soon_after_the_first(leader):
+    for prefix in (b"first/", b"second/"):
+        leader.fill(prefix, LIMIT // 2)
+        deleted = leader.write(KvDeleteTree(prefix))
+        leader.churn(LIMIT)
+        assert leader.has(deleted)
+
+
+def test_delete_outlasts_random_writes_to_many_keys(leader):
+    """A key is written only a few times within the window, so some of them look quiet."""
+    rng = random.Random(1)
+    leader.fill(b"shop/", LIMIT // 2)
+    deleted = leader.write(KvDeleteTree(b"shop/"))
+    for number in range(10 * LIMIT):
+        leader.write(KvSet(b"busy/%d" % rng.randrange(LIMIT // 10), b"%d" % number), 0.15)
+    assert leader.has(deleted)
 
 
 def test_value_that_lived_for_a_day_outlasts_newer_brief_ones(leader):
