@@ -65,7 +65,8 @@ class QuorumCheck:
         """Whether the connected voters are a quorum of those that remain if this node is removed."""
         raft, connected = self._node.raft, self._node.transport.connected()
         others = raft.membership.voters - {raft.id}
-        return has_majority(others, frozenset(n for n in others if connected.get(n)))
+        reachable = frozenset(n for n in others if connected.get(n))
+        return bool(others) and has_majority(others, reachable)
 
     def staying(self) -> frozenset[NodeId]:
         """Return the other voters that are connected and not stopping."""

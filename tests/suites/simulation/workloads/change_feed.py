@@ -309,7 +309,8 @@ class ChangeFeed(Workload):
                     raise Violation(f"the keys at {index} lack {key!r}, and no gap covers it")
 
     def finish(self, store: Store) -> None:
-        self._check_ranges(store)
+        if isinstance(store, Store):  # the stores of releases read no ranges in the past
+            self._check_ranges(store)
         for reader in self._readers:
             while (since := reader.position) is not None:
                 read = _changes(store, since, reader.prefix, 2)
