@@ -30,11 +30,7 @@ class ConfigCopy:
         """Return the stored state, or None if there is none that only this user could have written."""
         path, identity = self._locate(bases)
         try:
-            with path.open("rb") as file:
-                status = os.fstat(file.fileno())
-                if os.name == "posix" and (status.st_uid != os.geteuid() or status.st_mode & 0o022):
-                    raise PermissionError("another user can write it")
-                document = json.load(file)
+            document = json.loads(_read_private(path))
             state = dict(document["values"]), dict(document["flags"])
             return state if document["identity"] == identity else None
         except FileNotFoundError:
@@ -60,7 +56,7 @@ class ConfigCopy:
 
     def _write(self, path: Path, content: bytes) -> None:
         with suppress(OSError):
-            if path.read_bytes() == content:  # typically another worker has written it
+            if _read_private(path) == content:  # typically another worker has written it
                 return
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor, temporary = tempfile.mkstemp(".tmp", path.name, self._directory)
@@ -77,3 +73,11 @@ class ConfigCopy:
         identity = [self._prefix, *sorted(set(map(display_url, bases)))]
         digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
         return self._directory / f"kvnode-config-{digest[:32]}.json", identity
+
+
+def _read_private(path: Path) -> bytes:
+    with path.open("rb") as file:
+        status = os.fstat(file.fileno())
+        if os.name == "posix" and (status.st_uid != os.geteuid() or status.st_mode & 0o022):
+            raise PermissionError("another user can write it")
+        return file.read()

@@ -233,6 +233,13 @@ async def test_foreign_or_corrupt_copy_is_not_served(
             await client.live_config(prefix, cache_dir=copy.parent).start()
 
 
+async def test_copy_that_others_can_write_is_replaced(network: Network, copy: Path) -> None:
+    for _ in range(2):  # the second time, the content is already current
+        copy.chmod(0o666)
+        async with network.client.live_config("app", cache_dir=copy.parent):
+            await until(lambda: stat.S_IMODE(copy.stat().st_mode) == 0o600)
+
+
 @pytest.mark.parametrize("state", ["down", "denied"])
 async def test_denial_ends_the_copy(network: Network, copy: Path, state: str) -> None:
     network.state, config = state, network.client.live_config("app", cache_dir=copy.parent)
