@@ -28,6 +28,13 @@ class Trace(NamedTuple):
     """SVG's ``stroke-dasharray``."""
 
 
+class Event(NamedTuple):
+    """A moment that a time chart marks."""
+
+    label: str
+    second: float
+
+
 class _Scale:
     """Maps values to the vertical axis."""
 
@@ -83,8 +90,10 @@ def _stroke(trace: Trace) -> str:
     return f'fill="none" stroke="{trace.color}" stroke-width="2" stroke-dasharray="{trace.dashes}"'
 
 
-def time_chart(title: str, traces: Sequence[Trace], *, logarithmic: bool = False) -> str:
-    """Return a line chart with one value for each second."""
+def time_chart(
+    title: str, traces: Sequence[Trace], events: Sequence[Event], *, logarithmic: bool = False
+) -> str:
+    """Return a line chart with one value for each second, and a vertical line for each event."""
     scale = _Scale(traces, logarithmic=logarithmic)
     seconds = max(1, *(len(trace.values) for trace in traces))
     unit = (_RIGHT - _LEFT) / seconds
@@ -92,6 +101,11 @@ def time_chart(title: str, traces: Sequence[Trace], *, logarithmic: bool = False
         _label(_LEFT + second * unit, _BOTTOM + 18, str(second))
         for second in range(0, seconds + 1, _step(seconds / 12))
     ]
+    for event in events:
+        x = _LEFT + min(event.second, seconds) * unit
+        marks.append(f'<path class="event" d="M{x:.1f} {_TOP}V{_BOTTOM}"/>')
+        offset, anchor = (5, "start") if event.second < seconds / 2 else (-5, "end")
+        marks.append(_label(x + offset, _TOP + 12, event.label, anchor))
     for trace in traces:
         path, command = "", "M"
         for second, value in enumerate(trace.values):

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator, Sequence
 from html import escape
 from typing import Final
 
-from kvnode.bench.charts import Trace, bar_chart, time_chart
-from kvnode.bench.summary import RunSummary, side_by_side
+from kvnode.bench.charts import Event, Trace, bar_chart, time_chart
+from kvnode.bench.summary import OPERATION_COLUMNS, RunSummary, side_by_side
 
-_COLORS: Final = ("#2f7ed8", "#e07b00")
+_COLORS: Final = ("#2f7ed8", "#e07b00", "#b04fc4")
+"""One color for each series. A comparison has one for each run, and dashes for its series."""
 _DASHES: Final = ("none", "6 4", "2 3")
 _STYLE: Final = """
 :root { color-scheme: light dark; font: 15px/1.5 system-ui, sans-serif }
@@ -19,8 +20,15 @@ figure { margin: 0 }
 figcaption span { margin-right: 1.2rem; white-space: nowrap }
 text { fill: currentColor; font-size: 12px }
 .grid { stroke: #8884 }
+.event { stroke: currentColor; stroke-dasharray: 4 3 }
+h1 { font-size: 1.5rem; overflow-wrap: anywhere }
+header { margin: 1rem 0; padding: .6rem 1rem; border-left: 5px solid #888; background: #8881 }
+header.passed { border-color: #2e9e5b; background: #2e9e5b18 }
+header.failed { border-color: #d93b3b; background: #d93b3b18 }
+header h2, header p { margin: .15rem 0 }
+section { overflow-x: auto }
 table { border-collapse: collapse; font-variant-numeric: tabular-nums }
-th, td { padding: .15rem .8rem; border-bottom: 1px solid #8884; text-align: right; overflow-wrap: anywhere }
+th, td { padding: .15rem .8rem; border-bottom: 1px solid #8884; text-align: right }
 th:first-child, td:first-child { text-align: left; padding-left: 0 }
 """
 
@@ -34,9 +42,9 @@ def render(runs: Sequence[RunSummary]) -> str:
         '<!doctype html>\n<html lang="en">\n<meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         f"<title>{title}</title>\n<style>{_STYLE}</style>\n<h1>{title}</h1>",
-        *(f"<p>{_headline(run)}</p>" for run in runs),
+        *map(_headline, runs),
+        *_results(runs),
         *_charts(runs),
-        _table("Results", ["", *names, *["change"] * (len(runs) - 1)], side_by_side(runs)),
         _table(
             "Settings",
             ["", *names],
@@ -52,33 +60,55 @@ def render(runs: Sequence[RunSummary]) -> str:
 
 def _headline(run: RunSummary) -> str:
     figures = run.figures
-    text = f"{escape(run.name)}: <b>{figures['total per second']:,.0f} per second</b>, "
-    text += f"{figures['unsuccessful']:,.0f} unsuccessful"
+    text = f"<b>{figures['total per second']:,.0f} operations per second</b>, "
+    text += f"{figures['unsuccessful']:,.0f} with an error or no response"
     if gap := figures.get("longest gap between writes ms"):
         text += f", at most {gap:,.0f} ms between two acknowledged writes"
-    return text + "."
+    if run.leader_changes:
+        text += ". A new leader was seen at " + ", ".join(f"{at:g} s" for at in run.leader_changes)
+    facts = [run.name, run.server, f"{run.date:%Y-%m-%d %H:%M %Z}" if run.date else ""]
+    return (
+        f'<header class="{run.verdict.state}"><h2>{escape(run.verdict.text)}</h2>\n'
+        f"<p>{text}.</p>\n<p>{escape(' · '.join(filter(None, facts)))}</p></header>"
+    )
+
+
+def _results(runs: Sequence[RunSummary]) -> Iterator[str]:
+    if len(runs) == 1:
+        yield _table("Operations", OPERATION_COLUMNS, runs[0].operations)
+        return
+    for run in runs:
+        yield _table(f"Operations of {run.name}", OPERATION_COLUMNS, run.operations)
+    yield _table("Comparison", ["", *(run.name for run in runs), "change"], side_by_side(runs))
 
 
 def _charts(runs: Sequence[RunSummary]) -> Iterator[str]:
+    is_single = len(runs) == 1
+
+    def named(run: RunSummary, label: str) -> str:
+        return label if is_single else f"{run.name}: {label}"
+
     def traces(**labels: str) -> list[Trace]:
         return [
             Trace(
-                f"{run.name}: {label}" if len(runs) > 1 else label,
-                color,
+                named(run, label),
+                _COLORS[series if is_single else number],
                 [getattr(point, field) for point in run.series],
-                dashes,
+                _DASHES[0 if is_single else series],
             )
-            for run, color in zip(runs, _COLORS, strict=False)
-            for (field, label), dashes in zip(labels.items(), _DASHES, strict=False)
+            for number, run in enumerate(runs)
+            for series, (field, label) in enumerate(labels.items())
         ]
 
+    events = [Event(named(run, "new leader"), at) for run in runs for at in run.leader_changes]
     if any(run.series for run in runs):
-        yield time_chart("Throughput", traces(per_second="successful operations per second"))
+        rates = traces(per_second="successful operations per second")
+        yield time_chart("Throughput", rates, events)
         latencies = traces(p50_ms="p50", p99_ms="p99", max_ms="max")
-        yield time_chart("Latency in milliseconds", latencies, logarithmic=True)
+        yield time_chart("Latency in milliseconds", latencies, events, logarithmic=True)
         failures = traces(unsuccessful="unsuccessful", connections_lost="connections lost")
         if any(any(trace.values) for trace in failures):
-            yield time_chart("Failures per second", failures)
+            yield time_chart("Failures per second", failures, events)
     if limits := sorted({limit for run in runs for limit in run.histogram}):
         bars = [
             Trace(run.name, color, [run.histogram.get(limit) for limit in limits])
@@ -93,4 +123,5 @@ def _table(title: str, headings: Sequence[str], rows: Iterable[Sequence[str]]) -
         return "<tr>" + "".join(f"<{tag}>{escape(cell)}</{tag}>" for cell in cells) + "</tr>\n"
 
     body = "".join(row("td", cells) for cells in rows)
-    return f"<h2>{title}</h2>\n<table>\n{row('th', headings)}{body}</table>"
+    table = f"<table>\n{row('th', headings)}{body}</table>"
+    return f"<section><h2>{escape(title)}</h2>\n{table}</section>"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any
 
 from kvnode.bench.histogram import Histogram
@@ -39,6 +40,8 @@ class Results:
         reasons: The number of failures, by message.
         unsent: The number of requests that were due at the plan's rate, but never sent.
         interrupted: Whether the run was stopped early.
+        server: The product and version of the first server that responded, or empty.
+        leader_changes: The seconds into the run at which a new leader was seen.
     """
 
     def __init__(self, plan: BenchPlan, clock: Callable[[], float]) -> None:
@@ -49,6 +52,9 @@ class Results:
         self.connections_lost = 0
         self.unsent = 0
         self.interrupted = False
+        self.server = ""
+        self.leader_changes: list[float] = []
+        self._date = datetime.now(UTC)
         self._plan = plan
         self._clock = clock
         self._series = Series(plan.duration_s)
@@ -123,6 +129,8 @@ class Results:
                 "keys": plan.keys,
                 "value_bytes": plan.value_bytes,
             },
+            "date": self._date.isoformat(timespec="seconds"),
+            "server": self.server or None,
             "seconds": round(seconds, 3),
             "requests": self.answered,
             "per_second": round(self.answered / seconds, 1) if seconds else 0.0,
@@ -138,6 +146,7 @@ class Results:
             },
             "connections_lost": self.connections_lost,
             "longest_gap_ms": round(self._longest_gap_s * 1000, 1) if has_writes else None,
+            "leader_changes_s": self.leader_changes,
             "nodes": dict(sorted(self.nodes.items())),
             "failures": dict(self.reasons.most_common()),
             "unsent": self.unsent if plan.rate else None,

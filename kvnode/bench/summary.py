@@ -6,13 +6,17 @@ import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from math import isfinite
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from kvnode.errors import BadRequest
 
 FAILURES: Final = ("refused", "unknown", "failed")
 PERCENTILES: Final = ("p50", "p90", "p99", "p99.9", "max")
+OPERATION_COLUMNS: Final = (
+    "operation", "answered", "per second", *(f"{name} ms" for name in PERCENTILES), *FAILURES,
+)  # fmt: skip
 _UNSENT_TOLERATED: Final = 0.01
 """The share of requests that may be unsent, because a few become due just before the end of any run."""
 
@@ -28,11 +32,25 @@ class Point(NamedTuple):
     max_ms: float | None
 
 
+class Verdict(NamedTuple):
+    """The result of ``--verify``."""
+
+    state: Literal["passed", "failed", "unknown"]
+    text: str
+
+
 @dataclass(frozen=True, slots=True)
 class RunSummary:
-    """The results of a run. Those of kvnode 0.3.0 and earlier have no series and no histogram."""
+    """The results of a run. Those of earlier versions of kvnode leave some attributes empty."""
 
     name: str
+    date: datetime | None
+    server: str
+    verdict: Verdict
+    leader_changes: list[float]
+    """The seconds into the run at which a new leader was seen."""
+    operations: list[tuple[str, ...]]
+    """A row of ``OPERATION_COLUMNS`` for each operation."""
     settings: dict[str, str]
     figures: dict[str, float]
     """The totals and the figures of each operation, by label."""
@@ -68,6 +86,11 @@ class RunSummary:
         failures = [f"{count} x {reason}" for reason, count in document["failures"].items()]
         return cls(
             name,
+            date=datetime.fromisoformat(document["date"]) if "date" in document else None,
+            server=str(document.get("server") or ""),
+            verdict=_verdict(document.get("verified")),
+            leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
+            operations=[_row(*item) for item in document["operations"].items()],
             settings={key: _setting(value) for key, value in document["settings"].items()},
             figures={label: _number(figure) for label, figure in _figures(document)},
             series=list(_series(document)),
@@ -89,6 +112,28 @@ def _setting(value: object) -> str:
     if isinstance(value, list):
         return ", ".join(value)
     return "unlimited" if value is None else str(value)
+
+
+def _verdict(verified: Mapping[str, Any] | None) -> Verdict:
+    if verified is None:
+        return Verdict("unknown", "Not verified: the run had no --verify.")
+    keys, lost = verified["keys"], len(verified["lost"])
+    if lost:
+        text = f"Verification failed: {lost:,} of {keys:,} keys lost an acknowledged write."
+        return Verdict("failed", text)
+    if not keys:
+        return Verdict("unknown", "Not verified: the keys could not be read back.")
+    return Verdict("passed", f"Verification passed: all {keys:,} keys hold their writes.")
+
+
+def _row(name: str, figures: Mapping[str, Any]) -> tuple[str, ...]:
+    return (
+        name,
+        str(figures["answered"]),
+        f"{figures['per_second']:,.0f}",
+        *(f"{figures['latency_ms'][column]:.2f}" for column in PERCENTILES),
+        *(str(figures[outcome]) for outcome in FAILURES),
+    )
 
 
 def _figures(document: Mapping[str, Any]) -> Iterator[tuple[str, float]]:

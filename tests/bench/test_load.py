@@ -13,6 +13,7 @@ from yarl import URL
 
 from kvnode.bench.histogram import Histogram
 from kvnode.bench.load import Load
+from kvnode.bench.observer import observe
 from kvnode.bench.plan import BenchPlan, Operation, RequestOutcome
 from kvnode.bench.summary import RunSummary
 from kvnode.errors import BadRequest, PeerUnreachable
@@ -107,6 +108,28 @@ async def test_lost_acknowledged_write_is_detected() -> None:
         assert [item.found for item in lost] == [
             "nothing", "write 1", "a value that this run did not write",
         ]  # fmt: skip
+
+
+async def test_only_another_leader_is_a_change() -> None:
+    leaders = ["a:1", "", "a:1", "", "b:1", "b:1"]
+    finished = asyncio.Event()
+
+    def old_consul(request: web.Request, _: dict[str, bytes]) -> web.Response | None:
+        if request.path == "/v1/agent/self":
+            return web.json_response({"Config": {"Revision": "f00", "Version": "1.8.7"}})
+        if request.path == "/v1/status/leader" and leaders:
+            return web.json_response(leaders.pop(0))
+        if not leaders:
+            finished.set()
+        return None
+
+    async with fake_store() as (store, url):
+        store.override, load = old_consul, Load(plan(url, "put"))
+        observer = asyncio.create_task(observe(load.plan, load.results))
+        await finished.wait()
+        observer.cancel()
+        assert (load.results.server, len(load.results.leader_changes)) == ("Consul 1.8.7", 1)
+        assert not load.results.reasons
 
 
 async def test_resurrected_key_is_detected() -> None:

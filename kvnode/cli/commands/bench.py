@@ -16,9 +16,10 @@ import typer
 
 from kvnode.bench.keys import LostWrite
 from kvnode.bench.load import Load
+from kvnode.bench.observer import observe
 from kvnode.bench.plan import BenchPlan, Operation
 from kvnode.bench.report import render
-from kvnode.bench.summary import FAILURES, PERCENTILES, RunSummary, side_by_side
+from kvnode.bench.summary import OPERATION_COLUMNS, RunSummary, side_by_side
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.output import (
@@ -240,6 +241,8 @@ def _measure(runner: asyncio.Runner, load: Load, *, verify: bool, quiet: bool) -
 
 async def _run_load(load: Load, *, quiet: bool) -> None:
     task = asyncio.ensure_future(load.run())
+    observer = asyncio.ensure_future(observe(load.plan, load.results))
+    task.add_done_callback(lambda _: observer.cancel())
     try:
         await (asyncio.shield(task) if quiet else _show(load, task))
     except asyncio.CancelledError:
@@ -307,7 +310,8 @@ def _report(document: dict[str, Any], output: Output, html: Path | None) -> None
     if output is Output.json:
         emit_json(document)
     else:
-        _print(document)
+        emit_table(OPERATION_COLUMNS, run.operations)
+        _print_totals(document)
         _print_histogram(run.histogram)
     for warning in run.warnings:
         print_message(f"kvnode: warning: {warning}")
@@ -320,19 +324,7 @@ def _write_html(runs: Sequence[RunSummary], path: Path | None) -> None:
         print_message(f"wrote {path}")
 
 
-def _print(document: dict[str, Any]) -> None:
-    rows = [
-        (
-            name,
-            figures["answered"],
-            f"{figures['per_second']:,.0f}",
-            *(f"{figures['latency_ms'][column]:.2f}" for column in PERCENTILES),
-            *(figures[outcome] for outcome in FAILURES),
-        )
-        for name, figures in document["operations"].items()
-    ]
-    latencies = [f"{column} ms" for column in PERCENTILES]
-    emit_table(("operation", "answered", "per second", *latencies, *FAILURES), rows)
+def _print_totals(document: dict[str, Any]) -> None:
     total = f"{document['requests']} responses in {document['seconds']:.1f} s"
     total += f", {document['per_second']:,.0f} per second"
     gap = document["longest_gap_ms"]
@@ -342,6 +334,8 @@ def _print(document: dict[str, Any]) -> None:
     nodes = ", ".join(f"{name} {count}" for name, count in document["nodes"].items())
     if nodes:
         print_message(f"served by: {nodes}")
+    for second in document["leader_changes_s"]:
+        print_message(f"the leader changed at {second} s")
     if document["connections_lost"]:
         print_message(f"connections lost: {document['connections_lost']}")
     for reason, count in document["failures"].items():

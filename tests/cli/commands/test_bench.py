@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kvnode import __version__
 from kvnode.bench.plan import Operation
 from kvnode.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
@@ -65,9 +66,10 @@ def test_saved_runs_are_compared(run: Run, tmp_path: Path) -> None:
     page, first, second = tmp_path / "report.html", tmp_path / "a.json", tmp_path / "b.json"
     done = run("bench", "-d", "0.1", "-c", "2", "--keys", "2", "-o", "json", "--html", str(page))
     assert "Throughput" in page.read_text()
+    assert "<h2>Not verified: the run had no --verify.</h2>" in page.read_text()
     document = json.loads(done.stdout)
     second.write_text(json.dumps(document | {"per_second": 150, "failures": {"500 <script>": 1}}))
-    for name in ("series", "unsent", "interrupted"):
+    for name in ("series", "unsent", "interrupted", "date", "server", "leader_changes_s"):
         del document[name]
     for figures in document["operations"].values():
         del figures["histogram"]
@@ -77,6 +79,23 @@ def test_saved_runs_are_compared(run: Run, tmp_path: Path) -> None:
     assert done.stdout.splitlines()[1].split() == ["total", "per", "second", "100", "150", "+50.0%"]
     assert "differ in connections: 1 and 2" in done.stderr
     assert "500 &lt;script&gt;" in page.read_text()
+
+
+@pytest.mark.slow
+def test_report_begins_with_the_verification(run: Run, tmp_path: Path) -> None:
+    page, saved = tmp_path / "report.html", tmp_path / "a.json"
+    document = json.loads(run("bench", "-d", "0.3", "-c", "2", "--keys", "2", "-o", "json").stdout)
+    assert (document["server"], document["leader_changes_s"]) == (f"kvnode {__version__}", [])
+    for verified, headline in (
+        ({"keys": 2, "lost": []}, '"passed"><h2>Verification passed'),
+        ({"keys": 2, "lost": [{}]}, '"failed"><h2>Verification failed: 1 of 2 keys'),
+        ({"keys": 0, "lost": []}, '"unknown"><h2>Not verified: the keys could not be read back'),
+    ):
+        saved.write_text(json.dumps(document | {"verified": verified, "leader_changes_s": [0.1]}))
+        assert run("bench-report", str(saved), "--html", str(page)).exit_code == 0
+        assert headline in page.read_text()
+    for text in (document["server"], document["date"][:10], ">new leader<", "<tr><td>get</td>"):
+        assert text in page.read_text()
 
 
 @pytest.mark.slow

@@ -1,0 +1,45 @@
+"""Records the server's version and each change of the leader during a benchmark."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from contextlib import closing
+from time import monotonic
+from typing import Final
+
+from kvnode.bench.connection import BenchConnection
+from kvnode.bench.plan import BenchPlan
+from kvnode.bench.results import Results
+
+_POLL_S: Final = 0.25
+_VERSION_PATHS: Final = ("/v1/agent/version", "/v1/agent/self")
+"""The first needs no permission, but older versions of Consul lack it."""
+_KVNODE_VERSION: Final = re.compile(rb'"(?:SHA|Revision)":\s*"([^"]+)"')
+_CONSUL_VERSION: Final = re.compile(rb'"(?:Human)?Version":\s*"([^"]+)"')
+
+
+async def observe(plan: BenchPlan, results: Results) -> None:
+    """Poll the leader until cancelled. These requests and their failures are not measured."""
+    unmeasured = Results(plan, monotonic)
+    with closing(BenchConnection(plan, unmeasured, 0)) as connection:
+        paths, leader = list(_VERSION_PATHS), b""
+        while True:
+            if not await connection.is_open():
+                continue
+            response = await connection.request("GET", "/v1/status/leader")
+            if response.status == 200 and (current := response.body.strip(b'"\r\n')):
+                if leader and current != leader:
+                    results.leader_changes.append(round(results.seconds, 1))
+                leader = current
+            while response.status and paths and not results.server:
+                response = await connection.request("GET", paths.pop(0))
+                results.server = _server(response.body, is_kvnode=bool(unmeasured.nodes))
+            await asyncio.sleep(_POLL_S)
+
+
+def _server(body: bytes, *, is_kvnode: bool) -> str:
+    """Return the product and its version from the beginning of a response, or an empty string."""
+    name, pattern = ("kvnode", _KVNODE_VERSION) if is_kvnode else ("Consul", _CONSUL_VERSION)
+    found = pattern.search(body)
+    return f"{name} {found[1].decode(errors='replace')}" if found else ""
