@@ -109,6 +109,8 @@ class ResourceRecord(NamedTuple):
 
 def split_name(text: str) -> list[str]:
     """Split a name into labels. A dot that is escaped with a backslash is not a separator."""
+    if "\\" not in text:
+        return text.removesuffix(".").split(".") if text else []
     labels, start, at = [], 0, 0
     while at < len(text):
         if text[at] == "\\":

@@ -95,6 +95,7 @@ class Zone:
         alt_domain = settings.dns_alt_domain.strip(".").lower() + "."
         names = {self.domain, alt_domain} - {"."}
         self._domains = sorted(names, key=len, reverse=True)
+        self._suffixes = tuple([f".{domain}" for domain in self._domains])
         self._apexes = {domain: encode_name(domain) for domain in (self.domain, *self._domains)}
         self._node_ttl = int(settings.dns_node_ttl_s)
         ttls = [item.rpartition(":")[::2] for item in settings.dns_service_ttl]
@@ -103,11 +104,11 @@ class Zone:
 
     def owns(self, text: str) -> bool:
         """Return whether a lower-case name is in one of the cluster's domains."""
-        return any(text == domain or text.endswith(f".{domain}") for domain in self._domains)
+        return f".{text}".endswith(self._suffixes)
 
     def _domain_of(self, text: str) -> str:
         """Return the domain that contains a name. All names in the response are in that domain."""
-        return next(domain for domain in self._domains if f".{text}".endswith(f".{domain}"))
+        return self._domains[0 if f".{text}".endswith(self._suffixes[0]) else -1]
 
     def close(self) -> None:
         """Cancel unfinished lookups and clear the cache."""
