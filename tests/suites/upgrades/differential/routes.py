@@ -51,11 +51,13 @@ _TARGETS: Final = {
     r"(templated-policy/\w+/).*": r"\1builtin/service",
     r"(maintenance.*)": r"\1?enable=true",
     r"(PUT /quotas/.*)": r"\1?keys=1000",
+    r"(/search/.*)": r"\1?pattern=d",
     r"/times": "/times?indexes=1",
 }
 """Substitutions that turn a route into a valid request. Other placeholders name a sample record."""
 _BODIES: Final[dict[str, Any]] = {
     "PUT /v1/txn": [{"KV": {"Verb": "set", "Key": "d", "Value": "OA=="}}],
+    "PUT /batch": [{"Key": "new", "Index": 0, "Value": "OA=="}],
     "PUT /v1/catalog/deregister": {"Node": "web"},
     "PUT /v1/agent/check/update/{id}": {"Status": "warning", "Output": "slow"},
     "PUT /v1/agent/token/{kind}": {"Token": ""},
