@@ -1,4 +1,4 @@
-"""Finds constructs that are slow only when compiled, where no other test would notice."""
+"""Finds constructs that are slow or leak only when compiled, where no other test would notice."""
 
 from __future__ import annotations
 
@@ -46,3 +46,16 @@ def test_no_generator_expression_relies_on_laziness() -> None:
         if isinstance(child, ast.GeneratorExp) and not is_fully_consumed(node)
     ]
     assert lazy == []
+
+
+def test_no_exception_handler_awaits() -> None:
+    """Compiled, its exception stays current for the whole thread, and later ones chain to it for ever."""
+    waits = [
+        f"{file.relative_to(ROOT)}:{child.lineno}"
+        for file in compiled_files()
+        for node in ast.walk(ast.parse(file.read_text()))
+        if isinstance(node, ast.ExceptHandler)
+        for child in ast.walk(node)
+        if isinstance(child, ast.Await)
+    ]
+    assert waits == []

@@ -105,10 +105,10 @@ class PeerLane:
             except PeerUnreachable as error:
                 has_failed = True
                 self._owner.reports.peer_unreachable(self._peer.node_id, str(error))
-                await self._sleep(self._backoff.next())
-                continue
-            has_failed = False
-            await self._use(connection)
+            else:
+                has_failed = False
+                await self._use(connection)
+            await self._sleep(self._backoff.next())
 
     async def _use(self, connection: PeerConnection) -> None:
         self._connection = connection
@@ -123,7 +123,6 @@ class PeerLane:
         if self._owner.loop.time() - since >= self._owner.settings.backoff_max_s:
             self._backoff.reset()
         self._owner.lane_down(self._peer.node_id)
-        await self._sleep(self._backoff.next())
 
     async def _sleep(self, delay_s: float) -> None:
         try:

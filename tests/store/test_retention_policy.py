@@ -188,6 +188,7 @@ def test_retained_changes_are_dropped_after_a_week(leader):
     assert leader.values(b"shop/0001") == []
 
 
+@pytest.mark.interpreted  # a compiled module has its constants built in
 def test_time_finds_the_state_long_after_its_changes_have_left_the_window(leader, monkeypatch):
     monkeypatch.setattr(retention_policy, "SAMPLES_MAX", 32)
     leader.fill(b"shop/", LIMIT // 2)

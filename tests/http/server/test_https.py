@@ -130,8 +130,8 @@ async def test_client_error_explains_a_certificate_problem(files, tmp_path):
     other.issue("second")
     async with Secure(files) as secure:
         for tls, word in (
-            (ClientTls(ca_file=other.ca), "--ca-file"),
-            (ClientTls(ca_file=files.ca, server_name="elsewhere"), "--tls-server-name"),
+            (ClientTls(ca_file=other.ca), r"ClientTls\(ca_file="),
+            (ClientTls(ca_file=files.ca, server_name="elsewhere"), r"ClientTls\(server_name="),
         ):
             async with KvnodeClient(secure.url, timeout_s=5, patient=False, tls=tls) as client:
                 with pytest.raises(PeerUnreachable, match=word) as error:
