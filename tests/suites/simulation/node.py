@@ -287,7 +287,8 @@ class SimNode(Machine):
             return self.ballast_bytes not in (0, CAPACITY // 2)
         # On so small a volume, one batch of entries can exceed the reserve.
         self.cluster.note("volume enlarged")
-        self._capacity = self.disk.capacity = self._capacity + CAPACITY // 2
+        used = max(self._capacity, self.disk.used_bytes())  # the simulated engine can overshoot
+        self._capacity = self.disk.capacity = used + CAPACITY // 2
         return True
 
     def _is_too_old(self, error: MustStop) -> bool:
