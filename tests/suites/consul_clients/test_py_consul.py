@@ -25,7 +25,7 @@ SOURCE = (TOOLS / "py_consul-1.8.0").resolve()
 MESH = "kvnode has no service mesh or configuration entries"
 GOSSIP = "network coordinates come from gossip, which kvnode does not use"
 SECRETS = "expects secrets in the token list; kvnode returns them only on creation"
-SCRIPTS = "kvnode does not run script checks"
+SCRIPTS = "kvnode runs script checks only from configuration files"
 
 EXCLUDED_FILES = {
     "tests/api/test_config.py": MESH,
@@ -87,14 +87,14 @@ def check(directory: Path, chosen: list[str], at_least: int, *, nodes: int) -> N
         pytest.skip("py-consul's tests are missing: run scripts/fetch_clients.py")
     command = [
         sys.executable, "-m", "pytest", "-q", "-c", os.devnull, "--rootdir", str(SOURCE),
-        "--confcutdir", str(SOURCE / "tests"), "-p", "consul_clients.py_consul_plugin",
+        "--confcutdir", str(SOURCE / "tests"), "-p", "suites.consul_clients.py_consul_plugin",
         "-p", "no:cacheprovider", "-p", "no:schemathesis", "--basetemp", str(directory / "suite"),
         "-o", "asyncio_mode=auto", "-o", "python_classes=Test testQuery", "--timeout", "120", "-rf",
         "--tb=short",
     ]  # fmt: skip
     left_out = ["-k", " and ".join(f"not {name}" for name in EXCLUDED_TESTS)]
     environment = os.environ | {
-        "PYTHONPATH": str(ROOT / "tests/suites"),
+        "PYTHONPATH": str(ROOT / "tests"),
         "NODE_COUNT": str(nodes),
         "NODE_FLAGS": " ".join(LONG_TIMEOUTS),
         "RACY_TESTS": " ".join(RACY_TESTS),
