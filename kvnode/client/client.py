@@ -79,8 +79,8 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         auth_token_file: The file with the bearer token for the login. Defaults to
             ``KVNODE_AUTH_TOKEN_FILE``, or else the pod's service account token.
         frozen_after_s: Stop renewing the locks, sessions and registrations of an event loop that has been
-            blocked for this long. By default that only logs a warning after 30 s. They end with their loop,
-            unless this is ``math.inf``. It has no effect on ``SyncKvnodeClient``.
+            blocked for this long, or has ended. By default they are still renewed, with a warning that
+            ``math.inf`` turns off. It has no effect on ``SyncKvnodeClient``.
 
     In addition to the errors that it documents, every method can raise ``BadRequest`` (the request is
     invalid and had no effect), ``NotNow`` or a subclass (a temporary failure; check ``took_effect``),

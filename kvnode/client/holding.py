@@ -208,7 +208,7 @@ class Holding(Generic[S]):
                 return
         # In a thread of its own, on_lost delays no renewal, and waits for no other callback.
         self._call_on_lost(background.call_in_thread)
-        if self._monitor.is_closed:  # nothing else will end it
+        if self._monitor.is_abandoned:  # nothing else will end it
             background.start_isolated(self.abandon)
 
     def _log_loss(self) -> None:

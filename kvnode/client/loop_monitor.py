@@ -24,20 +24,19 @@ class LoopMonitor:
         self._has_warned = False
 
     @property
-    def is_closed(self) -> bool:
-        """Whether the loop has ended."""
-        return self._loop is not None and self._loop.is_closed()
+    def is_abandoned(self) -> bool:
+        """Whether the loop has ended and the client has a limit.
+
+        Without one, ``asyncio.run(lock.acquire())`` keeps its lock, because programs rely on that.
+        """
+        return bool(self._limit_s and self._loop and self._loop.is_closed())
 
     def may_renew(self) -> bool:
-        """Return False if the loop has ended or has been blocked beyond the limit, and probe it again."""
-        if self.is_closed:
-            self._warn("has ended", "it is no longer renewed")
-            return False
+        """Probe the loop again. With a limit, return False if it has ended or is blocked for longer."""
+        is_closed = self._loop is not None and self._loop.is_closed()
         blocked_s = time.monotonic() - self._probed_at
-        if blocked_s >= (self._limit_s or WARN_AFTER_S):
-            advice = "it is still renewed; pass frozen_after_s= to the client to set a limit"
-            effect = "it is not renewed" if self._limit_s else advice
-            self._warn(f"has been blocked for {blocked_s:.0f} s", effect)
+        if is_closed or blocked_s >= (self._limit_s or WARN_AFTER_S):
+            self._warn("has ended" if is_closed else f"has been blocked for {blocked_s:.0f} s")
             return not self._limit_s
         if self._loop is not None and self._probed_at == math.inf:
             self._probed_at = time.monotonic()
@@ -48,7 +47,9 @@ class LoopMonitor:
     def _respond(self) -> None:
         self._probed_at, self._has_warned = math.inf, False
 
-    def _warn(self, state: str, effect: str) -> None:
+    def _warn(self, state: str) -> None:
         if not self._has_warned:
             self._has_warned = True
+            advice = "it is still renewed; pass frozen_after_s= to the client to set a limit"
+            effect = "it is not renewed" if self._limit_s else advice
             runtime.LOG.warning("kvnode: the event loop of %s %s; %s", self._subject, state, effect)

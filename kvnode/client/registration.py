@@ -175,7 +175,7 @@ class Heartbeats:
         await self._remove_except(node)
 
     async def run(self) -> None:
-        """Send three heartbeats per TTL, until the job is cancelled or the application's loop ends."""
+        """Send three heartbeats per TTL, until the job is cancelled or the instance is abandoned."""
         registration, interval_s = self.registration, self._ttl_s / 3
         while True:
             await runtime.sleep(min(interval_s, RETRY_S) if registration.error else interval_s)
@@ -185,7 +185,7 @@ class Heartbeats:
                     await self._beat()
                 except KvnodeError as error:
                     self._fail(error)
-            elif self._monitor.is_closed:
+            elif self._monitor.is_abandoned:
                 self._job = None
                 return await self.end()
 

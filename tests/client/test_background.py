@@ -11,9 +11,10 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
+from typing import Any
 
 import pytest
 
@@ -167,22 +168,31 @@ def test_callback_can_close_its_configuration(sync: SyncKvnodeClient) -> None:
 
 
 @pytest.mark.slow
-def test_lock_and_registration_end_with_their_loop(address: str, sync: SyncKvnodeClient) -> None:
-    async def start(name: str, **options: float) -> None:
-        kv = KvnodeClient(address, **options)
-        clients.append(kv)
-        await kv.service(name, ttl=0.6).start()
-        assert await kv.lock(name, ttl_s=0.6, lock_delay_s=0).acquire()
+def test_lock_and_registration_end_with_their_loop_only_with_a_limit(
+    address: str, sync: SyncKvnodeClient, caplog: pytest.LogCaptureFixture
+) -> None:
+    def run(call: Coroutine[Any, Any, object]) -> object:
+        with ThreadPoolExecutor() as pool:  # leaves the main thread's loop alone
+            return pool.submit(asyncio.run, call).result()
 
-    clients: list[KvnodeClient] = []
-    with ThreadPoolExecutor() as pool:  # leaves the main thread's loop alone
-        pool.submit(asyncio.run, start("kept", frozen_after_s=math.inf)).result()
-        pool.submit(asyncio.run, start("ended")).result()
+    kept, limited = KvnodeClient(address), KvnodeClient(address, frozen_after_s=600)
+    lock, service = kept.lock("kept", ttl_s=3), kept.service("kept", ttl=3)
+    try:
+        assert run(lock.acquire())
+        run(service.start())
+        # These start later and have the same TTL, so without renewals the others would end first.
+        assert run(limited.lock("ended", ttl_s=3, lock_delay_s=0).acquire())
+        run(limited.service("ended", ttl=3).start())
         block_until(lambda: not sync.get("ended/.lock").session)
         block_until(lambda: not sync.instances("ended", passing=False))
-        assert sync.instances("kept", passing=False)
-        for kv in clients:
-            pool.submit(asyncio.run, kv.close()).result()
+        assert sync.instances("kept")
+        run(lock.release())  # raises if the lock was lost
+        run(service.close())
+        assert not sync.instances("kept", passing=False)
+        assert caplog.text.count("has ended; it is still renewed") == 2
+    finally:
+        run(kept.close())
+        run(limited.close())
 
 
 @pytest.mark.slow
