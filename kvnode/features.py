@@ -94,6 +94,7 @@ class Feature(Enum):
         "services and sessions that [belong to the cluster](../concepts/cluster-address.md)",
     )
     NAMESAKE_QUERY = 4
+    OIDC = 4, "auth methods of type `oidc`, and people's names in the history"
 
 
 def with_table(page: str) -> str:

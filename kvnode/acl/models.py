@@ -58,6 +58,16 @@ class Role(NamedTuple):
     modify_index: int = 0
 
 
+class Person(NamedTuple):
+    """The person who signed in through an auth method of type ``oidc``."""
+
+    name: str
+    """For display only, because people can edit their names."""
+    issuer: str
+    subject: str
+    """The provider's permanent ID of the account."""
+
+
 class Token(NamedTuple):
     """An ACL token. Its ID is the accessor, which is not confidential."""
 
@@ -76,6 +86,7 @@ class Token(NamedTuple):
     """The auth method that issued the token at a login, or empty."""
     create_index: int = 0
     modify_index: int = 0
+    person: Person | None = None
 
     def has_expired(self, now: datetime) -> bool:
         """Whether the token has expired at ``now``."""
@@ -87,7 +98,7 @@ class AuthMethod(NamedTuple):
 
     row_id: str
     type: str
-    """``jwt`` or ``kubernetes``."""
+    """``jwt``, ``kubernetes`` or ``oidc``."""
     description: str = ""
     token_ttl_ns: int = 0
     """The lifetime of its tokens. With 0, they are valid until logout."""
@@ -98,6 +109,8 @@ class AuthMethod(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
     display_name: str = ""
+    salt: str = ""
+    """A random secret of an ``oidc`` method, which the API never returns (``kvnode.auth.oidc_state``)."""
 
 
 TEMPLATED: Final = "templated-policy"
@@ -172,6 +185,8 @@ def from_row(kind: type[D], row: AclRow) -> D:
                 if name in Grants._fields
             }
             known["grants"] = Grants(**grants)
+        if "person" in known:
+            known["person"] = Person(*known["person"])
         return kind(
             row_id=row.row_id,
             create_index=row.create_index,

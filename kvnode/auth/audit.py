@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final, NamedTuple
 
 import structlog
 
-from kvnode.acl.models import BOOTSTRAP, KINDS, SECRET, Policy, Role, Token, from_row, hashed
+from kvnode.acl.models import (
+    BOOTSTRAP,
+    KINDS,
+    SECRET,
+    Person,
+    Policy,
+    Role,
+    Token,
+    from_row,
+    hashed,
+)
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.auth.identity import Identity
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.store.commands.acl import QUERY_KIND, AclRow
@@ -49,8 +60,9 @@ ANONYMOUS_CALLER: Final = Caller()
 class AuditLog:
     """Writes audit events at the level of the ``acl_audit`` setting."""
 
-    def __init__(self, level: str) -> None:
-        """Take the level: ``off``, ``refused`` or ``writes``."""
+    def __init__(self, level: str, person_of: Callable[[str], Person | None]) -> None:
+        """``level`` is ``off``, ``refused`` or ``writes``. ``person_of`` returns the owner of a secret."""
+        self._person_of = person_of
         self._is_on = level != "off"
         self.logs_all_writes: Final = level == "writes"
         self._warned: set[tuple[str, str, Access]] = set()
@@ -65,7 +77,8 @@ class AuditLog:
     def performed(self, caller: Caller, accessor: str, action: str, **fields: str) -> None:
         """Log that a request was allowed to perform an action."""
         if self._is_on:
-            _LOG.info("access_granted", **_fields(caller, accessor=accessor, to=action, **fields))
+            person = self._person_of(caller.secret)
+            _LOG.info("access_granted", **_fields(caller, accessor, person, to=action, **fields))
 
     def on_outcome(
         self, caller: Caller, accessor: str, records: Iterable[AuditRecord], done: Done[Result]
@@ -78,6 +91,7 @@ class AuditLog:
             for one in islice(records, _OBJECTS_MAX)
             if one.kind not in _UNLOGGED_KINDS
         ]
+        person = self._person_of(caller.secret)  # now, because the write may delete the token
 
         def log(result: Result | None, error: KvnodeError | None) -> None:
             if result is None:
@@ -88,30 +102,36 @@ class AuditLog:
                 )
             for fields in objects if outcome else ():
                 _LOG.info(
-                    "object_changed",
-                    **_fields(caller, accessor=accessor, outcome=outcome, **fields),
+                    "object_changed", **_fields(caller, accessor, person, outcome=outcome, **fields)
                 )
             done(result, error)
 
         return log
 
-    def denied(self, caller: Caller, accessor: str, lacks: str, **fields: str) -> None:
+    def denied(self, caller: Caller, accessor: str, lacks: str) -> None:
         """Log a denied request. ``accessor`` is empty if the token is unknown."""
         if self._is_on:
-            fields = _fields(caller, accessor=accessor, lacks=lacks or "a known token", **fields)
+            person = self._person_of(caller.secret)
+            fields = _fields(caller, accessor, person, lacks=lacks or "a known token")
             _LOG.warning("access_refused", **fields)
 
-    def logged_in(
-        self, caller: Caller, accessor: str, method: str, identity: Mapping[str, str]
-    ) -> None:
+    def logged_in(self, caller: Caller, accessor: str, method: str, identity: Identity) -> None:
         """Log a successful login with the new token's accessor and the identity's mapped claims."""
-        claims = " ".join(f"{name}={value}" for name, value in sorted(identity.items()))
-        self.performed(caller, accessor, "login", auth_method=method, identity=claims)
+        if self._is_on:
+            claims = " ".join(
+                f"{name}={value}" for name, value in sorted(identity.variables.items())
+            )
+            fields = {"to": "login", "auth_method": method, "identity": claims}
+            _LOG.info("access_granted", **_fields(caller, accessor, identity.person, **fields))
 
-    def login_failed(self, caller: Caller, method: str, error: Exception) -> None:
-        """Log a rejected login. The bearer token is not logged."""
-        lacks = getattr(error, "lacks", "") or "a valid bearer token"
-        self.denied(caller, "", lacks, auth_method=method, reason=str(error))
+    def login_failed(
+        self, caller: Caller, method: str, error: Exception, person: Person | None = None
+    ) -> None:
+        """Log a rejected login, with the person if the provider has vouched for one."""
+        if self._is_on:
+            lacks = getattr(error, "lacks", "") or "a valid bearer token"
+            fields = {"lacks": lacks, "auth_method": method, "reason": str(error)}
+            _LOG.warning("access_refused", **_fields(caller, "", person, **fields))
 
     def allowed_by_default(self, accessor: str, resource: str, access: Access, name: bytes) -> None:
         """Warn, once for each token and kind of access, that a default policy of deny would reject it."""
@@ -136,6 +156,11 @@ def _describe(record: AuditRecord) -> dict[str, str]:
     return fields
 
 
-def _fields(caller: Caller, **fields: str) -> dict[str, str]:
+def _fields(
+    caller: Caller, accessor: str, person: Person | None, /, **fields: str
+) -> dict[str, str]:
+    fields = {"accessor": accessor} | fields
+    if person is not None:
+        fields |= {"person": person.name, "issuer": person.issuer, "subject": person.subject}
     fields |= {"client": caller.address, "route": f"{caller.method} {caller.route}"}
     return {name: value[:_FIELD_CHARACTERS_MAX] for name, value in fields.items()}

@@ -18,7 +18,7 @@ from kvnode.acl.authorizer import Authorizer, with_cluster_node
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
-from kvnode.acl.models import ANONYMOUS, Grants, Role, Token, hashed
+from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed
 from kvnode.acl.permissions import authorize_operations, result_if_absent, with_hidden_ranges
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
@@ -37,7 +37,7 @@ from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.permissions import Permission
 from kvnode.store.commands.txn import Txn, Verb
-from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
+from kvnode.store.encoding.history import AUTHOR_BYTES_MAX, NAME_BYTES_MAX
 from kvnode.store.encoding.records import named
 from kvnode.store.results import Result
 
@@ -65,7 +65,10 @@ class _Resolved:
         self.scope: Final = idempotency_scope(token)
         """The namespace of its idempotency keys."""
         self.author: Final = self.public_id.encode()[:AUTHOR_BYTES_MAX]
-        """The name of the token in the history."""
+        """The ID of the token in the history."""
+        self.author_name: Final = (
+            token.person.name.encode()[:NAME_BYTES_MAX] if token.person else b""
+        )
 
 
 class AccessControl:
@@ -81,7 +84,7 @@ class AccessControl:
         self._default_policy = settings.acl_default_policy
         self._datacenter = settings.datacenter
         self._requires_list = settings.acl_enable_key_list_policy
-        self.audit = AuditLog(settings.acl_audit)
+        self.audit = AuditLog(settings.acl_audit, self._person)
         self.freshness = AclFreshness(replica, clock)
         self.agent_tokens = AgentTokens(settings)
         management = settings.acl_initial_management
@@ -278,7 +281,10 @@ class AccessControl:
         author = found.author if store.level() >= Feature.HISTORY_DETAILS.level else b""
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
         if self._as_of or author:
-            inner = named(Permitted, (self._as_of, inner, author))
+            name = found.author_name
+            if name and store.level() < Feature.OIDC.level:  # a restore brought the token
+                name = b""
+            inner = named(Permitted, (self._as_of, inner, author, name))
         return inner, found.authorizer
 
     def result_if_absent(self, secret: str, command: Command) -> Result | None:
@@ -299,6 +305,10 @@ class AccessControl:
             return self._find(secret).public_id
         except PermissionDenied:
             return ""
+
+    def _person(self, secret: str) -> Person | None:
+        token = self.find_token(secret)
+        return None if token is None else token.person
 
     def propose(self, caller: Caller, command: Command, done: Done[Result]) -> None:
         """Replicate an authorized command, and log the objects that it changes."""

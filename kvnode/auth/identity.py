@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
+from kvnode.acl.models import Person
+
 
 class Identity(NamedTuple):
     """The verified attributes of a client."""
@@ -13,6 +15,8 @@ class Identity(NamedTuple):
     """The document that selectors are evaluated on. A claim that is missing or null is absent from it."""
     variables: Mapping[str, str]
     """The value of each ``${…}`` in a bind name. A missing claim is the empty string."""
+    person: Person | None = None
+    """Only an auth method of type ``oidc`` identifies a person."""
 
 
 class LoginError(Exception):

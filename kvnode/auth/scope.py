@@ -14,11 +14,13 @@ def idempotency_scope(token: Token) -> bytes:
 
     A client may log in again between two attempts of one write, and then holds a different token. Tokens from
     logins therefore share a namespace if they have the same auth method, roles and identities, which gives
-    them the same permissions. Every other token has a namespace of its own.
+    them the same permissions. Each person, and every other token, has a namespace of its own.
     """
     owner: list[object] = [token.row_id]
     if token.auth_method:
         grants = token.grants
         granted = (token.roles, grants.policies, grants.services, grants.nodes, grants.templates)
         owner = [token.auth_method, *[sorted(each) for each in granted]]
+    if token.person:
+        owner += [token.person.issuer, token.person.subject]
     return blake2b(json.dumps(owner).encode(), digest_size=SCOPE_BYTES).digest()

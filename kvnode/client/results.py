@@ -121,6 +121,7 @@ class Change:
     time: datetime | None = None
     author: str = ""
     """See ``Revision``."""
+    author_name: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -136,6 +137,8 @@ class Revision:
     """The leader's time of the change, or None if it is not known."""
     author: str = ""
     """The accessor ID of the token that made the change, or empty without ACLs."""
+    author_name: str = ""
+    """The name of the person who signed in to get that token, or empty. People can edit their names."""
     purged: bool = False
     """Whether the value was erased from ``pair``."""
 
@@ -194,6 +197,7 @@ def parse_revisions(body: bytes) -> tuple[Revision, ...]:
                 pair=_optional_pair(item["Entry"]),
                 time=parse_time(item),
                 author=str(item.get("Author", "")),
+                author_name=str(item.get("AuthorName", "")),
                 purged=bool(item.get("Purged")),
             )
             for item in _array(body)
@@ -224,6 +228,7 @@ def parse_change(event_id: str, data: str) -> Change:
             old=_optional_pair(item["Old"]),
             time=parse_time(item),
             author=str(item.get("Author", "")),
+            author_name=str(item.get("AuthorName", "")),
         )
 
 

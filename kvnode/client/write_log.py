@@ -27,6 +27,7 @@ class Write:
     time: datetime | None
     author: str
     """See ``Revision``."""
+    author_name: str = ""
     by: tuple[str, ...]
     """The operations, such as ``put`` or ``delete-tree``."""
     created: int
@@ -92,6 +93,7 @@ def _write(item: dict[str, Any]) -> Write:
         index=item["Index"],
         time=parse_time(item),
         author=item.get("Author", ""),
+        author_name=item.get("AuthorName", ""),
         by=tuple(filter(None, item["By"])),
         created=item["Created"],
         changed=item["Changed"],

@@ -85,15 +85,19 @@ def pair_json(pair: KVPair | None) -> bytes:
 
 
 def stamp_json(stamp: Stamp | None) -> bytes:
-    """Encode the fields ``Time`` and ``Author`` as far as they are known, each with a leading comma."""
+    """Encode ``Time``, ``Author`` and ``AuthorName`` as far as they are known, each with a leading comma."""
     if stamp is None:
         return b""
     seconds, microseconds = divmod(stamp.time_us, 1_000_000)
-    time = b',"Time":"%d-%02d-%02dT%02d:%02d:%02d.%03dZ"' % (
+    fields = b',"Time":"%d-%02d-%02dT%02d:%02d:%02d.%03dZ"' % (
         *gmtime(seconds)[:6],
         microseconds // 1000,
     )
-    return b'%b,"Author":%b' % (time, json_string(stamp.author.encode())) if stamp.author else time
+    if stamp.author:
+        fields += b',"Author":' + json_string(stamp.author.encode())
+    if stamp.author_name:
+        fields += b',"AuthorName":' + json_string(stamp.author_name.encode())
+    return fields
 
 
 def revisions_json(revisions: Revisions) -> bytes:

@@ -71,8 +71,10 @@ def _parts(command: Any) -> tuple[Any, ...]:
     kind = type(command)
     if kind in WRAPPERS:
         at = WRAPPERS[kind]
-        newer = command[at + 1 :]  # omitted while empty, so that older nodes can decode the entry
-        return _NUMBERS[kind], *command[:at], _parts(command[at]), *(newer if any(newer) else ())
+        end = len(command)
+        while end > at + 1 and not command[end - 1]:  # older nodes cannot decode newer fields
+            end -= 1
+        return _NUMBERS[kind], *command[:at], _parts(command[at]), *command[at + 1 : end]
     return (_NUMBERS[kind], *(as_written(command) if kind in MAY_BE_NEW else command))
 
 

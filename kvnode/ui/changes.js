@@ -25,7 +25,7 @@ const effectsOf = (write) => make("span", { className: "tags" }, ...EFFECTS.filt
 
 async function readNamed(prefix, options) {
   const log = await readWrites(prefix, options);
-  await Promise.all(log.Writes.map(async (write) => { write.authorName = write.Author ? await describeAuthor(write.Author) : ""; }));
+  await Promise.all(log.Writes.map(async (write) => { write.authorName = write.Author ? await describeAuthor(write.Author, write.AuthorName) : ""; }));
   return log;
 }
 

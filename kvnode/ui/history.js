@@ -14,9 +14,9 @@ export async function readHistory(key, limit) {
   const response = await apiRequest("GET", `${keyPath(key)}?history&limit=${limit}`);
   const json = response.status === 404 ? "[]" : await response.text();
   const allFlags = exactFlags(json);
-  const revisions = JSON.parse(json).map(({ Index: index, By: by, Entry: entry, Time: time, Author: author, Purged: isPurged }) => {
+  const revisions = JSON.parse(json).map(({ Index: index, By: by, Entry: entry, Time: time, Author: author, AuthorName: person, Purged: isPurged }) => {
     const flags = entry && allFlags.shift();
-    return { index, by: by ?? "before", time, author, isPurged, content: entry && !isPurged ? { ...asContent(decodeBase64(entry.Value)), flags } : null };
+    return { index, by: by ?? "before", time, author, person, isPurged, content: entry && !isPurged ? { ...asContent(decodeBase64(entry.Value)), flags } : null };
   });
   return { revisions, more: response.headers.has("X-Kvnode-More") };
 }
@@ -25,8 +25,10 @@ export const purgeHistory = (key) => apiRequest("DELETE", routePath("history", k
 
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
 
-// Returns the description of a token if it can be read, and otherwise the start of its accessor ID.
-export async function describeAuthor(accessor) {
+// Returns the start of a token's accessor ID, after the name of the person who has it. A token without a person
+// is shown by its description instead, if that can be read.
+export async function describeAuthor(accessor, person) {
+  if (person) return `\u2068${person}\u2069 (token ${accessor.slice(0, 8)})`; // isolates right-to-left names
   if (may.readAcls && !descriptions.has(accessor)) {
     descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}`)
       .then((response) => response.json()).then(({ Description }) => Description).catch(() => ""));
@@ -62,7 +64,7 @@ export async function loadHistory(key, use) {
   const mine = latest = { key };
   try {
     const [{ revisions, more }, reach] = await Promise.all([readHistory(key, 50), readReach(key).then(describeReach, () => "")]);
-    await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author); }));
+    await Promise.all(revisions.filter(({ author }) => author).map(async (revision) => { revision.authorName = await describeAuthor(revision.author, revision.person); }));
     if (latest !== mine) return;
     redraw($("revisions"), ...revisions.map((_, at) => revisionRow(key, revisions, at, use)));
     $("past-note").textContent = more ? "Older revisions are not shown." : reach;

@@ -71,6 +71,7 @@ COMMANDS: list[Command] = [
     TrimHistory(9),
     PurgeHistory(b"k", True),
     Permitted(7, KvSet(b"k", b"v"), ID.encode()),
+    Permitted(7, KvSet(b"k", b"v"), ID.encode(), b"Alice"),
     TrimHistory(2**64 - 1, recording=False),
     KvLock(b"k", b"v", ID, 3, 12),
     KvUnlock(b"k", b"v", "any text", 3),

@@ -103,18 +103,18 @@ def test_every_change_has_the_time_and_author_of_its_entry(store: Store) -> None
     apply(
         store,
         Permitted(0, KvSet(b"a", b"1"), b"alice"),
-        Permitted(0, both, b"bob"),
+        Permitted(0, both, b"bob", "Bob Müller".encode()),
         KvSet(b"a", bytes(5000)),
-        Permitted(0, KvDeleteTree(b""), b"carol"),
+        Permitted(0, KvDeleteTree(b""), b"carol", b"C" * 127 + b"\xc3"),
         KvDelete(b"missing"),
     )
     expected = [
         None,
         None,
         Stamp(3, "alice"),
-        Stamp(4, "bob"),
+        Stamp(4, "bob", "Bob Müller"),
         Stamp(5, ""),
-        Stamp(6, "carol"),
+        Stamp(6, "carol", "C" * 127),
         None,
     ]
     assert [store.stamp_at(index) for index in range(1, 8)] == expected

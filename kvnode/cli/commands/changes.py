@@ -40,7 +40,8 @@ def history(
 ) -> None:
     """Print the revisions of a key, newest first. Exits with 1 if there are none.
 
-    The author is the accessor ID of the ACL token that made the change.
+    The author is the accessor ID of the ACL token that made the change. If a person signed in to get that
+    token, the last column has the person's name.
 
     Examples: kvnode kv history app/db · kvnode kv history -n 1000 -o json app/db
     """
@@ -53,13 +54,18 @@ def history(
                 "entry": document(revision.pair),
                 "time": _time(revision.time),
                 "author": revision.author or None,
+                "author_name": revision.author_name or None,
                 "purged": revision.purged,
             }
             for revision in found.revisions
         ])  # fmt: skip
     elif found.revisions:
         headers = ("index", "by", "flags", "session", "value", "time", "author")
-        emit_table(headers, map(_row, found.revisions))
+        if any(revision.author_name for revision in found.revisions):
+            rows = [(*_row(each), each.author_name or "-") for each in found.revisions]
+            emit_table((*headers, "name"), rows)
+        else:
+            emit_table(headers, map(_row, found.revisions))
         if not found.complete:
             print_message(f"older revisions exist; --limit is {limit}")
     if not found.revisions:
@@ -176,6 +182,7 @@ def _change_document(change: Change) -> dict[str, Any]:
         "old": document(change.old),
         "time": _time(change.time),
         "author": change.author or None,
+        "author_name": change.author_name or None,
     }
 
 

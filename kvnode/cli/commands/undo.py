@@ -51,17 +51,22 @@ def log(
 ) -> None:
     """List the recent writes under a prefix, newest first, and show how far back the history reaches.
 
-    The author is the description of the ACL token, or its accessor ID if you may not read that. To see
-    the values of a write, run kvnode kv undo --dry-run with its index.
+    The author is a person's name with the start of the token's accessor ID. For other tokens, it is the
+    description, or the accessor ID if you may not read that. To see the values of a write, run
+    kvnode kv undo --dry-run with its index.
 
     Examples: kvnode kv log · kvnode kv log shop/ --since 1h · kvnode kv log shop/ --since 14:30 -n 1000
     """
     found = cluster.call(lambda kv: kv.log(prefix, since=since, limit=limit))
-    authors = {write.author for write in found.writes} - {""}
+    authors = {write.author for write in found.writes if not write.author_name} - {""}
     names = cluster.call(lambda kv: _author_names(kv, authors)) if authors else {}
     if output is Output.json:
         writes = [
-            asdict(write) | {"time": _utc(write.time), "author_name": names.get(write.author)}
+            asdict(write)
+            | {
+                "time": _utc(write.time),
+                "author_name": write.author_name or names.get(write.author),
+            }
             for write in found.writes
         ]
         times = {"oldest": _utc(found.oldest), "all_since": _utc(found.all_since)}
@@ -110,7 +115,7 @@ def _row(write: Write, author: str) -> tuple[object, ...]:
     return (
         write.index,
         local_time(write.time),
-        author or "-",
+        f"{write.author_name} ({write.author[:8]})" if write.author_name else author or "-",
         ",".join(write.by) or "?",
         effect,
         keys,

@@ -50,7 +50,7 @@ def _point(found: tuple[int, Stamp | None] | None) -> bytes:
     if found is None:
         return b"null"
     index, stamp = found
-    return b'{"Index":%d%b}' % (index, stamp_json(stamp and stamp._replace(author="")))
+    return b'{"Index":%d%b}' % (index, stamp_json(stamp and Stamp(stamp.time_us, "")))
 
 
 class _Summary:

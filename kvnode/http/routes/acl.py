@@ -316,6 +316,7 @@ class AclRoutes:
                 created=created.created,
                 create_index=0,
                 description=description or existing.description,
+                person=None,  # the clone's writes must not appear under that person's name
             )
             return _plan_token(engine, token, secret)
 

@@ -40,7 +40,7 @@ _FIELDS: Final = {
         "Policy": f"{_ECHOED} ID Name Description Rules Datacenters",
         "Role": f"{_ECHOED} {_GRANTS} ID Name Description",
         "Token": f"{_ECHOED} {_GRANTS} Roles AccessorID SecretID Description Local ExpirationTime"
-        " ExpirationTTL",
+        " ExpirationTTL Person",
         "AuthMethod": f"{_ECHOED} Name Type DisplayName Description MaxTokenTTL TokenLocality Config",
         "BindingRule": f"{_ECHOED} ID Description Selector BindType BindName BindVars",
         "ServiceIdentity": "ServiceName Datacenters",

@@ -54,6 +54,8 @@ def token_json(source: RowSource, token: Token, secret: str = "") -> dict[str, A
     document["Local"] = token.local
     if token.auth_method:
         document["AuthMethod"] = token.auth_method
+    if token.person:
+        document["Person"] = dict(zip(("Name", "Issuer", "Subject"), token.person, strict=True))
     if token.expires:
         document["ExpirationTime"] = token.expires
     document["CreateTime"] = token.created or "0001-01-01T00:00:00Z"

@@ -123,8 +123,7 @@ class LoginRoutes:
                 login = await self._verify(name, bearer)
                 token = await self._tokens.write(partial(self._grant, blank, login))
                 if token is not None:
-                    variables = login.identity.variables
-                    self._access.audit.logged_in(request.caller, token.row_id, name, variables)
+                    self._access.audit.logged_in(request.caller, token.row_id, name, login.identity)
                     return json_response(token_json(self._replica.store.engine, token, secret))
         except PermissionDenied as denied:
             self._access.audit.login_failed(request.caller, name, denied)

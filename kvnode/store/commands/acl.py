@@ -31,7 +31,7 @@ from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.permissions import (
     write,
 )
-from kvnode.store.encoding.history import AUTHOR_BYTES_MAX
+from kvnode.store.encoding.history import AUTHOR_BYTES_MAX, NAME_BYTES_MAX, NAME_SEPARATOR
 from kvnode.store.encoding.records import (
     ACL,
     INDEXES,
@@ -136,7 +136,7 @@ def _is_plain(command: Command) -> bool:
     return kind in DECLARATIONS and kind not in (AclWrite, Permitted) and checker(kind)(command)
 
 
-@since(Feature.ACLS, author=Feature.HISTORY_DETAILS)
+@since(Feature.ACLS, author=Feature.HISTORY_DETAILS, author_name=Feature.OIDC)
 class Permitted(NamedTuple):
     """Wraps a command that was authorized against the ACLs at index ``as_of``.
 
@@ -147,6 +147,8 @@ class Permitted(NamedTuple):
     command: Annotated[Command, _is_plain]
     author: Annotated[bytes, bytes_between(0, AUTHOR_BYTES_MAX)] = b""
     """The accessor ID of the client's token, for the history. Empty without ``Feature.HISTORY_DETAILS``."""
+    author_name: Annotated[bytes, bytes_between(0, NAME_BYTES_MAX)] = b""
+    """The name of the person who has that token. The history stores it, because tokens expire."""
 
 
 @applies(Permitted, 41, INTERNAL)
@@ -157,6 +159,8 @@ def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Step
         return Result(Refused(RULES_CHANGED, changed), index)
     if batch.stamp:
         batch.stamp += command.author
+        if command.author_name:
+            batch.stamp += NAME_SEPARATOR + command.author_name
     return execute(batch, index, command.command)
 
 

@@ -35,6 +35,10 @@ _STAMP_HEAD: Final = Struct("<BI")
 STAMP_TIME: Final = Struct("<Q")
 """The start of a stamp: Unix time in microseconds. The author follows."""
 AUTHOR_BYTES_MAX: Final = 64
+NAME_SEPARATOR: Final = b"\xff"
+"""Precedes the author's name at the end of a stamp (feature level 4). UTF-8 never contains this byte."""
+NAME_BYTES_MAX: Final = 128
+"""An inline change stores the length of its whole stamp in one byte."""
 PURGED: Final = 0x80
 """This bit of the cause is set if the value was erased from the previous record."""
 CHANGE_OVERHEAD: Final = 8
@@ -74,6 +78,8 @@ class Stamp(NamedTuple):
     """Unix time by the clock of the leader. That clock can jump, so only indexes order changes."""
     author: str
     """The accessor ID of the client's token. Empty without ACLs, and for the leader's own entries."""
+    author_name: str = ""
+    """The name of the person who signed in to get that token, or empty."""
 
 
 def change_key(index: int, key: bytes) -> bytes:
@@ -243,5 +249,8 @@ def parse_stamp(stamp: bytes) -> Stamp | None:
     """Decode a stamp. Return None if it is empty."""
     if not stamp:
         return None
-    author = stamp[STAMP_TIME.size :].decode("utf-8", "replace")
-    return named(Stamp, (STAMP_TIME.unpack_from(stamp)[0], author))
+    author, _, name = stamp[STAMP_TIME.size :].partition(NAME_SEPARATOR)
+    time_us = STAMP_TIME.unpack_from(stamp)[0]
+    return named(
+        Stamp, (time_us, author.decode("utf-8", "replace"), name.decode("utf-8", "ignore"))
+    )
