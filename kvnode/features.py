@@ -95,6 +95,8 @@ class Feature(Enum):
     )
     NAMESAKE_QUERY = 4
     OIDC = 4, "auth methods of type `oidc`, and people's names in the history"
+    POLICY_TEMPLATES = 4, "your own [policy templates](teams.md); list claims in `BindVars`"
+    """Earlier releases ignore a link to such a template, and with it the template's denies."""
 
 
 def with_table(page: str) -> str:

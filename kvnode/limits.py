@@ -163,6 +163,8 @@ HIDDEN_RANGES: Final = Limit(
     4096,
 )
 POLICY_RULES: Final = Limit("ACLs", "the rule text of a policy", 512 * KIB, "bytes")
+TEMPLATE_RULES: Final = Limit("ACLs", "the rule text of a template", 16 * KIB, "bytes")
+TEMPLATES: Final = Limit("ACLs", "the number of templates", 256)
 TOKEN_RULES: Final = Limit("ACLs", "the size of a token's policies and roles", 512 * KIB, "bytes")
 ACL_DESCRIPTION: Final = Limit("ACLs", "a description or display name", 16 * KIB, "bytes")
 ACL_LINKS: Final = Limit("ACLs", "the number of links or identities of one kind", 1024)

@@ -5,7 +5,7 @@ name or prefix, or to a cluster-wide resource. A *token* links to policies direc
 and a request that presents the token's secret has their permissions. All of these objects are
 replicated rows that the store does not interpret (``kvnode.store.commands.acl``).
 
-- ``rules`` parses policies, and ``templates`` defines the templated policies.
+- ``rules`` parses policies, and ``templates`` validates and expands templated policies.
 - ``models`` defines the stored objects, ``lookup`` finds them, and ``sizes`` limits them. ``builtin`` has
   the IDs of the built-in ones.
 - ``authorizer`` decides whether a token's rules allow an access.

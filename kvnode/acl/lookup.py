@@ -19,6 +19,7 @@ from kvnode.acl.models import (
     Grants,
     Policy,
     Role,
+    Template,
     Token,
     from_row,
 )
@@ -31,7 +32,7 @@ from kvnode.acl.rules import (
     Rule,
     parse_stored_rules,
 )
-from kvnode.acl.templates import rules_for
+from kvnode.acl.templates import TEMPLATES, expand, is_built_in, is_identity_name
 from kvnode.errors import PermissionDenied
 from kvnode.features import Feature
 from kvnode.gocompat.go_text import quote
@@ -39,7 +40,7 @@ from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.engine import RowSource
 
-D = TypeVar("D", Token, Policy, Role, AuthMethod, BindingRule)
+D = TypeVar("D", Token, Policy, Template, Role, AuthMethod, BindingRule)
 N = TypeVar("N", Policy, Role)
 
 
@@ -126,8 +127,8 @@ def rules_of(source: RowSource, token: Token, datacenter: str) -> Iterator[Rule]
     """Yield all rules that a token has in a datacenter, directly and through its roles.
 
     Raises:
-        PermissionDenied: One of its policies cannot be parsed, so its denies are unknown. Only a restore
-            can store such a policy.
+        PermissionDenied: One of its templates is missing or one of its policies cannot be parsed, so its
+            denies are unknown. Only a restore can store such a policy.
     """
     all_grants = [token.grants, *[role.grants for role in roles_of(source, token)]]
     for policy in policies_of(source, all_grants):
@@ -136,9 +137,34 @@ def rules_of(source: RowSource, token: Token, datacenter: str) -> Iterator[Rule]
                 yield from read_rules(policy.rules).rules
             except ValueError as error:
                 problem = f"the token's policy {quote(policy.name)} has a syntax error; update it"
-                raise PermissionDenied(f"Permission denied: {problem}", lacks=problem) from error
+                raise _unusable_token(problem) from error
     for grants in all_grants:
         yield from _identity_rules(grants, datacenter)
+    for template, name, *datacenters in templates_of(all_grants):
+        if _applies_in(datacenter, datacenters):
+            yield from _template_rules(source, template, name)
+
+
+def _unusable_token(problem: str) -> PermissionDenied:
+    return PermissionDenied(f"Permission denied: {problem}", lacks=problem)
+
+
+def _template_rules(source: RowSource, template: str, name: str) -> Iterator[Rule]:
+    """Yield the rules of a template for a name. Consul's templates that kvnode lacks have no denies."""
+    found = find_template(source, template)
+    subject = f"the token's templated policy {quote(template[:256])}"
+    if not is_built_in(template):
+        if found is None:
+            raise _unusable_token(f"{subject} does not exist; create it, or use another token")
+        if not is_identity_name(name):  # an archive can contain any name
+            raise _unusable_token(f"{subject} has an invalid variable; use another token")
+    if found is not None:
+        yield from expand(read_rules(found.text).rules, name)
+
+
+def templates_of(all_grants: Iterable[Grants]) -> list[tuple[str, ...]]:
+    """Return the links to templates, each of them once."""
+    return list(dict.fromkeys([link for grants in all_grants for link in grants.templates]))
 
 
 def roles_of(source: RowSource, token: Token) -> list[Role]:
@@ -160,7 +186,7 @@ def _applies_in(datacenter: str, scope: Sequence[str]) -> bool:
 
 
 def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
-    """Yield the rules of service identities, node identities and templated policies."""
+    """Yield the rules of service identities and node identities."""
     for name, *datacenters in grants.services:
         if not _applies_in(datacenter, datacenters):
             continue
@@ -172,9 +198,6 @@ def _identity_rules(grants: Grants, datacenter: str) -> Iterator[Rule]:
         if _applies_in(datacenter, [node_datacenter]):
             yield Rule("service", "", True, Access.READ)
             yield Rule("node", name, False, Access.WRITE)
-    for template, name, *datacenters in grants.templates:
-        if _applies_in(datacenter, datacenters):
-            yield from rules_for(template, name)
 
 
 def find(source: RowSource, kind: type[D], row_id: str) -> D | None:
@@ -198,6 +221,11 @@ def find_policy(source: RowSource, policy_id: str) -> Policy | None:
     if policy_id == READ_ONLY_ID and READ_ONLY in built_in_policies(source):
         return READ_ONLY
     return find(source, Policy, policy_id)
+
+
+def find_template(source: RowSource, name: str) -> Template | None:
+    """Return a template by name, including the built-in ones."""
+    return TEMPLATES.get(name) if is_built_in(name) else find(source, Template, name)
 
 
 def find_all(source: RowSource, kind: type[D], since: str = "") -> Iterator[D]:
@@ -279,8 +307,8 @@ def each_login_token(source: RowSource, method: str) -> Iterator[tuple[str, str]
 
 def has_rules(source: RowSource) -> bool:
     """Whether any ACL objects other than management tokens exist."""
-    kinds: tuple[type[Policy | Role | AuthMethod | BindingRule], ...]
-    kinds = (Policy, Role, AuthMethod, BindingRule)
+    kinds: tuple[type[Policy | Template | Role | AuthMethod | BindingRule], ...]
+    kinds = (Policy, Template, Role, AuthMethod, BindingRule)
     return any(next(read_acl_rows(source, KINDS[kind]), None) is not None for kind in kinds) or any(
         token.grants != Grants((MANAGEMENT_ID,)) or token.roles for token in find_all(source, Token)
     )

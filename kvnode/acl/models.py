@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 from kvnode.errors import CorruptLog
 from kvnode.store.commands.acl import AclPut, AclRow
 
-D = TypeVar("D", "Token", "Policy", "Role", "AuthMethod", "BindingRule")
+D = TypeVar("D", "Token", "Policy", "Template", "Role", "AuthMethod", "BindingRule")
 
 ANONYMOUS: Final = "anonymous"
 """The secret of the anonymous token."""
@@ -28,6 +28,17 @@ class Policy(NamedTuple):
     description: str = ""
     rules: str = ""
     datacenters: tuple[str, ...] = ()
+    create_index: int = 0
+    modify_index: int = 0
+
+
+class Template(NamedTuple):
+    """A templated policy: rules with a variable. Its ID is its name."""
+
+    row_id: str
+    description: str = ""
+    text: str = ""
+    """The rules, which may contain the placeholder ``templates.NAME``."""
     create_index: int = 0
     modify_index: int = 0
 
@@ -135,9 +146,10 @@ class BindingRule(NamedTuple):
     modify_index: int = 0
 
 
-Document = Policy | Role | Token | AuthMethod | BindingRule
+Document = Policy | Template | Role | Token | AuthMethod | BindingRule
 KINDS: Final[dict[type[Document], str]] = {
     Policy: "policy",
+    Template: TEMPLATED,
     Role: "role",
     Token: "token",
     AuthMethod: "auth-method",

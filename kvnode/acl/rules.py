@@ -32,6 +32,10 @@ class Rule(NamedTuple):
     """Whether the rule applies to every name that starts with ``name``."""
     access: Access
 
+    def __str__(self) -> str:
+        """Return the rule's head as it is written, such as ``key_prefix "app/"``."""
+        return f"{self.resource}{'_prefix' if self.is_prefix else ''} {_quoted(self.name)}"
+
 
 NAMED: Final = ("agent", "event", "key", "node", "query", "service", "session")
 """Resources whose rules apply to one name or to a prefix of names."""

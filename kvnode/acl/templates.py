@@ -1,35 +1,25 @@
-"""Templated policies: built-in policies with a name as their variable, such as ``builtin/service``.
+"""Templated policies: rules with a name as their variable, such as ``key_prefix "teams/{{.Name}}/"``.
 
-A token or role links a template and supplies the name. ``builtin/workload-identity`` is omitted,
-because kvnode has no resource that it could protect.
+A token or role links a template and supplies the name. Operators define templates beside the built-in ones.
+``builtin/workload-identity`` is omitted, because kvnode has no resource that it could protect.
+
+A name cannot widen a rule, for three reasons: it is substituted after parsing, it consists of a few plain
+characters, and in a prefix it is followed by a character that no name contains.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from functools import lru_cache
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 from kvnode import limits
-from kvnode.acl.rules import Rule, parse_rules
+from kvnode.acl.models import Template
+from kvnode.acl.rules import Rule
 from kvnode.gocompat.go_text import quote
 
 NAME: Final = "{{.Name}}"
 """The placeholder for the name, as in Consul's templates."""
-
-
-class Template(NamedTuple):
-    """A templated policy."""
-
-    description: str
-    text: str
-    """The rules, which may contain the placeholder ``NAME``."""
-
-    @property
-    def is_named(self) -> bool:
-        """Whether the template requires a name."""
-        return NAME in self.text
 
 
 def _rules(*rules: str) -> str:
@@ -44,36 +34,45 @@ def _rules(*rules: str) -> str:
 
 
 _DISCOVERY_RULES: Final = ("node_prefix * read", "service_prefix * read")
-TEMPLATES: Final = {
-    "builtin/service": Template(
+_BUILT_IN: Final = (
+    Template(
+        "builtin/service",
         "Allows registering one service and its sidecar proxy, and discovering all services.",
         _rules(f"service {NAME} write", f"service {NAME}-sidecar-proxy write", *_DISCOVERY_RULES),
     ),
-    "builtin/node": Template(
+    Template(
+        "builtin/node",
         "Allows registering one node, and discovering all services.",
         _rules(f"node {NAME} write", "service_prefix * read"),
     ),
-    "builtin/dns": Template(
+    Template(
+        "builtin/dns",
         "Allows DNS lookups for nodes, services and prepared queries.",
         _rules(*_DISCOVERY_RULES, "query_prefix * read"),
     ),
-    "builtin/api-gateway": Template(
+    Template(
+        "builtin/api-gateway",
         "Allows registering one API gateway, and discovering all services.",
         _rules("mesh read", *_DISCOVERY_RULES, f"service {NAME} write"),
     ),
-    "builtin/nomad-server": Template(
+    Template(
+        "builtin/nomad-server",
         "Grants the permissions of a Nomad server, including token management.",
         _rules("acl write", "agent_prefix * read", "node_prefix * read", "service_prefix * write"),
     ),
-    "builtin/nomad-client": Template(
+    Template(
+        "builtin/nomad-client",
         "Grants the permissions of a Nomad client.",
         _rules("agent_prefix * read", "node_prefix * read", "service_prefix * write"),
     ),
-}
+)
+TEMPLATES: Final = {template.row_id: template for template in _BUILT_IN}
+"""The built-in templates by name."""
 
 
 ALLOWED_CHARACTERS: Final = "Only alphanumeric characters, '-' and '_' are allowed"
 _IDENTITY_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9\-_]*[a-z0-9])?")
+_NAME_CHARACTER: Final = re.compile(r"[A-Za-z0-9\-_]")
 
 
 def is_identity_name(name: str) -> bool:
@@ -81,28 +80,66 @@ def is_identity_name(name: str) -> bool:
     return len(name) <= limits.ACL_NAME.maximum and _IDENTITY_NAME.fullmatch(name) is not None
 
 
+def is_built_in(template: str) -> bool:
+    """Whether a template's name is reserved for Consul's templates, including those that kvnode lacks."""
+    return template.startswith("builtin/")
+
+
 def template_variable(template: str, name: str) -> str:
     """Return the variable to store with a template, which is empty if the template has none.
 
+    Every template that an operator defines has the variable. The caller checks that it exists.
+
     Raises:
-        ValueError: The template does not exist, or the name is not valid for it.
+        ValueError: There is no such built-in template, or the name is not valid.
     """
-    found = TEMPLATES.get(template)
-    if found is None:
-        raise ValueError(f"no such ACL templated policy with Name {quote(template[:256])}")
-    if found.is_named and not is_identity_name(name):
+    if is_built_in(template):
+        if template not in TEMPLATES:
+            raise ValueError(no_such_template(template))
+        if NAME not in TEMPLATES[template].text:
+            return ""
+    if not is_identity_name(name):
         problem = f"the variable Name is missing or invalid. {ALLOWED_CHARACTERS}"
-        raise ValueError(f"validation error for templated policy {quote(template)}: {problem}")
-    return name if found.is_named else ""
+        raise ValueError(
+            f"validation error for templated policy {quote(template[:256])}: {problem}"
+        )
+    return name
 
 
-def rules_for(template: str, name: str) -> Iterator[Rule]:
-    """Yield the rules of a template for a name. An unknown template has no rules."""
-    for rule in _parsed(template):
+def no_such_template(template: str) -> str:
+    """Return Consul's error message for an unknown template."""
+    return f"no such ACL templated policy with Name {quote(template[:256])}"
+
+
+def expand(rules: Iterable[Rule], name: str) -> Iterator[Rule]:
+    """Substitute a name into the parsed rules of a template."""
+    for rule in rules:
         yield rule._replace(name=rule.name.replace(NAME, name))
 
 
-@lru_cache(maxsize=len(TEMPLATES))
-def _parsed(template: str) -> tuple[Rule, ...]:
-    # The name is substituted after parsing, so that it cannot inject rules.
-    return parse_rules(TEMPLATES[template].text) if template in TEMPLATES else ()
+def check_template_rules(rules: Iterable[Rule]) -> None:
+    """Check the parsed rules of a template that an operator defines.
+
+    Raises:
+        ValueError: No rule has the variable, a placeholder is misspelt, or the rule for one name would also
+            apply to longer names.
+    """
+    has_variable = False
+    for rule in rules:
+        parts = rule.name.split(NAME)
+        has_variable = has_variable or len(parts) > 1
+        if any("{{" in part or "${" in part for part in parts):
+            raise ValueError(f"{rule} has an unknown placeholder; the only one is {NAME}")
+        for rest in parts[1:] if rule.is_prefix else ():
+            if rule.resource == "key" and not rest.startswith("/"):
+                advice = f'write "/" directly after {NAME}'
+            elif not rest or _NAME_CHARACTER.match(rest):
+                advice = (
+                    f"use an exact rule, or follow {NAME} with a character that a name cannot contain, "
+                    'such as "."'
+                )
+            else:
+                continue
+            raise ValueError(f"{rule} would also match other names that begin the same; {advice}")
+    if not has_variable:
+        raise ValueError(f"no rule contains {NAME}; use a policy for rules without a variable")

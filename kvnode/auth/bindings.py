@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from kvnode.acl.lookup import READ_ONLY, NameIndex
+from kvnode import limits
+from kvnode.acl.lookup import READ_ONLY, NameIndex, find_template
 from kvnode.acl.models import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy, Role
-from kvnode.acl.templates import is_identity_name, template_variable
-from kvnode.auth.identity import LoginError
+from kvnode.acl.templates import is_identity_name, no_such_template, template_variable
+from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.method_config import JwtConfig, MethodConfig
 from kvnode.auth.token_review import ACCOUNT_FIELDS
 from kvnode.gocompat.go_text import quote
@@ -37,12 +38,21 @@ def check_rule(rule: BindingRule, config: MethodConfig) -> None:
     """
     if isinstance(config, JwtConfig):
         names = [f"value.{name}" for name in config.claim_mappings.values()]
+        if len(lists := list_variables(rule)) > 1:
+            raise ValueError("BindVars can contain only one list claim")
+        names += lists & {f"list.{name}" for name in config.list_claim_mappings.values()}
     else:
         names = [f"serviceaccount.{name}" for name in ACCOUNT_FIELDS]
     _bind(rule, dict.fromkeys(names, "x"))
 
 
-def bind(rules: Iterable[BindingRule], variables: Mapping[str, str]) -> list[Binding]:
+def list_variables(rule: BindingRule) -> set[str]:
+    """Return the list claims in a rule's ``BindVars``, such as ``list.groups``."""
+    names = [name.strip() for name in _VARIABLE.findall(rule.bind_variable)]
+    return {name for name in names if name.startswith("list.")}
+
+
+def bind(rules: Iterable[BindingRule], identity: Identity) -> list[Binding]:
     """Compute the bindings of the rules that selected an identity, without duplicates.
 
     A rule of an unknown type is skipped, as in Consul.
@@ -50,17 +60,42 @@ def bind(rules: Iterable[BindingRule], variables: Mapping[str, str]) -> list[Bin
     Raises:
         LoginError: A name is invalid. The rule is not skipped, because its role might contain a deny.
     """
+    bindings: dict[Binding, None] = {}
     try:
-        bindings = [_bind(rule, variables) for rule in rules if rule.bind_type in BIND_TYPES]
+        for rule in rules:
+            if rule.bind_type == TEMPLATED and (lists := list_variables(rule)):
+                claim = min(lists)
+                items = identity.fields.get("list", {}).get(claim.removeprefix("list."), ())
+                bindings |= dict.fromkeys(_bind_each(rule, identity.variables, claim, items))
+                limits.ACL_LINKS.check(len(bindings))
+            elif rule.bind_type in BIND_TYPES:
+                bindings[_bind(rule, identity.variables)] = None
     except ValueError as error:
         raise LoginError(str(error)) from error
-    return list(dict.fromkeys(bindings))
+    return list(bindings)
+
+
+def _bind_each(
+    rule: BindingRule, variables: Mapping[str, str], claim: str, items: Sequence[str]
+) -> list[Binding]:
+    """Bind a template once for each item of a list claim.
+
+    Items that give no valid name are skipped, because a directory also lists groups such as "Domain Users".
+    """
+    names = [
+        _interpolate(rule.bind_variable, {**variables, claim: item}, lower=True) for item in items
+    ]
+    return [Binding(TEMPLATED, rule.bind_name, name) for name in names if is_identity_name(name)]
 
 
 def resolve(
     source: RowSource, bindings: list[Binding], datacenter: str
 ) -> tuple[Grants, tuple[str, ...]]:
-    """Return the grants and role IDs of a new token. Unknown roles and policies are left out."""
+    """Return the grants and role IDs of a new token. Unknown roles and policies are left out.
+
+    Raises:
+        LoginError: A template does not exist, so the token would be denied.
+    """
 
     def of_type(bind_type: str) -> list[Binding]:
         return [binding for binding in bindings if binding.bind_type == bind_type]
@@ -71,6 +106,9 @@ def resolve(
         }
         return tuple(sorted(found - {""}))
 
+    for template in dict.fromkeys([each.name for each in of_type(TEMPLATED)]):
+        if find_template(source, template) is None:
+            raise LoginError(no_such_template(template))
     grants = Grants(
         ids("policy", NameIndex(source, Policy)),
         tuple([(each.name,) for each in of_type("service")]),

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvnode.acl.lookup import roles_of
-from kvnode.acl.models import KINDS, SECRET, Policy, Role, Token
+from kvnode.acl.models import KINDS, SECRET, Policy, Role, Template, Token
 from kvnode.ports import Scheduler, Timer
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import read_acl_index, read_acl_row
@@ -118,6 +118,7 @@ def row_versions(engine: Engine, token: Token) -> dict[tuple[str, str], int]:
     rows.update([(KINDS[Role], role_id) for role_id in token.roles])
     for grants in (token.grants, *[role.grants for role in roles_of(engine, token)]):
         rows.update([(KINDS[Policy], policy_id) for policy_id in grants.policies])
+        rows.update([(KINDS[Template], link[0]) for link in grants.templates])
     return {row: _version(engine, *row) for row in rows}
 
 

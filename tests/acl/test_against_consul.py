@@ -15,11 +15,16 @@ __all__ = ["consul", "start"]
 pytestmark = pytest.mark.integration
 
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"
-ROUNDS, REQUESTS = 50, 110
+AS_MANAGER = {"X-Consul-Token": MANAGEMENT}
+REQUESTS = 110
 KEYS = ["a", "a/", "a/b", "a/b/c", "ab", "b", "b/x", "z/y"]
 PREFIXES = ["", "a", "a/", "a/b", "b", "z"]
 NAMES = ["kvnode-0", "web", "w", "deploy"]
 LEVELS = ["deny", "read", "write"]
+TEMPLATE_HEADS = [
+    *('key_prefix "{{.Name}}/"', 'key_prefix "{{.Name}}/b"', 'key_prefix "a/{{.Name}}/"'),
+    *('key "{{.Name}}"', 'key "a/{{.Name}}"', 'service "{{.Name}}"', 'event "{{.Name}}"'),
+]
 
 
 @pytest.fixture
@@ -107,7 +112,40 @@ def comparable(path: str, response) -> object:
     ]
 
 
-async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, start):
+async def link_policies(wire, name: str, texts: list[str]) -> dict:
+    """Create a policy from each text, and return the fields of a token that links them."""
+    links = []
+    for part, text in enumerate(texts):
+        body = json.dumps({"Name": f"{name}-{part}", "Rules": text})
+        created = await wire("PUT", "/v1/acl/policy", body, headers=AS_MANAGER)
+        assert created.status == 200, (text, created.body)
+        links.append({"ID": created.json["ID"]})
+    return {"Policies": links}
+
+
+async def with_policies(rng: random.Random, consul, wire, name: str):
+    """Return random rules, and the fields of a token with them for Consul and for kvnode."""
+    texts = [policy(rng) for _ in range(rng.randrange(1, 3))]
+    return texts, [await link_policies(each, name, texts) for each in (consul, wire)]
+
+
+async def with_template(rng: random.Random, consul, wire, name: str):
+    """Like ``with_policies``, but kvnode gets a template and Consul its expansions."""
+    heads = rng.sample(TEMPLATE_HEADS, rng.randrange(1, 5))
+    text = "".join(f'{head} {{ policy = "{rng.choice(LEVELS)}" }}\n' for head in heads) + policy(
+        rng
+    )
+    body = json.dumps({"Template": text})
+    created = await wire("PUT", f"/v1/acl/templated-policy/name/{name}", body, headers=AS_MANAGER)
+    assert created.status == 200, (text, created.body)
+    teams = rng.sample(["a", "b", "ab", "w", "web"], rng.randrange(1, 3))
+    texts = [text.replace("{{.Name}}", team) for team in teams]
+    links = [{"TemplateName": name, "TemplateVariables": {"Name": team}} for team in teams]
+    return texts, [await link_policies(consul, name, texts), {"TemplatedPolicies": links}]
+
+
+@pytest.mark.parametrize(("grant", "rounds"), [(with_policies, 50), (with_template, 20)])
+async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, start, grant, rounds):
     node = await start(
         acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
     )
@@ -115,20 +153,11 @@ async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, star
     compared = rejected = 0
     differences = []
     sides = (consul, node.wire)
-    for number in range(ROUNDS):
-        texts = [policy(rng) for _ in range(rng.randrange(1, 3))]
+    for number in range(rounds):
+        texts, tokens = await grant(rng, *sides, f"p{number}")
         secrets = []
-        for wire in sides:
-            headers = {"X-Consul-Token": MANAGEMENT}
-            links = []
-            for part, text in enumerate(texts):
-                body = json.dumps({"Name": f"p{number}-{part}", "Rules": text})
-                created = await wire("PUT", "/v1/acl/policy", body, headers=headers)
-                assert created.status == 200, (text, created.body)
-                links.append({"ID": created.json["ID"]})
-            created = await wire(
-                "PUT", "/v1/acl/token", json.dumps({"Policies": links}), headers=headers
-            )
+        for wire, token in zip(sides, tokens, strict=True):
+            created = await wire("PUT", "/v1/acl/token", json.dumps(token), headers=AS_MANAGER)
             secrets.append(created.json["SecretID"])
         for _ in range(REQUESTS):
             method, path, body = request(rng)
@@ -143,5 +172,5 @@ async def test_random_tokens_have_the_same_permissions_as_in_consul(consul, star
                 differences.append((texts, method, path, body, by_manager, *responses))
     await consul.close()
     assert not differences, f"{len(differences)} of {compared}, such as {differences[:3]}"
-    assert compared >= 5000
+    assert compared >= 100 * rounds
     assert compared / 10 < rejected < compared

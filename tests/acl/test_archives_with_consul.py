@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.acl.teams import define, link
 from tests.http.conftest import Start, start
 from tests.suites.conformance.conftest import consul
 from tests.suites.conformance.wire import Wire, WireResponse
@@ -80,3 +81,25 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
     assert (await send("GET", "/v1/kv/shop/x", secret=moved.json["SecretID"])).status == 200
     assert (await send("GET", "/v1/kv/other", secret=moved.json["SecretID"])).status == 403
     assert (await send("PUT", "/v1/acl/bootstrap", secret="")).status == 403
+
+
+async def test_consul_restores_templates_as_expanded_policies(theirs: Wire, start: Start) -> None:
+    ours = AclClient(await start(acl_enabled=True, acl_initial_management=MANAGEMENT))
+    await define(ours)
+    await ours.make("role", Name="blue", TemplatedPolicies=[link("blue")])
+    token = await ours.make("token", Roles=[{"Name": "blue"}], TemplatedPolicies=[link("red")])
+    saved = (await ours.request("GET", "/v1/snapshot")).body
+    assert (await theirs("PUT", "/v1/snapshot", saved, headers=SHOWN)).status == 200
+    moved = await theirs.until(f"/v1/acl/token/{token['AccessorID']}", headers=SHOWN)
+    secret = moved.json["SecretID"]
+    expected = {"red/a": 200, "blue/a": 200, "red/locked/a": 403, "green/a": 403}
+    for key, status in expected.items():
+        written = await theirs(
+            "PUT", f"/v1/kv/teams/{key}", b"1", headers={"X-Consul-Token": secret}
+        )
+        assert written.status == status, key
+
+    back = (await theirs("GET", "/v1/snapshot", headers=SHOWN)).body
+    assert (await ours.request("PUT", "/v1/snapshot?acls=replace", back)).status == 200
+    assert (await ours.request("PUT", "/v1/kv/teams/red/a", b"1", secret)).status == 200
+    assert (await ours.request("PUT", "/v1/kv/teams/red/locked/a", b"1", secret)).status == 403

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvnode.acl.rules import parse_rules
-from kvnode.acl.templates import NAME, TEMPLATES, rules_for
+from kvnode.acl.templates import NAME, TEMPLATES, expand
 from tests.acl.conftest import AclClient
 from tests.acl.logins import CONFIG, login, prepare, signed
 
@@ -15,8 +15,9 @@ API = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}
 
 
 def test_template_rules_match_the_template_text() -> None:
-    for name, template in TEMPLATES.items():
-        assert tuple(rules_for(name, "x")) == parse_rules(template.text.replace(NAME, "x"))
+    for template in TEMPLATES.values():
+        expanded = tuple(expand(parse_rules(template.text), "x"))
+        assert expanded == parse_rules(template.text.replace(NAME, "x"))
 
 
 async def register(acl_client: AclClient, name: str, secret: str) -> int:

@@ -119,6 +119,11 @@ class RandomWrites:
             "POST /v1/query": lambda: ("", self._query()),
             "PUT /v1/query/{query}": lambda: (known("query"), self._query()),
             "DELETE /v1/query/{query}": lambda: (known("query"), b""),
+            "PUT /v1/acl/templated-policy/name/{name}": lambda: (
+                _url(name("team")),
+                self._template(),
+            ),
+            "DELETE /v1/acl/templated-policy/name/{name}": lambda: (_url(name("team")), b""),
             "POST /v1/acl/login": lambda: ("", self._login()),
             "POST /v1/acl/logout": lambda: ("", b""),
         }
@@ -309,9 +314,13 @@ class RandomWrites:
             Description=self._text(), Rules=rules, Datacenters=self._texts()
         )
 
+    def _template(self) -> dict[str, Any]:
+        rules = f'key_prefix {json.dumps("{{.Name}}/" + self._text())} {{ policy = "read" }}'
+        return {"Template": rules} | self._some(Description=self._text())
+
     def _grants(self) -> dict[str, Any]:
         template = {
-            "TemplateName": "builtin/service",
+            "TemplateName": self._rng.choice(("builtin/service", self._name("team"))),
             "TemplateVariables": {"Name": self._name("web")},
         }
         return self._some(
@@ -418,6 +427,9 @@ async def dump(send_request: SendRequest) -> dict[str, Any]:
             for service in (services or {}).get("Services") or ():
                 if service["ID"] != "consul":
                     found[f"service {name} {service['ID']}"] = service
+    for name, template in (await listed("/v1/acl/templated-policies")).items():
+        if not name.startswith("builtin/"):
+            found[f"template {name}"] = template
     for kind, plural, field in (
         ("token", "tokens", "AccessorID"),
         ("policy", "policies", "ID"),

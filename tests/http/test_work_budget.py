@@ -75,6 +75,7 @@ EXAMPLES: dict[str, Any] = {
     "/v1/acl/bootstrap": {},
     "/ui/api/previews": ["k"],
     "/ui/api/permissions": ["key:write:all:app/"],
+    "/v1/acl/templated-policy/name": {"Template": 'key "{{.Name}}" { policy = "read" }'},
     "/v1/acl/templated-policy/preview": {"name": "s"},
 }
 """A valid body for each path, without the path's parameter."""
@@ -121,6 +122,8 @@ class Target:
             self.path += "/c"
         elif self.path == "/v1/agent/token":
             self.path += "/dns"
+        elif self.path.endswith("templated-policy/name"):
+            self.path += "/team"
         elif self.path.endswith("preview"):
             self.path += "/builtin/service"
         elif self.path != self.operation.path:

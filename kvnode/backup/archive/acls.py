@@ -4,6 +4,8 @@ Consul stores the secret of a token, but kvnode stores only its hash. The hash i
 Consul ignores, so the secret stays valid after a restore into kvnode. For Consul, the token gets a new
 secret that is derived from the hash. The old secret does not work there, but an operator can read the
 new one and distribute it.
+
+Consul also lacks the templates that operators define; see ``templates``.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from kvnode.acl.models import (
     Grants,
     Policy,
     Role,
+    Template,
     Token,
     hashed,
     put,
@@ -37,8 +40,9 @@ from kvnode.acl.models import (
 )
 from kvnode.acl.models import KINDS as ROW_KINDS
 from kvnode.acl.rules import parse_stored_rules
-from kvnode.acl.templates import TEMPLATES
+from kvnode.acl.templates import TEMPLATES, is_built_in
 from kvnode.backup.archive import state as records
+from kvnode.backup.archive import templates
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.scratch import Scratch, Table
 from kvnode.backup.archive.state import (
@@ -90,14 +94,19 @@ _is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
 
 def acl_records(view: View) -> Iterator[bytes]:
     """Yield the records of all ACLs, followed by the indexes of their tables."""
+    yield from map(templates.template_record, find_all(view, Template))
+    expansions = templates.Expansions(view)
     for token in find_all(view, Token):
-        yield write_record(records.ACL_TOKEN, _token_fields(view, token))
+        fields = _token_fields(view, token)
+        yield write_record(records.ACL_TOKEN, expansions.link(fields, token.grants))
     for policy in find_all(view, Policy):
         datacenters = list(policy.datacenters) or None
         fields = _common_fields(policy) | {b"Rules": policy.rules, b"Datacenters": datacenters}
         yield write_record(records.ACL_POLICY, fields)
     for role in find_all(view, Role):
-        yield write_record(records.ACL_ROLE, _common_fields(role) | _grants(view, role.grants))
+        fields = _common_fields(role) | _grants(view, role.grants)
+        yield write_record(records.ACL_ROLE, expansions.link(fields, role.grants))
+    yield from expansions.policy_records()
     for rule in find_all(view, BindingRule):
         yield write_record(
             records.ACL_BINDING_RULE,
@@ -187,7 +196,7 @@ def _grants(view: View, grants: Grants) -> Fields:
         for name, *datacenters in grants.services
     ]
     nodes = [{b"NodeName": name, b"Datacenter": where} for name, where in grants.nodes]
-    templates = [
+    links = [
         {
             b"TemplateName": template,
             b"TemplateVariables": {b"Name": name} if name else None,
@@ -199,7 +208,7 @@ def _grants(view: View, grants: Grants) -> Fields:
         b"Policies": [{b"ID": p.row_id, b"Name": p.name} for p in policies if p] or None,
         b"ServiceIdentities": services or None,
         b"NodeIdentities": nodes or None,
-        **({b"TemplatedPolicies": templates} if templates else {}),
+        **({b"TemplatedPolicies": links} if links else {}),
     }
 
 
@@ -234,6 +243,11 @@ class ArchivedAcls(NamedTuple):
     warnings: tuple[str, ...]
     """Messages about policies that are restored although they contain mistakes."""
 
+    @property
+    def has_templates(self) -> bool:
+        """Whether there are templates that an operator defined."""
+        return bool(self.records.below(record_key(ROW_KINDS[Template], "")))
+
 
 class AclReader:
     """Collects the ACLs of an archive."""
@@ -246,7 +260,9 @@ class AclReader:
         self._rule_numbers = itertools.count()
 
     def add_index(self, fields: Fields) -> None:
-        """Read a table index, which may record that the ACL system was already bootstrapped."""
+        """Read a table index, which may record that the ACL system was bootstrapped, or carry a template."""
+        if template := templates.read_template(fields):
+            self._store([put(template)], *read_indexes(fields))
         if raw_bytes(fields, b"Key") == _BOOTSTRAPPED and (index := number(fields, b"Value")):
             self._records[record_key(*BOOTSTRAP)] = AclRecord(AclPut(*BOOTSTRAP, b""), index, index)
 
@@ -257,6 +273,7 @@ class AclReader:
             BadArchive: The record is malformed or occurs twice.
         """
         rows: list[AclPut] = []
+        fields = templates.without_expansions(fields)
         match kind:
             case records.ACL_TOKEN:
                 rows = self._token(fields)
@@ -294,7 +311,7 @@ class AclReader:
             return "its auth method was not restored"
         if rule.bind_type not in BIND_TYPES:
             return "kvnode does not support its BindType"
-        if rule.bind_type == "templated-policy" and rule.bind_name not in TEMPLATES:
+        if rule.bind_type == "templated-policy" and _is_unsupported(rule.bind_name):
             return "kvnode does not have its templated policy"
         return ""
 
@@ -324,8 +341,8 @@ class AclReader:
     def _policy(self, fields: Fields) -> list[AclPut]:
         """Return the row of a policy with its text unchanged. Dropping a policy could drop a deny."""
         policy_id, name = text(fields, b"ID"), text(fields, b"Name")
-        if policy_id == MANAGEMENT_ID:
-            return []  # it is built in
+        if policy_id == MANAGEMENT_ID or templates.is_expansion(fields):
+            return []
         rules = exact_text(fields, b"Rules")
         try:
             problems = parse_stored_rules(rules).problems
@@ -348,7 +365,7 @@ class AclReader:
     def _grants(self, fields: Fields, owner: str) -> Grants:
         grants = _read_grants(fields)
         for template, *_ in grants.templates:
-            if template not in TEMPLATES:
+            if _is_unsupported(template):
                 reason = "kvnode does not have it, so it grants nothing"
                 self._omissions.add("templated policy", reason, f"{template} of {owner}")
         return grants
@@ -371,6 +388,11 @@ class AclReader:
             display_name=exact_text(fields, b"DisplayName"),
         )
         return [put(method)]
+
+
+def _is_unsupported(template: str) -> bool:
+    """Whether a template is one of Consul's that kvnode lacks."""
+    return is_built_in(template) and template not in TEMPLATES
 
 
 def _binding_rule(fields: Fields) -> BindingRule:

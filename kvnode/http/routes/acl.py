@@ -17,8 +17,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Final
 
-from kvnode import limits
-from kvnode.acl import sizes
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.lookup import (
     MANAGEMENT,
@@ -53,7 +51,7 @@ from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, FLAG, WRITING, Parameter
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Priority, Route, declare
-from kvnode.http.routes import acl_requests, templated_policies
+from kvnode.http.routes import acl_requests
 from kvnode.http.routes.acl_crud import (
     AclChange,
     AclRows,
@@ -62,9 +60,11 @@ from kvnode.http.routes.acl_crud import (
     plan_put,
     rows_of,
     with_indexes,
+    within_limits,
 )
 from kvnode.http.routes.acl_serializers import expansion_json, policy_json, role_json, token_json
 from kvnode.http.routes.login import LoginRoutes
+from kvnode.http.routes.templated_policies import TemplateRoutes
 from kvnode.http.routes.unsupported import disabled
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
@@ -150,7 +150,7 @@ class AclRoutes:
         declared = (
             *declare(declared, priority=Priority.OPERATOR),
             *self._login,
-            *templated_policies.routes(),
+            *TemplateRoutes(self._replica, self._rows).routes(),
         )
         if not self._is_on:
             declared = tuple(
@@ -383,7 +383,7 @@ class AclRoutes:
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find policy {row_id}")
             policy = acl_requests.read_policy(fields, engine, row_id)
-            return _within_limits(engine, existing, policy, plan_put(existing, policy, policy_json))
+            return within_limits(engine, existing, policy, plan_put(existing, policy, policy_json))
 
         return self._rows.change_after(partial(acl_requests.read_ahead, fields), request, plan)
 
@@ -435,7 +435,7 @@ class AclRoutes:
                 raise ApiError(500, f"cannot find role {row_id}")
             role = acl_requests.read_role(fields, engine, row_id)
             change = plan_put(existing, role, partial(role_json, engine))
-            return _within_limits(engine, existing, role, change)
+            return within_limits(engine, existing, role, change)
 
         return self._rows.change_in_slices(request, plan)
 
@@ -475,15 +475,3 @@ def _matches(token: Token, policy: str, role: str, method: str, service: str) ->
         and (not method or method == token.auth_method.lower())
         and (not service or any(name == service for name, *_ in token.grants.services))
     )
-
-
-def _within_limits(
-    engine: Engine, former: Policy | Role | None, update: Policy | Role, change: AclChange
-) -> Steps[AclChange]:
-    """Return ``change`` unless the update takes a token over the limit on its rules."""
-    if former is not None:
-        try:
-            yield from sizes.check_update(engine, former, update)
-        except limits.LimitError as error:
-            raise ApiError(400, f"Bad request: {error}") from error
-    return change

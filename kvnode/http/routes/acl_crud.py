@@ -15,6 +15,8 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeVar
 
+from kvnode import limits
+from kvnode.acl import sizes
 from kvnode.acl.filtered_store import require_permissions
 from kvnode.acl.lookup import each_login_token, find_all
 from kvnode.acl.models import (
@@ -24,6 +26,7 @@ from kvnode.acl.models import (
     BindingRule,
     Policy,
     Role,
+    Template,
     Token,
     hashed,
     put,
@@ -59,7 +62,7 @@ from kvnode.store.results import Refused, Result
 from kvnode.store.view import View
 
 V = TypeVar("V")
-D = TypeVar("D", Policy, Role, AuthMethod, BindingRule)
+D = TypeVar("D", Policy, Template, Role, AuthMethod, BindingRule)
 
 _EXPIRY_SCAN_TOKENS: Final = 100
 """The number of tokens that are checked for expiry whenever a token is created."""
@@ -261,6 +264,17 @@ def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
     """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
     stored = value._replace(create_index=former.create_index if former else 0)
     return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))
+
+
+def within_limits(
+    engine: Engine, former: sizes.Linked | None, update: sizes.Linked, change: AclChange
+) -> Steps[AclChange]:
+    """Return ``change`` unless the update takes a token over the limit on its rules."""
+    try:
+        yield from sizes.check_update(engine, former, update)
+    except limits.LimitError as error:
+        raise ApiError(400, f"Bad request: {error}") from error
+    return change
 
 
 def new_token(secret: str, now: datetime) -> Token:

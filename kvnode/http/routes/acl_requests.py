@@ -11,9 +11,20 @@ from typing import Any, Final, TypeVar
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, read_rules
-from kvnode.acl.models import HIDDEN, KINDS, Grants, Policy, Role, Token, hashed
-from kvnode.acl.templates import ALLOWED_CHARACTERS, is_identity_name, template_variable
+from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, find_template, read_rules
+from kvnode.acl.models import HIDDEN, KINDS, Grants, Policy, Role, Template, Token, hashed
+from kvnode.acl.rules import Rule
+from kvnode.acl.templates import (
+    ALLOWED_CHARACTERS,
+    TEMPLATES,
+    check_template_rules,
+    is_identity_name,
+    no_such_template,
+    template_variable,
+)
+from kvnode.errors import LevelTooLow
+from kvnode.feature_levels import release_of
+from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.operations import Request
@@ -38,6 +49,7 @@ _FIELDS: Final = {
     kind: frozenset(names.lower().split())
     for kind, names in {
         "Policy": f"{_ECHOED} ID Name Description Rules Datacenters",
+        "Template": f"{_ECHOED} TemplateName Description Template Schema",
         "Role": f"{_ECHOED} {_GRANTS} ID Name Description",
         "Token": f"{_ECHOED} {_GRANTS} Roles AccessorID SecretID Description Local ExpirationTime"
         " ExpirationTTL Person",
@@ -131,13 +143,45 @@ def read_policy(members: JsonFields, engine: Engine, row_id: str) -> Policy:
     with decoding("Policy"):
         rules = limited_text(members, "Rules", limits.POLICY_RULES)
         policy = Policy(row_id, name, description_of(members), rules, _datacenters(members))
+    _valid_rules(rules)
+    return policy
+
+
+def _valid_rules(text: str) -> tuple[Rule, ...]:
     try:
-        problems = read_rules(rules).problems
+        rules, problems = read_rules(text)
     except ValueError as error:
         raise ApiError(500, str(error)) from error
     if problems:
         raise ApiError(500, problems[0])
-    return policy
+    return rules
+
+
+def read_template(members: JsonFields, name: str) -> Template:
+    """Build a template from a body and the name in the path.
+
+    Raises:
+        ApiError: The body is not a valid template.
+    """
+    with decoding("Template"):
+        text = limited_text(members, "Template", limits.TEMPLATE_RULES)
+        template = Template(name, description_of(members), text)
+        if members.text("TemplateName") not in ("", name):
+            raise ApiError(400, "Bad request: TemplateName in URL and payload do not match")
+    try:
+        check_template_rules(_valid_rules(text))
+    except ValueError as error:
+        raise ApiError(500, f"Invalid Templated Policy: {error}") from error
+    return template
+
+
+def require_feature(feature: Feature, subject: str, level: int) -> None:
+    """Raise ``LevelTooLow`` if ``subject`` needs a feature that the feature level ``level`` lacks."""
+    if level < feature.level:
+        raise LevelTooLow(
+            f"{subject} needs kvnode {release_of(feature.level)} on all members "
+            "and a finalized upgrade (kvnode operator upgrade status)"
+        )
 
 
 def read_role(members: JsonFields, engine: Engine, row_id: str) -> Role:
@@ -154,7 +198,7 @@ def read_role(members: JsonFields, engine: Engine, row_id: str) -> Role:
 
 
 def check_name(what: str, name: str) -> None:
-    """Reject an invalid name of a policy, role or auth method."""
+    """Reject an invalid name of a policy, template, role or auth method."""
     if not name:
         raise ApiError(500, f"Invalid {what}: no Name is set")
     if not _is_name(name):
@@ -288,7 +332,7 @@ def _grants(members: JsonFields, engine: Engine) -> Grants:
         policies,
         tuple(map(_service_identity, services)),
         tuple(map(_node_identity, nodes)),
-        tuple(dict.fromkeys(map(_templated_policy, templates))),
+        tuple(dict.fromkeys([_templated_policy(item, engine) for item in templates])),
     )
 
 
@@ -314,10 +358,17 @@ def _node_identity(item: JsonFields) -> tuple[str, str]:
     return name, datacenter
 
 
-def _templated_policy(item: JsonFields) -> tuple[str, ...]:
+def _templated_policy(item: JsonFields, engine: Engine) -> tuple[str, ...]:
     template = item.text("TemplateName")
+    require_template(engine, template)
     name = checked_variable(template, variable_of(item, "TemplateVariables"))
     return template, name, *_datacenters(item)
+
+
+def require_template(engine: Engine, name: str, context: str = "") -> None:
+    """Raise ``ApiError`` unless a template exists. The message begins with ``context``."""
+    if not (name in TEMPLATES or (_is_name(name) and find_template(engine, name))):
+        raise ApiError(500, context + no_such_template(name))
 
 
 def variable_of(members: JsonFields, name: str) -> str:

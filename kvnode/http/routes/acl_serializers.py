@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from hashlib import blake2b, sha256
-from typing import Any
+from typing import Any, Final
 
 from kvnode.acl.builtin import ANONYMOUS_ID
-from kvnode.acl.lookup import find, find_policy, policies_of, roles_of
+from kvnode.acl.lookup import find, find_policy, find_template, policies_of, roles_of
 from kvnode.acl.models import (  # fmt: skip
     ANONYMOUS,
     HIDDEN,
@@ -17,12 +17,17 @@ from kvnode.acl.models import (  # fmt: skip
     Grants,
     Policy,
     Role,
+    Template,
     Token,
     to_document,
 )
-from kvnode.acl.templates import NAME, TEMPLATES
+from kvnode.acl.templates import NAME
 from kvnode.gocompat.go_text import format_duration
 from kvnode.store.engine import RowSource
+
+_TEMPLATE_SCHEMA: Final = (
+    '{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}'
+)
 
 
 def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
@@ -37,6 +42,19 @@ def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
     if policy.datacenters or not rules:
         document["Datacenters"] = list(policy.datacenters) or None
     return document | _hash_and_indexes(policy)
+
+
+def template_json(template: Template) -> dict[str, Any]:
+    """Return a template as JSON. Built-in templates have no indexes."""
+    document: dict[str, Any] = {
+        "TemplateName": template.row_id,
+        "Schema": _TEMPLATE_SCHEMA if NAME in template.text else "",
+        "Template": template.text,
+        "Description": template.description,
+    }
+    if template.modify_index:
+        document |= {"CreateIndex": template.create_index, "ModifyIndex": template.modify_index}
+    return document
 
 
 def role_json(source: RowSource, role: Role) -> dict[str, Any]:
@@ -74,9 +92,9 @@ def expansion_json(source: RowSource, token: Token) -> dict[str, Any]:
             *grants.templates,
         ]
         policies += [
-            synthetic_policy(template, name)._replace(datacenters=tuple(datacenters))
+            synthetic_policy(found, name)._replace(datacenters=tuple(datacenters))
             for template, name, *datacenters in templates
-            if template in TEMPLATES
+            if (found := find_template(source, template))
         ]
     return {
         "ExpandedPolicies": [policy_json(policy) for policy in dict.fromkeys(policies)],
@@ -86,11 +104,11 @@ def expansion_json(source: RowSource, token: Token) -> dict[str, Any]:
     }
 
 
-def synthetic_policy(template: str, name: str) -> Policy:
+def synthetic_policy(template: Template, name: str) -> Policy:
     """Return the policy that a template produces for a name."""
-    rules = TEMPLATES[template].text.replace(NAME, name)
+    rules = template.text.replace(NAME, name)
     policy_id = sha256(rules.encode()).hexdigest()[:32]
-    description = f"synthetic policy generated from templated policy: {template}"
+    description = f"synthetic policy generated from templated policy: {template.row_id}"
     return Policy(policy_id, f"synthetic-policy-{policy_id}", description, rules)
 
 

@@ -32,8 +32,7 @@ from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_credentials
 from kvnode.auth.selectors import parse_selector
 from kvnode.auth.users import login_accessor
-from kvnode.errors import BadRequest, LevelTooLow, PermissionDenied
-from kvnode.feature_levels import release_of
+from kvnode.errors import BadRequest, PermissionDenied
 from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import format_duration, quote
@@ -224,7 +223,11 @@ class LoginRoutes:
             except ValueError as error:
                 raise ApiError(500, f"Invalid Auth Method: {error}") from error
             if kind == "kubernetes" and "boundaudiences" in map(str.lower, config):
-                _require_level("BoundAudiences in a Kubernetes method", self._replica.store.level())
+                acl_requests.require_feature(
+                    Feature.LOGIN_EXTENSIONS,
+                    "BoundAudiences in a Kubernetes method",
+                    self._replica.store.level(),
+                )
             method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
             return plan_put(existing, method, method_json)
 
@@ -315,7 +318,7 @@ def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> lis
                 selected.append(rule)
         except BadRequest as error:
             raise LoginError(f"error in the binding rule {rule.row_id}: {error}") from error
-    return bindings.bind(selected, identity.variables)
+    return bindings.bind(selected, identity)
 
 
 def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
@@ -342,14 +345,6 @@ def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
     return method
 
 
-def _require_level(feature: str, level: int) -> None:
-    if level < Feature.LOGIN_EXTENSIONS.level:
-        raise LevelTooLow(
-            f"{feature} needs kvnode {release_of(Feature.LOGIN_EXTENSIONS.level)} on all members "
-            "and a finalized upgrade (kvnode operator upgrade status)"
-        )
-
-
 def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
     """Reject a binding rule that could never work, or that needs more than the feature level ``level``."""
     if not rule.method:
@@ -364,11 +359,17 @@ def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
     if rule.bind_type not in BIND_TYPES:
         raise ApiError(500, f"Invalid Binding Rule: unknown BindType {quote(rule.bind_type)}")
     if rule.bind_type == "policy":
-        _require_level('BindType "policy"', level)
+        acl_requests.require_feature(Feature.LOGIN_EXTENSIONS, 'BindType "policy"', level)
+    if bindings.list_variables(rule):
+        acl_requests.require_feature(Feature.POLICY_TEMPLATES, "a list claim in BindVars", level)
     if not rule.bind_name:
         raise ApiError(500, "Invalid Binding Rule: no BindName is set")
     if rule.bind_variable and rule.bind_type != TEMPLATED:
         raise ApiError(500, f"Invalid Binding Rule: BindVars needs the BindType {TEMPLATED}")
+    if rule.bind_type == TEMPLATED:
+        acl_requests.require_template(
+            engine, rule.bind_name, "Invalid Binding Rule: invalid BindName: "
+        )
     try:
         bindings.check_rule(rule, config_of(method))
     except ValueError as error:

@@ -8,7 +8,9 @@ import pytest
 
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.backup.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
+from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.acl.teams import define, link, status_of, token_of
 from tests.backup.archive.archives import archive, state
 from tests.http.conftest import Start
 
@@ -54,6 +56,42 @@ async def test_empty_cluster_gets_the_acls_of_the_archive(
             del row["CreateIndex"], row["ModifyIndex"]
         assert mine == theirs
     assert (await other.request("GET", PATH)).status == 200
+
+
+async def test_templates_are_restored_with_their_links(acl_client: AclClient, start: Start) -> None:
+    await define(acl_client)
+    await acl_client.make("role", Name="blue", TemplatedPolicies=[link("blue")])
+    token = await acl_client.make(
+        "token", Roles=[{"Name": "blue"}], TemplatedPolicies=[link("red")]
+    )
+    saved = (await acl_client.request("GET", PATH)).body
+    other = await cluster(start)
+    assert (await other.request("PUT", PATH + "?report", saved)).json["Skipped"] == []
+    for kind in ("templated-policies", "policies", "roles", "tokens"):
+        path = f"/v1/acl/{kind}"
+        assert (await other.request("GET", path)).json == (
+            await acl_client.request("GET", path)
+        ).json
+    for key, status in (("red/a", 200), ("blue/a", 200), ("red/locked/a", 403), ("green/a", 403)):
+        assert await status_of(other, token["SecretID"], f"teams/{key}") == status
+
+
+@pytest.mark.feature_level(3)
+async def test_templates_are_not_restored_before_the_upgrade_is_finalized(
+    acl_client: AclClient, start: Start
+) -> None:
+    """After a rollback, the earlier release would ignore their denies."""
+    newer = await cluster(start)
+    newer.node.replica.apply(RaiseLevel(4))
+    await define(newer)
+    await token_of(newer, "red")
+    saved = (await newer.request("GET", PATH)).body
+    assert "feature level 4" in (await acl_client.request("PUT", PATH, saved)).text
+    await acl_client.token(RULES)
+    assert (
+        "feature level 4" in (await acl_client.request("PUT", PATH + "?acls=replace", saved)).text
+    )
+    assert (await acl_client.request("PUT", PATH, saved)).status == 200, "it keeps its own ACLs"
 
 
 async def test_bootstrap_token_does_not_prevent_restoring_acls(
