@@ -15,6 +15,7 @@ PLACES = (
     "kvnode/__init__.py",
     "Dockerfile",
     "docs/operations/kubernetes.md",
+    "docs/operations/docker.md",
     "docs/tutorials/kubernetes.md",
     "scripts/chart_docs.py",
     "helm/kvnode/Chart.yaml",

@@ -41,8 +41,9 @@ precedence is flags, variables, files, defaults. A setting's default and range a
   kvnode's image also has its [other variables](../operations/docker.md#directories-and-variables).
 - An address can contain IPv4 templates such as `{{ GetPrivateIP }}`, `{{ GetInterfaceIP "eth0" }}` or
   `{{ GetAllInterfaces | include "network" "10.0.0.0/8" | attr "address" }}`.
-- If a value is invalid, the agent exits with 2 and an error that begins with the setting's name. An
-  unknown key or variable is a warning. `kvnode validate FILE` lists every problem without starting a node.
+- If a value is invalid, the node exits with 2 and an error that begins with the setting's name. An
+  unknown key or variable is a warning, unless it resembles a security setting that is not in effect, such as
+  `acls.enabled`. That stops the node too. `kvnode validate FILE` lists every problem without starting a node.
 - Files can also define services and checks: see [the catalog](api/catalog.md#from-configuration-files).
 - SIGHUP reloads [some settings](../operations/hosts.md#signals-and-exit-codes). Changes to certificates and
   the peer secret file are also detected within seconds. Every other change requires a restart.

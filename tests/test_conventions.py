@@ -135,6 +135,14 @@ def test_links_and_anchors_in_documents_exist() -> None:
     assert not broken, "\n".join(broken)
 
 
+def test_index_links_to_every_page_of_the_manual() -> None:
+    """The decision records are listed as one folder."""
+    index = ROOT / "docs/README.md"
+    linked = {index.parent / target for target in re.findall(r"\]\(([^)#]+)", index.read_text())}
+    pages = {page for page in index.parent.rglob("*.md") if page.parent.name != "decisions"}
+    assert pages - linked == {index}, "list the page in docs/README.md"
+
+
 def test_files_and_names_in_documents_exist() -> None:
     """A reference such as ``raft/core.py`` `Core.send` names an existing file and names in that file."""
     missing = []

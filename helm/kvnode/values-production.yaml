@@ -2,7 +2,7 @@
 #
 #   helm install kv helm/kvnode -n kv --create-namespace -f helm/kvnode/values-production.yaml --set image.repository=…
 #
-# Use it for a new release. A running one needs several steps to enable TLS and ACLs (docs/operations/kubernetes.md).
+# Use it for a new release. A running one needs several steps to enable TLS and ACLs (docs/operations/kubernetes/tls.md).
 
 resources:
   requests: {cpu: 250m, memory: 1Gi}

@@ -1,5 +1,7 @@
 """The commands of "Running on hosts" produce a secure cluster, whose lost quorum ``status`` explains.
 
+Those of "Adding and retiring hosts" then replace one of its hosts.
+
 Each host is a directory and a loopback address. The steps that need root or systemd are replaced: the
 test runs the unit's ``ExecStart`` itself.
 """
@@ -17,16 +19,16 @@ import pytest
 from tests.cli.conftest import Node
 from tests.cli.examples import run_example
 from tests.support.ports import free_ports
-from tests.support.waiting import block_until
+from tests.support.waiting import HANG_S, block_until
 
 ROOT = Path(__file__).parents[2]
-HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3)}
+HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3, 4)}
 NEEDS_ROOT = ("python3 -m venv", "ln -s", "useradd", "chgrp", "systemctl")
 
 
 @pytest.mark.integration
 @pytest.mark.timeout(240)
-def test_page_secures_three_hosts(tmp_path: Path) -> None:
+def test_pages_secure_three_hosts_and_replace_one(tmp_path: Path) -> None:
     http, peer = free_ports(2)
 
     def local(text: str) -> str:
@@ -39,11 +41,18 @@ def test_page_secures_three_hosts(tmp_path: Path) -> None:
         assert done.code == 0, done
         return done.stdout
 
-    page = local((ROOT / "docs/operations/hosts.md").read_text())
-    configure, install, create_tokens = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
-    shell(configure, tmp_path)
+    configure, install, create_tokens, configure_new, check, leave, check_gone = [
+        block
+        for page in ("hosts.md", "changing-hosts.md")
+        for block in re.findall(
+            r"```sh\n(.*?)```", local((ROOT / "docs/operations" / page).read_text()), re.DOTALL
+        )
+    ]
+    *first, new = HOSTS
+    shell(configure + configure_new, tmp_path)
     for name in HOSTS:
-        shutil.copytree(tmp_path / "config", tmp_path / name / "config")
+        config = "config-n4" if name == new else "config"
+        shutil.copytree(tmp_path / config, tmp_path / name / "config")
         shutil.copytree(ROOT / "systemd", tmp_path / name / "systemd")
         (tmp_path / name / "etc/systemd/system").mkdir(parents=True)
         steps = [line for line in install.splitlines() if not line.startswith(NEEDS_ROOT)]
@@ -65,7 +74,7 @@ def test_page_secures_three_hosts(tmp_path: Path) -> None:
             stack.callback(lambda: node.process.poll() is None and node.process.kill())
             return node
 
-        nodes = [start(name) for name in HOSTS]
+        nodes = [start(name) for name in first]
         for node in nodes:
             node.event("leader_known")
         secret = re.findall(r"SecretID: +(\S+)", shell(create_tokens, tmp_path))[-1]
@@ -96,6 +105,21 @@ def test_page_secures_three_hosts(tmp_path: Path) -> None:
             node.process.kill()
             node.process.wait()
         await_status("Start or reconnect 1 of n1, n2.")
-        start("n1.example")
+        retired = start("n1.example")
         await_status("is the leader, and no voter can fail")
         assert run_example("kvnode kv get shop/a", admin, tmp_path).stdout == "1"
+
+        start("n2.example")
+        await_status("Healthy")
+        start(new)
+
+        def await_output(command: str, pattern: str) -> None:
+            def is_shown() -> bool:
+                return bool(re.search(pattern, run_example(command, admin, tmp_path).stdout))
+
+            block_until(is_shown, pattern)
+
+        await_output(check.strip(), r"(?m)^n4 .* true ")
+        assert run_example(leave.strip(), admin, tmp_path).code == 0
+        assert retired.process.wait(HANG_S) == 0
+        await_output(check_gone.strip(), r"^Healthy.*\n\nname.*\nn2 .*\nn3 .*\nn4 .*\n$")

@@ -53,7 +53,7 @@ cluster.
 
 {{/*
 The spec of an existing StatefulSet as JSON. Arguments: (list $ name). It is empty under Argo CD and `helm template`, so use
-it only to preserve what a running release already has. docs/operations/kubernetes.md lists each use.
+it only to preserve what a running release already has. docs/operations/kubernetes/gitops.md lists each use.
 */}}
 {{- define "kvnode.liveSpec" -}}
 {{- (lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (last .)).spec | default dict | toJson -}}

@@ -1,6 +1,6 @@
 {{- include "kvnode.values" . -}}
 {{- if .Values.ingress.enabled }}
-{{- /* ingress-nginx uses plain HTTP to the pods by default. For other controllers, see docs/operations/kubernetes.md. */}}
+{{- /* ingress-nginx uses plain HTTP to the pods by default. For other controllers, see docs/operations/kubernetes/platforms.md. */}}
 {{- $annotations := include "kvnode.https" . | empty | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress

@@ -126,7 +126,8 @@ def test_drain_and_lost_pods(kv: Namespace) -> None:
 
 
 def test_drain_needs_no_option_once_tmp_is_replaced(kv: Namespace) -> None:
-    (values,) = re.findall(r"```yaml\n((?s:.*?))```", section("operations/kubernetes.md", "Drains"))
+    text = section("operations/kubernetes/maintenance.md", "Drains")
+    (values,) = re.findall(r"```yaml\n((?s:.*?))```", text)
     kv.sh("helm install kv helm/kvnode --set replicas=1 --wait -f -", text=values)
     kv.sh(f"kubectl exec {SET}-0 -- kvnode snapshot save - > backup.snap")
     host = kv.get(f"pod {SET}-0")["spec"]["nodeName"]
