@@ -51,7 +51,7 @@ persistence:
     # -- StorageClass. Empty selects the cluster's default, and `-` selects no class, for statically provisioned
     # volumes.
     storageClass: ""
-    # -- Size of each claim. This is immutable in a StatefulSet; docs/operations/kubernetes.md explains how to expand
+    # -- Size of each claim. This is immutable in a StatefulSet; docs/operations/kubernetes/maintenance.md explains how to expand
     # volumes.
     size: 1Gi
     # -- Access modes of each claim. ReadWriteOncePod prevents a second pod with the same name from mounting the volume.
@@ -92,7 +92,7 @@ tls:
   # -- Source of the certificate: `certManager`, `existingSecret`, or `generated` (a Job creates a CA for the release).
   # All pods share one certificate and reload it without a restart.
   source: generated
-  # -- Secret with `tls.crt`, `tls.key` and `ca.crt`. docs/operations/kubernetes.md lists the names that the certificate
+  # -- Secret with `tls.crt`, `tls.key` and `ca.crt`. docs/operations/kubernetes/tls.md lists the names that the certificate
   # must cover.
   existingSecret: ""
   # -- Serve HTTPS on the HTTP port. If `false`, only connections between nodes use TLS.
@@ -124,7 +124,7 @@ peerSecret:
   # -- Generate a peer secret with a Job on first install. Upgrades and uninstall keep it.
   generate: false
   # -- Generate a peer secret for a new install with `acl.enabled`, even without `generate`. An existing release does
-  # not get one, because its old and new pods would reject each other (docs/operations/kubernetes.md).
+  # not get one, because its old and new pods would reject each other (docs/operations/kubernetes/tls.md).
   withAcl: true
   # -- Existing Secret to use instead of a generated one.
   existingSecret: ""
@@ -287,6 +287,9 @@ metrics:
     labels: {}
     # -- Labels added to every alert.
     alertLabels: {}
+    # -- Address at which you publish the runbook, such as its page in your Git host. Each alert links to its own section
+    # in the annotation `runbook_url`.
+    runbookUrl: docs/operations/alerts.md
     # -- Names of alerts to disable.
     disabled: []
     # -- Alert when a volume has fewer free bytes than this.
@@ -696,7 +699,7 @@ tests:
   enabled: true
 
 loadTest:
-  # -- Provide a suspended CronJob that runs `kvnode bench --verify` against the release (docs/operations/kubernetes.md).
+  # -- Provide a suspended CronJob that runs `kvnode bench --verify` against the release (docs/operations/kubernetes/maintenance.md).
   enabled: false
   # -- Arguments of `kvnode bench`.
   args: ["--mix=put=20,get=80", --connections=32, --duration=60]

@@ -1,9 +1,10 @@
-{{/* The enabled alerts, with `alertLabels` added to each. */}}
+{{/* The enabled alerts, with `alertLabels` and a link to the runbook added to each. */}}
 {{- define "kvnode.alerts" -}}
 {{- $rule := .Values.metrics.prometheusRule -}}
 {{- $chosen := list -}}
 {{- range include "kvnode.allAlerts" . | fromYamlArray -}}
 {{- if not (has .alert $rule.disabled) -}}
+{{- $_ := set .annotations "runbook_url" (printf "%s#%s" $rule.runbookUrl (lower .alert)) -}}
 {{- $chosen = append $chosen (set . "labels" (merge .labels $rule.alertLabels)) -}}
 {{- end -}}
 {{- end -}}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
 import yaml
 
-from tests.suites.deployment.charts import CHART, render, run, the
+from tests.suites.deployment.charts import CHART, ROOT, render, run, the
 
 pytestmark = pytest.mark.integration
 
@@ -195,6 +196,26 @@ def test_promtool_accepts_the_alerts_and_the_dashboard_queries(
 def test_every_alert_fires_in_a_scenario(alerts: list[dict[str, Any]]) -> None:
     tested = {f"Kvnode{name}" for each in SCENARIOS.values() for name in each.firing.split()}
     assert tested == {rule["alert"] for rule in alerts}
+
+
+def test_runbook_has_a_section_for_exactly_the_alerts(alerts: list[dict[str, Any]]) -> None:
+    """A section gives the severity and the meaning, then one command, and then the remedy."""
+    (page,) = {rule["annotations"]["runbook_url"].partition("#")[0] for rule in alerts}
+    section = r"^### (\w+)\n\n\*\*(\w+)\.\*\* (?:.+\n)+\n    (?:kvnode|kubectl) .+\n\n[^#\s]"
+    text = (ROOT / page).read_text()
+    found = re.findall(section, text, re.MULTILINE)
+    assert len(found) == text.count("\n### ")
+    assert {name: (f"{page}#{name.lower()}", severity.lower()) for name, severity in found} == {
+        rule["alert"]: (rule["annotations"]["runbook_url"], rule["labels"]["severity"])
+        for rule in alerts
+    }
+
+
+def test_alerts_link_to_the_published_runbook() -> None:
+    rule = {"enabled": True, "runbookUrl": "https://wiki.example/kvnode"}
+    objects = render("helm-4", {"metrics": {"prometheusRule": rule}})
+    first = the(objects, "PrometheusRule")["spec"]["groups"][0]["rules"][0]
+    assert first["annotations"]["runbook_url"] == "https://wiki.example/kvnode#kvnodenoleader"
 
 
 def with_target_labels(series: str, namespace: str) -> str:

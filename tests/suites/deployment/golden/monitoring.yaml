@@ -486,6 +486,7 @@ spec:
         description: Writes fail, and only pods that are still ready serve stale reads. Check that a majority of the pods
           is running and that they can reach each other on port 8300. `GET /health/ready` on each pod reports the failing
           check.
+        runbook_url: docs/operations/alerts.md#kvnodenoleader
         summary: kvnode in {{ $labels.namespace }} has no leader
       expr: sum by (namespace) (kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"}) == 0 or absent(kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"})
         == 1
@@ -497,6 +498,7 @@ spec:
       annotations:
         description: The node has had no contact with a leader for {{ $value | humanizeDuration }}. The other nodes may still
           have one.
+        runbook_url: docs/operations/alerts.md#kvnodenodewithoutleader
         summary: '{{ $labels.pod }} has no known leader'
       expr: kvnode_raft_leader_lost_seconds{namespace="default",pod=~"kvnode-[0-9]+"} > 30
       for: 1m
@@ -507,6 +509,7 @@ spec:
       annotations:
         description: A pod is down, or was scaled down without being removed from the cluster. In the second case, find it
           with `kvnode operator raft list-peers` and remove it with `kvnode operator raft remove-peer --name NAME`.
+        runbook_url: docs/operations/alerts.md#kvnodememberunreachable
         summary: the leader {{ $labels.pod }} cannot reach {{ $value }} members
       expr: (kvnode_raft_members{namespace="default",pod=~"kvnode-[0-9]+"} - 1 - kvnode_raft_peers_connected{namespace="default",pod=~"kvnode-[0-9]+"})
         * kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"} > 0
@@ -517,6 +520,7 @@ spec:
     - alert: KvnodeNoFailureTolerated
       annotations:
         description: The leader reaches just enough voters for a quorum. Do not drain or restart healthy pods.
+        runbook_url: docs/operations/alerts.md#kvnodenofailuretolerated
         summary: kvnode in {{ $labels.namespace }} will lose quorum if one more pod fails
       expr: (kvnode_raft_voters_connected{namespace="default",pod=~"kvnode-[0-9]+"} <= floor(kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
         / 2) + 1) and kvnode_raft_is_leader{namespace="default",pod=~"kvnode-[0-9]+"} == 1 and kvnode_raft_voters{namespace="default",pod=~"kvnode-[0-9]+"}
@@ -530,6 +534,7 @@ spec:
         description: '{{ $value }} pods run on the same host, so writes stop if it fails. This can happen after drains, and
           Kubernetes does not rebalance pods. Once other hosts are available and all pods are ready, delete these pods one
           at a time. This alert requires kube-state-metrics.'
+        runbook_url: docs/operations/alerts.md#kvnodemajorityononehost
         summary: kvnode in {{ $labels.namespace }} will lose quorum if one host fails
       expr: max by (namespace) (count by (namespace, node) (kube_pod_info{namespace="default",pod=~"kvnode-[0-9]+", node!=""}))
         >= ceil(count by (namespace) (kube_pod_info{namespace="default",pod=~"kvnode-[0-9]+"}) / 2) and count by (namespace)
@@ -541,6 +546,7 @@ spec:
     - alert: KvnodeLeaderChanges
       annotations:
         description: Check for CPU throttling, a slow disk or packet loss.
+        runbook_url: docs/operations/alerts.md#kvnodeleaderchanges
         summary: kvnode in {{ $labels.namespace }} has frequent leader elections
       expr: max by (namespace) (increase(kvnode_raft_leader_changes_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]))
         >= 5
@@ -552,6 +558,7 @@ spec:
       annotations:
         description: A follower that falls behind the retained log needs a snapshot. Check whether its disk is slower than
           the others.
+        runbook_url: docs/operations/alerts.md#kvnodefollowerbehind
         summary: '{{ $labels.member }} is {{ $value }} entries behind'
       expr: kvnode_raft_follower_lag{namespace="default",pod=~"kvnode-[0-9]+"} > 10000
       for: 10m
@@ -563,6 +570,7 @@ spec:
         description: The follower is connected but has not reduced its lag for {{ $value | humanizeDuration }}. It serves
           only stale reads and does not help to commit writes. Look for `protocol_violated`, `message_unsendable` or `snapshot_send_failed`
           in its log and the leader's.
+        runbook_url: docs/operations/alerts.md#kvnodefollowerstuck
         summary: '{{ $labels.member }} is not catching up with the leader'
       expr: kvnode_raft_follower_stuck_seconds{namespace="default",pod=~"kvnode-[0-9]+"} > 0
       for: 1m
@@ -572,6 +580,7 @@ spec:
     - alert: KvnodeVolumeFull
       annotations:
         description: The node rejects writes before its volume is completely full. Delete keys or expand the volume.
+        runbook_url: docs/operations/alerts.md#kvnodevolumefull
         summary: the volume of {{ $labels.pod }} is nearly full
       expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_volume_low{namespace="default",pod=~"kvnode-[0-9]+"}
         == 1 or kvnode_log_spare_missing{namespace="default",pod=~"kvnode-[0-9]+"} == 1
@@ -582,6 +591,7 @@ spec:
     - alert: KvnodeVolumeFillsUp
       annotations:
         description: This prediction is based on the last six hours.
+        runbook_url: docs/operations/alerts.md#kvnodevolumefillsup
         summary: the volume of {{ $labels.pod }} will be full in three days
       expr: predict_linear(kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"}[6h], 3 * 86400) < 0
       for: 1h
@@ -591,6 +601,7 @@ spec:
     - alert: KvnodeBackupMissing
       annotations:
         description: No snapshot was saved in the last 93600 seconds. Read the log of the backup Job, or set `backup.enabled`.
+        runbook_url: docs/operations/alerts.md#kvnodebackupmissing
         summary: kvnode in {{ $labels.namespace }} has no recent backup
       expr: time() - max by (namespace) (max_over_time(kvnode_backup_last_success_timestamp_seconds{namespace="default",pod=~"kvnode-[0-9]+"}[93600s]))
         > 93600 and (max by (namespace) (kvnode_backup_last_success_timestamp_seconds{namespace="default",pod=~"kvnode-[0-9]+"})
@@ -603,6 +614,7 @@ spec:
     - alert: KvnodeSlow
       annotations:
         description: The 99th percentile is {{ $value | humanizeDuration }}, without blocking queries and streams.
+        runbook_url: docs/operations/alerts.md#kvnodeslow
         summary: '{{ $labels.pod }} has high {{ $labels.kind }} latency'
       expr: histogram_quantile(0.99, sum by (namespace, pod, kind, le) (rate(kvnode_http_client_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 1
@@ -613,6 +625,7 @@ spec:
     - alert: KvnodeSlowDisk
       annotations:
         description: The 99th percentile is {{ $value | humanizeDuration }}. Check the volume's IOPS limit and its other users.
+        runbook_url: docs/operations/alerts.md#kvnodeslowdisk
         summary: '{{ $labels.pod }} has high fsync latency'
       expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_log_sync_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 0.5
@@ -624,6 +637,7 @@ spec:
       annotations:
         description: The 99th percentile is {{ $value | humanizeDuration }}. Check the voters' disks and the network between
           them.
+        runbook_url: docs/operations/alerts.md#kvnodeslowcommits
         summary: the leader {{ $labels.pod }} has high commit latency
       expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_raft_commit_duration_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 0.5
@@ -635,6 +649,7 @@ spec:
       annotations:
         description: The 99th percentile of the delay is {{ $value | humanizeDuration }}, so failures are detected late. Lengthen
           the checks' intervals, shorten their timeouts, or register them on more nodes.
+        runbook_url: docs/operations/alerts.md#kvnodecheckslate
         summary: '{{ $labels.pod }} starts its health checks late'
       expr: histogram_quantile(0.99, sum by (namespace, pod, le) (rate(kvnode_check_lateness_seconds_bucket{namespace="default",pod=~"kvnode-[0-9]+"}[5m])))
         > 10
@@ -645,6 +660,7 @@ spec:
     - alert: KvnodeWritesFailing
       annotations:
         description: Writes time out, lose their leader or find none. Some of them may have taken effect.
+        runbook_url: docs/operations/alerts.md#kvnodewritesfailing
         summary: writes keep failing on {{ $labels.pod }}
       expr: rate(kvnode_raft_writes_failed_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]) > 0
       for: 15m
@@ -654,6 +670,7 @@ spec:
     - alert: KvnodeErrors
       annotations:
         description: The usual causes are a missing leader and overload.
+        runbook_url: docs/operations/alerts.md#kvnodeerrors
         summary: '{{ $labels.pod }} fails {{ $value | humanizePercentage }} of its requests with a 5xx status'
       expr: sum by (namespace, pod) (rate(kvnode_http_client_errors_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]))
         / sum by (namespace, pod) (rate(kvnode_http_client_requests_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]))
@@ -665,6 +682,7 @@ spec:
     - alert: KvnodeOverloaded
       annotations:
         description: The node reached its limit on connections or concurrent requests.
+        runbook_url: docs/operations/alerts.md#kvnodeoverloaded
         summary: '{{ $labels.pod }} is rejecting requests'
       expr: rate(kvnode_http_rejected_total{namespace="default",pod=~"kvnode-[0-9]+"}[5m]) > 0
       for: 10m
@@ -675,6 +693,7 @@ spec:
       annotations:
         description: Each side may hold writes that the other lacks, so delete no volume yet. `kvnode status` names the side
           that serves. Save the other side's keys with `kvnode kv export --stale`, and then replace its volumes.
+        runbook_url: docs/operations/alerts.md#kvnodehistoryconflict
         summary: '{{ $labels.pod }} has found a second cluster, or a member with different data'
       expr: kvnode_raft_history_conflict{namespace="default",pod=~"kvnode-[0-9]+"} == 1
       for: 1m
@@ -685,6 +704,7 @@ spec:
       annotations:
         description: Check its disk. If `kvnode status` still reports the corruption, run `kvnode leave` in the pod, which
           then restarts and copies the data from the leader.
+        runbook_url: docs/operations/alerts.md#kvnodedatacorrupt
         summary: '{{ $labels.pod }} found a corrupt file'
       expr: max_over_time(kvnode_scrub_corrupt{namespace="default",pod=~"kvnode-[0-9]+"}[15m]) == 1
       labels:
@@ -693,6 +713,7 @@ spec:
     - alert: KvnodeClockSkew
       annotations:
         description: Check NTP on its host. The node may reject valid certificates and logins.
+        runbook_url: docs/operations/alerts.md#kvnodeclockskew
         summary: the clock of {{ $labels.pod }} is off by {{ $value | humanizeDuration }}
       expr: abs(kvnode_clock_skew_seconds{namespace="default",pod=~"kvnode-[0-9]+"}) > 5
       for: 5m
@@ -702,6 +723,7 @@ spec:
     - alert: KvnodeIdentityConflict
       annotations:
         description: A volume was copied, or a pod was force-deleted while its host was partitioned. Stop one of the two processes.
+        runbook_url: docs/operations/alerts.md#kvnodeidentityconflict
         summary: '{{ $labels.pod }} detected two processes with the same node identity'
       expr: increase(kvnode_peers_identity_conflicts_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]) > 0
       labels:
@@ -710,6 +732,7 @@ spec:
     - alert: KvnodeCertificateExpires
       annotations:
         description: Renewal is overdue. Nodes load a new certificate without a restart.
+        runbook_url: docs/operations/alerts.md#kvnodecertificateexpires
         summary: the certificate of {{ $labels.pod }}, or its CA, expires in {{ $value | humanizeDuration }}
       expr: kvnode_tls_certificate_expiry_seconds{namespace="default",pod=~"kvnode-[0-9]+"} < 7 * 86400 or kvnode_tls_ca_expiry_seconds{namespace="default",pod=~"kvnode-[0-9]+"}
         < 7 * 86400
@@ -720,6 +743,7 @@ spec:
     - alert: KvnodeCertificateRefused
       annotations:
         description: The node continues to use the old one. The log event reload_refused gives the reason.
+        runbook_url: docs/operations/alerts.md#kvnodecertificaterefused
         summary: '{{ $labels.pod }} could not load a new {{ $labels.what }}'
       expr: increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h]) > 0
       labels:
@@ -729,6 +753,7 @@ spec:
       annotations:
         description: The peer port requires neither a secret nor TLS, or a member has weaker ACL settings. See the log events
           peer_port_unprotected and member_acl_weaker.
+        runbook_url: docs/operations/alerts.md#kvnodeaclsbypassable
         summary: the ACLs of {{ $labels.pod }} can be bypassed
       expr: kvnode_acl_peer_port_unprotected{namespace="default",pod=~"kvnode-[0-9]+"} > 0 or kvnode_acl_weaker_members{namespace="default",pod=~"kvnode-[0-9]+"}
         > 0
@@ -740,6 +765,7 @@ spec:
       annotations:
         description: A node has the wrong secret or certificate, or an unknown client is connecting. The log events peer_secret_refused
           and peer_tls_refused identify it.
+        runbook_url: docs/operations/alerts.md#kvnodepeerrefused
         summary: '{{ $labels.pod }} is rejecting connections on its peer port'
       expr: increase(kvnode_peers_secret_refused_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m]) > 0 or increase(kvnode_peers_tls_refused_total{namespace="default",pod=~"kvnode-[0-9]+"}[15m])
         > 0
