@@ -63,13 +63,6 @@ async def matching_keys(kv: KvnodeClient, key: str, *, recurse: bool) -> Sequenc
     return [k for k in await kv.keys(readable) if (k.startswith(key) if recurse else k == key)]
 
 
-async def key_exists(kv: KvnodeClient, key: str) -> bool | None:
-    """Return whether a key exists, or None if it cannot be read. The deletion then reports the error."""
-    with suppress(BadRequest):
-        return bool(key and await matching_keys(kv, key, recurse=False))
-    return None
-
-
 async def count_keys(kv: KvnodeClient, prefix: str) -> int | None:
     """Return the number of readable keys with a prefix, or None if they cannot be listed.
 

@@ -11,14 +11,7 @@ import typer
 from kvnode.cli.arguments import Command
 from kvnode.cli.connection import Cluster, Stale
 from kvnode.cli.copying import Transfer
-from kvnode.cli.deletion import (
-    confirm_deletion,
-    count_keys,
-    delete_keys,
-    key_exists,
-    preview_deletion,
-    undo_warning,
-)
+from kvnode.cli.deletion import confirm_deletion, preview_deletion, undo_warning
 from kvnode.cli.durations import duration_option
 from kvnode.cli.effects import DryRun, ShowValues, require_dry_run
 from kvnode.cli.formatting import (
@@ -30,6 +23,7 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
 )
 from kvnode.cli.inputs import argument_bytes
+from kvnode.cli.key_api import KeyApi
 from kvnode.cli.moments import call_on_history, moment_option
 from kvnode.cli.output import (
     Output,
@@ -102,7 +96,7 @@ def get(
         fail("missing key; use --recurse to print all keys", code=2)
     ttl = detailed or output is Output.json
     if as_of is None:
-        pair = cluster.call(lambda kv: kv.get(key, consistency=consistency(stale), ttl=ttl))
+        pair = KeyApi(lambda: cluster).get(key, stale=stale, ttl=ttl)
     else:
         pair = call_on_history(cluster, lambda kv: kv.get_as_of(key, as_of, ttl=ttl))
     if pair is None:
@@ -174,8 +168,9 @@ def put(
         number = cluster.call(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
         _print_number(number, index_mismatch("changed", key), output)
         return
-    data = argument_bytes(value)
-    written = cluster.call(lambda kv: kv.put(key, data, flags=flags, cas=cas, ttl_s=ttl))
+    written = KeyApi(lambda: cluster).put(
+        key, argument_bytes(value), ttl, flags=flags or None, cas=cas
+    )
     finish(output, *put_outcome(key, written))
 
 
@@ -205,20 +200,21 @@ def delete(
     if cas is not None and (recurse or dry_run):
         fail(f"--{'recurse' if recurse else 'dry-run'} and --cas are mutually exclusive", code=2)
     require_dry_run(dry_run=dry_run, show_values=show_values)
+    api = KeyApi(lambda: cluster)
     if dry_run:
         cluster.call(
             lambda kv: preview_deletion(kv, key, output, recurse=recurse, show_values=show_values)
         )
     elif recurse:
-        count = cluster.call(lambda kv: count_keys(kv, key))
+        count = api.count(key)
         if count != 0 and not yes and is_interactive():
             confirm_deletion(key, count, cluster.call(lambda kv: undo_warning(kv, key, count)))
-            count = cluster.call(lambda kv: count_keys(kv, key))  # the user may have taken a while
-        cluster.call(lambda kv: delete_keys(kv, key, recurse=True, cas=None))
+            count = api.count(key)  # the user may have taken a while
+        api.delete(key, recurse=True)
         exit_unless_zero(report_deleted_prefix(output is Output.json, key, count))
     else:
-        existed = cluster.call(lambda kv: key_exists(kv, key))
-        written = cluster.call(lambda kv: delete_keys(kv, key, recurse=False, cas=cas))
+        existed = api.exists(key)
+        written = api.delete(key, cas=cas)
         exit_unless_zero(report_deleted_key(output is Output.json, key, written, existed))
 
 

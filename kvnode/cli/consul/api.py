@@ -5,20 +5,17 @@ from __future__ import annotations
 import atexit
 import json
 import os
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import quote
 
 from kvnode.cli.consul.flags import Line
-from kvnode.cli.fast_start.commands import is_plain_key, plain_target, send
-from kvnode.cli.fast_start.request import FastRequest
+from kvnode.cli.fast_start.commands import plain_target
+from kvnode.cli.key_api import KeyApi, Query
 from kvnode.client.environment import VARIABLES, Environment
 from kvnode.errors import BadRequest, RemoteProtocolError
 
 if TYPE_CHECKING:
     from kvnode.cli.connection import Cluster
 
-Query = dict[str, str]
 _TIMEOUT_S: Final = 30.0
 
 
@@ -58,58 +55,38 @@ def _bundle_certificates(directory: str) -> str:
     return name
 
 
-class Api:
+class Api(KeyApi):
     """The HTTP API of the node that a command line names."""
 
     def __init__(self, line: Line, timeout_s: float | None = None) -> None:
         """Read the connection flags. ``timeout_s`` overrides ``-timeout``."""
-        self._environment = Environment(connection_options(line))
-        self._timeout_s = timeout_s or line.seconds("timeout", _TIMEOUT_S, least=0.1)
-        self._datacenter = line.text("datacenter")
-        self._target = plain_target(self._environment, self._timeout_s)
+        environment = Environment(connection_options(line))
+        limit_s = timeout_s or line.seconds("timeout", _TIMEOUT_S, least=0.1)
+        datacenter = line.text("datacenter")
+
+        def connect() -> Cluster:
+            from kvnode.cli.connection import Cluster
+
+            cluster = Cluster.from_environment(environment, limit_s)
+            cluster.require_datacenter(datacenter)
+            return cluster
+
+        target = plain_target(environment, limit_s)
+        super().__init__(connect, None if datacenter else target)
         self.is_stale = line.is_on("stale")
-
-    @cached_property
-    def cluster(self) -> Cluster:
-        """The connection for the full client. Checks ``-datacenter``."""
-        from kvnode.cli.connection import Cluster
-
-        cluster = Cluster.from_environment(self._environment, self._timeout_s)
-        cluster.require_datacenter(self._datacenter)
-        return cluster
 
     def read(self, path: str, query: Query | None = None) -> Any:
         """Return the JSON of a route, or None for 404. ``path`` is already encoded."""
-        return self._request("GET", path, (query or {}) | ({"stale": ""} if self.is_stale else {}))
+        response = self.request("GET", path, {**(query or {}), "stale": self.is_stale})
+        return None if response.status == 404 else _parse(response.body)
 
     def read_keys(self, key: str, query: Query) -> list[Any]:
         """Return the entries or names that a read of a key or prefix selects."""
-        return self.read(_key_path(key), query) or []
-
-    def write_key(self, method: str, key: str, query: Query, value: bytes | None = None) -> bool:
-        """Write or delete a key. Return False if the condition in ``query`` does not hold."""
-        return self._request(method, _key_path(key), query, value) is True
-
-    def _request(self, method: str, path: str, query: Query, body: bytes | None = None) -> Any:
-        is_read, pairs = method == "GET", list(query.items())
-        is_plain = all(value == quote(value) for value in query.values())
-        if self._target and is_plain and not self._datacenter:
-            status, _, content = send(FastRequest(self._target, method, path, pairs, body))
-        else:
-            status, _, content = self.cluster.call(
-                lambda kv: kv.requester.request(
-                    method, path, pairs, body=body, safe=is_read, once=not is_read, allow_missing=is_read
-                )
-            )  # fmt: skip
-        try:
-            return None if status == 404 else json.loads(content)
-        except ValueError as error:
-            raise RemoteProtocolError(f"expected JSON, got {content[:200]!r}") from error
+        return _parse(self.items(key, {**query, "stale": self.is_stale})) or []
 
 
-def _key_path(key: str) -> str:
-    if is_plain_key(key):
-        return f"/v1/kv/{key}"
-    from kvnode.client.routes import kv_path
-
-    return kv_path(key)
+def _parse(content: bytes) -> Any:
+    try:
+        return json.loads(content)
+    except ValueError as error:
+        raise RemoteProtocolError(f"expected JSON, got {content[:200]!r}") from error

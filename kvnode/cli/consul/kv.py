@@ -11,7 +11,6 @@ from typing import Any, Final
 from kvnode.cli.consul.api import Api
 from kvnode.cli.consul.flags import Command, Line, NotConsulSyntax
 from kvnode.cli.consul.text import go_json, print_lines
-from kvnode.cli.fast_start.commands import is_plain_key
 from kvnode.cli.formatting import index_mismatch, no_such_key
 from kvnode.cli.streams import print_failure
 from kvnode.errors import BadRequest
@@ -22,13 +21,12 @@ _DETAILS: Final = ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "S
 def _get(line: Line) -> int:
     key, api = line.argument(0).removeprefix("/"), Api(line)
     if line.is_on("keys"):
-        separator = line.text("separator", "/")
-        query = {"keys": ""} | ({"separator": separator} if separator else {})
+        query = {"keys": "", "separator": line.text("separator", "/") or None}
         return print_lines(api.read_keys(key, query))
     recurse = line.is_on("recurse")
     if not (key or recurse):
         raise BadRequest("missing key; use -recurse to print all keys")
-    entries = api.read_keys(key, {"recurse": ""} if recurse else {})
+    entries = api.read_keys(key, {"recurse": recurse})
     if not (entries or recurse):
         return print_failure(no_such_key(key))
     in_base64 = line.is_on("base64")
@@ -65,7 +63,7 @@ def _put(line: Line) -> int:
         done, failure = f"Lock {action}d on: {key}", f"the lock on {key} was not {action}d"
     value = _value(line.argument(1), in_base64=line.is_on("base64"))
     api = Api(line)
-    if not api.write_key("PUT", key, query, value):
+    if not api.put(key, value, None, **query):
         if action in query:
             from kvnode.cli.lock_holders import with_holders
 
@@ -108,15 +106,7 @@ def _delete(line: Line) -> int:
         raise BadRequest("-modify-index requires -cas")
     if index is not None and recurse:
         raise BadRequest("-recurse and -cas are mutually exclusive")
-    api = Api(line)
-    if is_plain_key(key):
-        condition = {} if index is None else {"cas": str(index)}
-        is_deleted = api.write_key("DELETE", key, {"recurse": ""} if recurse else condition)
-    else:
-        from kvnode.cli.deletion import delete_keys
-
-        is_deleted = api.cluster.call(lambda kv: delete_keys(kv, key, recurse=recurse, cas=index))
-    if not is_deleted:
+    if not Api(line).delete(key, recurse=recurse, cas=index):
         return print_failure(index_mismatch("deleted", key))
     return print_lines([f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}"])
 

@@ -14,12 +14,11 @@ import json
 import os
 import re
 import sys
-from base64 import b64decode
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
-from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
+from kvnode.cli.fast_start.request import FastRequest, Target
 from kvnode.cli.formatting import (
     as_json,
     as_lines,
@@ -30,21 +29,16 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
     report_outcome,
 )
+from kvnode.cli.key_api import PLAIN_KEY, KeyApi
 from kvnode.cli.splitter import InvalidArguments, Option, sort
 from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
-from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
+from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
-    from kvnode.client.results import KVPair
-
-T = TypeVar("T")
-Query = list[tuple[str, str]]
+    from kvnode.cli.connection import Cluster
 
 _ADDRESS = re.compile(r"(?:(https?)://)?([A-Za-z0-9.-]+):([0-9]{1,5})/?")
-_KEY = re.compile(r"(?:(?!\.{1,2}(?:/|$))[A-Za-z0-9_.~-]+(?:/|$))+")
-"""Keys that need no escaping in a URL path."""
-_SLASH = re.compile("/")
 _LIMIT = re.compile(r"[1-9][0-9]{0,5}")
 _NUMBER = re.compile(r"[0-9]{1,18}")
 _DURATION = re.compile(r"([1-9][0-9]{0,3})([smh]?)")
@@ -81,59 +75,51 @@ def run(words: Sequence[str]) -> int | None:
 
 
 def _get(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
-    key = _key(arguments)
+    key, stale = _key(arguments), "--stale" in options
     if _in_json(options) and "--raw" not in options:
-        pairs = _pairs(target, key, [*_stale(options), ("ttl", "")])
-        return _write_json(document(pairs[0])) if pairs else print_failure(no_such_key(key))
-    value = _read(target, key, _stale(options), lambda pairs: b64decode(pairs[0]["Value"] or ""))
+        pair = _api(target).get(key, stale=stale)
+        return _write_json(document(pair)) if pair else print_failure(no_such_key(key))
+    value = _api(target).value(key, stale=stale)
     if value is None:
         return print_failure(no_such_key(key))
     return write(value, raw=True) or 0
 
 
 def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
-    query = [*_stale(options), ("keys", "")]
-    prefix = _key(arguments) if arguments else ""
-    if "--separator" in options:
-        query.append(("separator", _match(_SLASH, options["--separator"])[0]))
-        if _in_json(options):
-            raise _Unsupported
-    elif _in_json(options):
-        found = _pairs(target, prefix, [*_stale(options), ("recurse", "")])
-        return _write_json([document(pair) for pair in found])
-    lines = _read(target, prefix, query, as_lines)
-    return write(lines or b"") or 0
+    prefix, stale = _key(arguments) if arguments else "", "--stale" in options
+    separator = options.get("--separator")
+    if separator and (separator != "/" or _in_json(options)):
+        raise _Unsupported
+    if _in_json(options):
+        from kvnode.client.results import parse_pairs
+
+        pairs = parse_pairs(_api(target).items(prefix, {"stale": stale, "recurse": True}))
+        return _write_json([document(pair) for pair in pairs])
+    found = _api(target).items(prefix, {"stale": stale, "keys": True, "separator": separator})
+    with suppress(TypeError, ValueError):
+        if isinstance(keys := json.loads(found), list):
+            return write(as_lines(keys)) or 0
+    raise _Unsupported  # the full client repeats the read and reports the problem
 
 
 def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
-    key, query = _key(arguments[:1]), _numbers(options, "--flags", "--cas")
     if len(arguments) != 2:
         raise _Unsupported
-    if "--ttl" in options:
-        query.append(("ttl", f"{_seconds(options['--ttl']) * 1000}ms"))
-        # Check that the server is kvnode: Consul would ignore the TTL and store the key permanently.
-        response = FastRequest(target, "GET", "/v1/status/leader").send()
-        if isinstance(response, Failure) or "X-Kvnode-Node" not in response.headers:
-            raise _Unsupported
-    written = _write(target, "PUT", key, query, _value(arguments[1]))
+    key, flags, cas = _key(arguments[:1]), _number(options, "--flags"), _number(options, "--cas")
+    ttl_s = _seconds(options["--ttl"]) if "--ttl" in options else None
+    written = _api(target).put(key, _value(arguments[1]), ttl_s, flags=flags, cas=cas)
     return report_outcome(_in_json(options), *put_outcome(key, written))
 
 
 def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
-    key, query = _key(arguments), _numbers(options, "--cas")
+    api, key, cas = _api(target), _key(arguments), _number(options, "--cas")
     if "--recurse" not in options:
-        existed = None
-        with suppress(BadRequest):  # the deletion then reports the error
-            existed = send(FastRequest(target, "GET", "/v1/kv/" + key)).status == 200
-        written = _write(target, "DELETE", key, query)
-        return report_deleted_key(_in_json(options), key, written, existed)
-    if query or (is_interactive() and "--yes" not in options):
+        existed = api.exists(key)
+        return report_deleted_key(_in_json(options), key, api.delete(key, cas=cas), existed)
+    if cas is not None or (is_interactive() and "--yes" not in options):
         raise _Unsupported
-    counted = FastRequest(target, "GET", "/v1/kv/" + key, [("keys", ""), ("count", "")]).send()
-    if isinstance(counted, Failure) or counted.status != 200 or not counted.body.strip().isdigit():
-        raise _Unsupported
-    count = int(counted.body)
-    _write(target, "DELETE", key, [("recurse", "")])
+    count = api.count(key)
+    api.delete(key, recurse=True)
     return report_deleted_prefix(_in_json(options), key, count)
 
 
@@ -143,8 +129,8 @@ def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -
     from kvnode.cli.formatting import format_members
     from kvnode.client.results import parse_members, parse_text
 
-    found = parse_members(send(FastRequest(target, "GET", "/v1/agent/members")).body)
-    leader = parse_text(send(FastRequest(target, "GET", "/v1/status/leader")).body)
+    found = parse_members(FastRequest(target, "GET", "/v1/agent/members").complete().body)
+    leader = parse_text(FastRequest(target, "GET", "/v1/status/leader").complete().body)
     return write(format_members(found, leader, in_json=_in_json(options))) or 0
 
 
@@ -182,43 +168,19 @@ _COMMANDS: Final[Mapping[str, tuple[_Command, Collection[str], Collection[str]]]
 """The handler of each command, its supported boolean options, and its supported options with a value."""
 
 
-def _read(target: Target, key: str, query: Query, parse: Callable[[Any], T]) -> T | None:
-    """Read a key and return ``parse`` of the JSON response, or None if the key does not exist."""
-    response = send(FastRequest(target, "GET", "/v1/kv/" + key, query))
-    if response.status == 404:
-        return None
-    try:
-        items = json.loads(response.body)
-        if isinstance(items, list):
-            return parse(items)
-    except (LookupError, TypeError, ValueError):
-        pass
-    raise _Unsupported  # the full client repeats the read and reports the problem
+def _api(target: Target) -> KeyApi:
+    def connect() -> Cluster:
+        from kvnode.cli.connection import Cluster
+        from kvnode.client.tls import ClientTls
 
+        return Cluster(
+            addresses=list(target.addresses),
+            timeout_s=target.timeout_s,
+            tls=target.tls or ClientTls(),
+            token=target.token,
+        )
 
-def _pairs(target: Target, key: str, query: Query) -> Sequence[KVPair]:
-    from kvnode.client.results import parse_pairs
-
-    response = send(FastRequest(target, "GET", "/v1/kv/" + key, query))
-    return parse_pairs(response.body) if response.status == 200 else ()
-
-
-def _write(target: Target, method: str, key: str, query: Query, value: bytes | None = None) -> bool:
-    """Return whether the write was applied. False means that the compare-and-set failed."""
-    body = send(FastRequest(target, method, "/v1/kv/" + key, query, value)).body
-    if body.strip() not in (b"true", b"false"):
-        raise RemoteProtocolError(f"expected true or false, got {body[:200]!r}")
-    return body.strip() == b"true"
-
-
-def send(request: FastRequest) -> FastResponse:
-    """Return a successful response, or the 404 of a missing key. The full client handles any failure."""
-    response = request.send()
-    if isinstance(response, FastResponse) and request.is_expected_response(response):
-        return response
-    from kvnode.cli.fast_start.fallback import continue_with_client
-
-    return continue_with_client(request, response)
+    return KeyApi(connect, target)
 
 
 def _write_json(found: Any) -> int:
@@ -248,11 +210,6 @@ def plain_target(environment: Environment, timeout_s: float) -> Target | None:
         return _resolve(environment, timeout_s)
     except _Unsupported:
         return None
-
-
-def is_plain_key(key: str) -> bool:
-    """Whether a key needs no escaping in a URL path."""
-    return _KEY.fullmatch(key) is not None
 
 
 def _target(options: Mapping[str, str]) -> Target:
@@ -289,7 +246,7 @@ def _match(form: re.Pattern[str], text: str) -> re.Match[str]:
 def _key(arguments: list[str]) -> str:
     if len(arguments) != 1:
         raise _Unsupported
-    return _match(_KEY, arguments[0])[0]
+    return _match(PLAIN_KEY, arguments[0])[0]
 
 
 def _seconds(text: str) -> int:
@@ -301,12 +258,8 @@ def _in_json(options: Mapping[str, str]) -> bool:
     return any(options.get(name) == "json" for name in _OUTPUT_OPTIONS)
 
 
-def _stale(options: Mapping[str, str]) -> Query:
-    return [("stale", "")] if "--stale" in options else []
-
-
-def _numbers(options: Mapping[str, str], *names: str) -> Query:
-    return [(name[2:], _match(_NUMBER, options[name])[0]) for name in names if name in options]
+def _number(options: Mapping[str, str], name: str) -> int | None:
+    return int(_match(_NUMBER, options[name])[0]) if name in options else None
 
 
 def _value(given: str) -> bytes:
