@@ -82,6 +82,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.scheduling.tasks import racing
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.transport.handshake import PROTOCOL
@@ -454,12 +455,8 @@ class Agent:
         """Quarantine corrupt data after ``run`` has failed, if that is safe. A signal cancels the
         attempt.
         """
-        work = asyncio.create_task(heal(self._config, error), name="heal")
-        stop = asyncio.create_task(self._process.stop.wait(), name="stop")
-        await asyncio.wait((work, stop), return_when=asyncio.FIRST_COMPLETED)
-        work.cancel()
-        stop.cancel()
-        await asyncio.wait((work, stop))
+        async with racing(heal(self._config, error), self._process.stop.wait()) as (work, _):
+            pass  # the attempt may still finish while it is being cancelled
         return not work.cancelled() and work.result()
 
     async def _start(self, replica: Replica, transport: TcpTransport, http: HttpServer) -> None:

@@ -12,6 +12,7 @@ from kvnode.client.routes import base_url
 from kvnode.client.wording import for_command_line
 from kvnode.diagnosis import YIELDED, Diagnosis, Problem, analyze
 from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied
+from kvnode.scheduling.tasks import running
 
 _ADDRESSES_MAX: Final = 16
 _TLS_WORDS: Final = ("certificate", "speak TLS", "HTTPS server")
@@ -24,17 +25,12 @@ async def diagnose(cluster: Cluster) -> Diagnosis:
     The first view that includes a leader is used, and otherwise the one that reaches the most nodes.
     """
     addresses = cluster.addresses[:_ADDRESSES_MAX]
-    tasks = [asyncio.create_task(_view(replace(cluster, addresses=[a]))) for a in addresses]
     views = []
-    try:
+    async with running(*(_view(replace(cluster, addresses=[a])) for a in addresses)) as tasks:
         for task in asyncio.as_completed(tasks):
             views.append(await task)
             if views[-1].leader:
                 return views[-1]
-    finally:
-        for pending in tasks:
-            pending.cancel()
-        await asyncio.wait(tasks)
     if any(view.nodes for view in views):
         return max(views, key=lambda view: sum(node["reachable"] for node in view.nodes))
     return Diagnosis(problems=list(dict.fromkeys(p for view in views for p in view.problems)))

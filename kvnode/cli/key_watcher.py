@@ -18,6 +18,7 @@ from kvnode.client.routes import blocking_query, kv_path, make_query, path_segme
 from kvnode.errors import KvnodeError, NotNow, PermissionDenied
 from kvnode.formats import Item
 from kvnode.net.backoff import Backoff
+from kvnode.scheduling.tasks import racing
 
 T = TypeVar("T")
 
@@ -49,9 +50,8 @@ class WatchTarget(NamedTuple):
 
     async def fetch(self, kv: KvnodeClient, index: int | None, wait_s: float) -> _State:
         """Read the pairs; with ``index``, as a blocking query."""
-        query = [("recurse", "")] if self.is_prefix else []
-        if index is not None:
-            query += [("index", str(index)), ("wait", f"{round(wait_s * 1000)}ms")]
+        blocking, wait_s = blocking_query(index, wait_s)
+        query = make_query(recurse=self.is_prefix) + blocking
         reply = await kv.requester.request(
             "GET", kv_path(self.name), query, safe=True, wait_s=wait_s, allow_missing=True
         )
@@ -164,16 +164,10 @@ class KeyWatcher:
         A burst of changes is coalesced. Errors are retried indefinitely.
         """
         self._is_watching = True
-        tasks = [asyncio.create_task(self._settled()), asyncio.create_task(self._hangup.wait())]
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                task.result()
-        finally:
+        async with racing(self._settled(), self._hangup.wait()) as (settled, _):
             self._hangup.clear()
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            if settled.done():
+                settled.result()
 
     async def _settled(self) -> None:
         loop = asyncio.get_running_loop()
@@ -188,23 +182,16 @@ class KeyWatcher:
         if not self._known:
             await asyncio.sleep(wait_s)
             return False
-        tasks = {
-            asyncio.create_task(self._fetch(target, state.at, wait_s)): target
-            for target, state in self._known.items()
-        }
+        reads = {t: self._fetch(t, state.at, wait_s) for t, state in self._known.items()}
         is_different = False
-        try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in done:
-                state, target = task.result(), tasks[task]
-                is_different |= state.content != self._known[target].content
-                self._known[target] = state
-        except KvnodeError as error:
-            await self._pause(error)
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+        async with racing(*reads.values()) as tasks:
+            try:
+                for target, task in zip(reads, tasks, strict=True):
+                    if task.done():
+                        is_different |= task.result().content != self._known[target].content
+                        self._known[target] = task.result()
+            except KvnodeError as error:
+                await self._pause(error)
         return is_different
 
     async def _fetch(self, target: Target, index: int | None = None, wait_s: float = 0) -> _State:

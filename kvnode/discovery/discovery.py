@@ -12,6 +12,7 @@ from kvnode.discovery.retry_join import Resolve, RetryJoin
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import Address
 from kvnode.ports import Done
+from kvnode.scheduling.tasks import cancel_all
 
 TTL_FLOOR_S = 1.0
 TTL_CEILING_S = 30.0
@@ -107,9 +108,7 @@ class Discovery:
     async def close(self) -> None:
         """Cancel the running lookups. Idempotent."""
         tasks = [task for task in (*self._waiting, self._round) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(tasks)
 
     async def _discover(self, done: Done[list[str]]) -> None:
         try:

@@ -17,6 +17,7 @@ from kvnode.config import Config
 from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes import credentials
 from kvnode.ports import Done, Scale
+from kvnode.scheduling.tasks import cancel_all
 
 RESPONSE_BYTES_MAX = 4 << 20
 """The response size limit. A Kubernetes object is at most about 1.5 MiB."""
@@ -52,9 +53,7 @@ class ApiServer:
 
     async def close(self) -> None:
         """Cancel calls in progress. Idempotent."""
-        for task in self._calls:
-            task.cancel()
-        await asyncio.gather(*self._calls, return_exceptions=True)
+        await cancel_all(self._calls)
 
     def namespace(self) -> str:
         """Return the configured namespace, or else that of the service account.

@@ -16,6 +16,7 @@ from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import write_internal
+from kvnode.scheduling.tasks import cancel_all
 from kvnode.store.commands.catalog import UpdateCheck
 from kvnode.store.encoding.catalog import Check
 
@@ -59,10 +60,7 @@ class ResultRecorder:
 
     async def close(self) -> None:
         """Abandon the unsaved results."""
-        tasks = list(self._tasks.values())
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_all(self._tasks.values())
 
     def _stored(self, check: Check) -> Check | None:
         stored = self._replica.store.catalog().check(check.node, check.check_id)

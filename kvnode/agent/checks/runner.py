@@ -31,6 +31,7 @@ from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.scheduling.tasks import cancel_all
 from kvnode.store.commands.cluster_node import read_probers
 from kvnode.store.encoding.catalog import CHECK_INDEX, CLUSTER_NODE, Check
 
@@ -109,9 +110,7 @@ class CheckRunner(Collector):
 
     async def close(self) -> None:
         """Cancel all probes. Idempotent."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_all(self._tasks)
         await self._recorder.close()
 
     def collect(self) -> Iterator[Metric]:

@@ -11,6 +11,7 @@ from kvnode.cli.connection import Cluster
 from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import fail, print_message
 from kvnode.formats import Item
+from kvnode.scheduling.tasks import racing
 
 Variables = Callable[[Mapping[str, Sequence[Item]]], dict[bytes, bytes]]
 
@@ -92,12 +93,5 @@ def run_watched(
 
 async def _wait_for_change_or_exit(watcher: KeyWatcher, program: Program) -> bool:
     """Wait for a change or for the program's exit, and return True for a change."""
-    changed = asyncio.create_task(watcher.changed())
-    ended = asyncio.create_task(program.ended())
-    try:
-        await asyncio.wait((changed, ended), return_when=asyncio.FIRST_COMPLETED)
+    async with racing(watcher.changed(), program.ended()) as (_, ended):
         return not ended.done()
-    finally:
-        for task in (changed, ended):
-            task.cancel()
-        await asyncio.gather(changed, ended, return_exceptions=True)

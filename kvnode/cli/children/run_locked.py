@@ -6,10 +6,10 @@ import asyncio
 import os
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Final
+from dataclasses import dataclass, field
+from typing import Final
 
 from kvnode.cli.children.child import KILL_GRACE_S
 from kvnode.cli.children.user_command import Program, command_line
@@ -19,6 +19,7 @@ from kvnode.client.client import KvnodeClient
 from kvnode.client.holding import CLEAN_UP_S
 from kvnode.client.locks import Held, Lease, Mutex, make_lock
 from kvnode.errors import KvnodeError
+from kvnode.scheduling.tasks import racing, running
 
 NOT_HELD: Final = 1
 GRACE_MIN_S: Final = 0.5
@@ -29,76 +30,48 @@ GIVE_UP_S: Final = 0.5
 """Timeout for destroying a session whose command never ran: the user is waiting for the exit."""
 
 
-def run_locked(
-    client: KvnodeClient,
-    name: str,
-    command: Sequence[str],
-    *,
-    limit: int = 1,
-    acquire_s: float = 0,
-    ttl_s: float = 15,
-    lock_delay_s: float = 15,
-    label: str = "",
-    pass_stdin: bool = False,
-    keep_background: bool = False,
-    verbose: bool = False,
-    shell: bool = True,
-    exit_code: Callable[[int], int] = int,
-) -> int:
-    """Wait for a lock, run a command, release the lock; return the exit code. See ``kvnode lock``.
-
-    ``exit_code`` translates the command's exit code. It is not called if the lock was not held to the end.
-    """
-    lease = Lease(
-        client,
-        name=label or f"kvnode lock {name} at {socket.gethostname()}",
-        ttl_s=ttl_s,
-        delete=limit > 1,
-        lock_delay_s=lock_delay_s,
-    )
-    held = make_lock(name, lease, limit, socket.gethostname().encode())
-    words = command_line(command, shell=shell)
-    # The command must be gone before the next holder starts: one lock-delay after the session is destroyed,
-    # and at least one TTL after a renewal has failed.
-    grace_s = min(KILL_GRACE_S, ttl_s / 2, max(lock_delay_s / 2, GRACE_MIN_S))
-    run = _Run(
-        client,
-        name,
-        lease,
-        held,
-        words,
-        acquire_s,
-        grace_s,
-        pass_stdin=pass_stdin,
-        keep_background=keep_background,
-        verbose=verbose,
-        exit_code=exit_code,
-    )
-    return asyncio.run(run.run())
-
-
 @dataclass(slots=True)
-class _Run:
-    """One run of ``kvnode lock``: the session, the lock and the command."""
+class LockedRun:
+    """Waits for a lock, runs a command and releases the lock. The options are those of ``kvnode lock``."""
 
     client: KvnodeClient
     name: str
-    lease: Lease
-    held: Held
     command: Sequence[str]
-    acquire_s: float
-    grace_s: float
-    pass_stdin: bool
-    keep_background: bool
-    verbose: bool
-    exit_code: Callable[[int], int]
+    limit: int = 1
+    acquire_s: float = 0
+    ttl_s: float = 15
+    lock_delay_s: float = 15
+    label: str = ""
+    pass_stdin: bool = False
+    keep_background: bool = False
+    verbose: bool = False
+    shell: bool = True
+    exit_code: Callable[[int], int] = int
+    """Translates the command's exit code. It is not called if the lock was not held to the end."""
+    lease: Lease = field(init=False)
+    held: Held = field(init=False)
 
-    async def run(self) -> int:
+    def run(self) -> int:
+        """Return the exit code."""
+        self.lease = Lease(
+            self.client,
+            name=self.label or f"kvnode lock {self.name} at {socket.gethostname()}",
+            ttl_s=self.ttl_s,
+            delete=self.limit > 1,
+            lock_delay_s=self.lock_delay_s,
+        )
+        self.held = make_lock(self.name, self.lease, self.limit, socket.gethostname().encode())
+        self.command = command_line(self.command, shell=self.shell)
+        return asyncio.run(self._run())
+
+    async def _run(self) -> int:
+        # The command must be gone before the next holder starts: one lock-delay after the session is
+        # destroyed, and at least one TTL after a renewal has failed.
         program = Program(
             self.command,
             pass_stdin=self.pass_stdin,
             keep_background=self.keep_background,
-            grace_s=self.grace_s,
+            grace_s=min(KILL_GRACE_S, self.ttl_s / 2, max(self.lock_delay_s / 2, GRACE_MIN_S)),
         )
         async with self.client:
             try:
@@ -114,20 +87,12 @@ class _Run:
 
     async def _acquire_in_time(self, interrupted: asyncio.Event) -> bool:
         """Acquire the lock, unless a signal or the timeout comes first. Return whether it is held."""
-        acquiring = asyncio.create_task(self._acquire())
-        interruption = asyncio.create_task(interrupted.wait())
-        try:
-            await asyncio.wait(
-                (acquiring, interruption),
-                timeout=self.acquire_s or None,
-                return_when=asyncio.FIRST_COMPLETED,
-            )
+        limit_s = self.acquire_s or None
+        async with racing(self._acquire(), interrupted.wait(), timeout_s=limit_s) as (acquiring, _):
             if interrupted.is_set():
                 return False
             if acquiring.done():
-                return acquiring.result()
-        finally:
-            await _cancel(acquiring, interruption)
+                return bool(acquiring.result())
         message = f"kvnode: the lock was not acquired within {self.acquire_s:g} s"
         if self.lease.session_id:
             print_message(await self._with_holders(message))
@@ -148,17 +113,14 @@ class _Run:
         """Create the session and wait for the lock. Return False if the session is lost meanwhile."""
         self._log("waiting for the lock")
         await self.lease.begin()
-        waiting = asyncio.create_task(self.held.acquire())
-        lost = asyncio.create_task(self.lease.lost())
-        reporting = asyncio.create_task(self._report_wait())
-        try:
-            await asyncio.wait((waiting, lost), return_when=asyncio.FIRST_COMPLETED)
+        async with (
+            running(self._report_wait()),
+            racing(self.held.acquire(), self.lease.lost()) as (waiting, lost),
+        ):
             if lost.done():
                 print_message(f"kvnode: {lost.result()}")
                 return False
-            return waiting.result()
-        finally:
-            await _cancel(waiting, lost, reporting)
+            return bool(waiting.result())
 
     async def _run_program(self, program: Program) -> int:
         # With a deadline, the command is also terminated when this process is suspended and cannot renew.
@@ -169,19 +131,25 @@ class _Run:
             await self._release()
             print_message(f"kvnode: {self.command[0]}: {error.strerror}")
             return self.exit_code(127)
-        running = asyncio.create_task(program.ended())
-        lost = asyncio.create_task(_first_loss(self.lease.lost, self.held.lost))
-        try:
-            await asyncio.wait((running, lost), return_when=asyncio.FIRST_COMPLETED)
-            if lost.done() or program.has_expired:
-                reason = lost.result() if lost.done() else "the session was not renewed in time"
-                print_message(f"kvnode: the lock is lost: {reason}; the command is terminated")
-                return NOT_HELD
-        finally:
-            await program.stop()
-            await _cancel(running, lost)
+        async with running(program.ended(), self._first_loss()) as (ended, lost):
+            try:
+                await asyncio.wait((ended, lost), return_when=asyncio.FIRST_COMPLETED)
+                if lost.done() or program.has_expired:
+                    reason = lost.result() if lost.done() else "the session was not renewed in time"
+                    print_message(f"kvnode: the lock is lost: {reason}; the command is terminated")
+                    return NOT_HELD
+            finally:
+                await program.stop()
         await self._release()
-        return self.exit_code(running.result())
+        return self.exit_code(ended.result())
+
+    async def _first_loss(self) -> str:
+        """Watch the session and the lock concurrently, and return the reason for the first loss."""
+        async with racing(self.lease.lost(), self.held.lost()) as (session, lock):
+            try:
+                return str((session if session.done() else lock).result())
+            except KvnodeError as error:
+                return str(error)
 
     def _environment(self) -> dict[str, str]:
         environment = {
@@ -211,21 +179,3 @@ class _Run:
     def _log(self, text: str) -> None:
         if self.verbose:
             print_message(text)
-
-
-async def _first_loss(*losses: Callable[[], Coroutine[Any, Any, str]]) -> str:
-    """Run the watchers concurrently, and return the reason from the first one that finishes."""
-    tasks = [asyncio.create_task(loss()) for loss in losses]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        return done.pop().result()
-    except KvnodeError as error:
-        return str(error)
-    finally:
-        await _cancel(*tasks)
-
-
-async def _cancel(*tasks: asyncio.Task[object]) -> None:
-    for task in tasks:
-        task.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)

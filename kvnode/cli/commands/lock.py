@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.children.run_locked import run_locked
+from kvnode.cli.children.run_locked import LockedRun
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 
@@ -80,7 +80,7 @@ def lock(
 
     Examples: kvnode lock locks/backup ./backup.sh · kvnode lock -n 3 locks/build -- make -j4
     """
-    code = run_locked(
+    code = LockedRun(
         cluster.client(),
         name,
         command,
@@ -92,5 +92,5 @@ def lock(
         pass_stdin=pass_stdin,
         keep_background=keep_background,
         verbose=verbose,
-    )
+    ).run()
     raise typer.Exit(code)

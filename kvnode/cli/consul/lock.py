@@ -10,7 +10,7 @@ from __future__ import annotations
 import shutil
 from typing import Final
 
-from kvnode.cli.children.run_locked import run_locked
+from kvnode.cli.children.run_locked import LockedRun
 from kvnode.cli.consul.api import Api
 from kvnode.cli.consul.flags import Command, Line, names_of
 from kvnode.cli.streams import print_message
@@ -50,7 +50,7 @@ def _lock(line: Line) -> int:
             return 0
         return returned
 
-    return run_locked(
+    return LockedRun(
         Api(line, request_s or _REQUEST_TIMEOUT_S).cluster.client(),
         prefix.removeprefix("/"),
         words,
@@ -64,7 +64,7 @@ def _lock(line: Line) -> int:
         verbose=line.is_on("verbose") or line.is_on("v"),
         shell=shell,
         exit_code=exit_code,
-    )
+    ).run()
 
 
 COMMANDS: Final = {

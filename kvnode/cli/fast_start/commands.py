@@ -139,21 +139,21 @@ def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
         raise _Unsupported
     limit = [int(_match(_LIMIT, options[name])[0]) for name in ("--limit", "-n") if name in options]
     acquire_s = _seconds(options["--acquire-timeout"]) if "--acquire-timeout" in options else 0
-    from kvnode.cli.children.run_locked import run_locked
+    from kvnode.cli.children.run_locked import LockedRun
     from kvnode.client.client import KvnodeClient
 
     client = KvnodeClient(
         target.addresses, timeout_s=target.timeout_s, tls=target.tls, token=target.token
     )
     client.requester.use_plain_sender()
-    return run_locked(
+    return LockedRun(
         client,
         arguments[0],
         arguments[1:],
         limit=limit[-1] if limit else 1,
         acquire_s=acquire_s,
         verbose="-v" in options or "--verbose" in options,
-    )
+    ).run()
 
 
 _Command = Callable[[Target, list[str], Mapping[str, str]], int]

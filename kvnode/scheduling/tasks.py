@@ -1,0 +1,36 @@
+"""Runs asyncio tasks for the duration of a block, and cancels them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Collection, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any
+
+Work = Coroutine[Any, Any, Any]
+Tasks = list[asyncio.Task[Any]]
+
+
+async def cancel_all(tasks: Collection[asyncio.Task[Any]]) -> None:
+    """Cancel tasks and wait for them, without raising their errors."""
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@asynccontextmanager
+async def running(*work: Work) -> AsyncIterator[Tasks]:
+    """Run each coroutine in a task, and cancel the tasks at the end of the block."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        yield tasks
+    finally:
+        await cancel_all(tasks)
+
+
+@asynccontextmanager
+async def racing(*work: Work, timeout_s: float | None = None) -> AsyncIterator[Tasks]:
+    """Like ``running``, but enter the block only when a task is done or the timeout has passed."""
+    async with running(*work) as tasks:
+        await asyncio.wait(tasks, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+        yield tasks
