@@ -197,20 +197,18 @@ class _BatchWriter:
 
     async def _write(self, batch: list[Item]) -> None:
         try:
-            if await self._try_transaction(batch):
-                self._written += len(batch)
-                self._advance(len(batch))
-                return
-            if len(batch) == 1:
+            is_written = await self._try_transaction(batch)
+            if not is_written and len(batch) == 1:
                 await self._kv.put(batch[0].key, batch[0].value, flags=batch[0].flags)
-                self._written += 1
-                self._advance(1)
-                return
         except KvnodeError as error:
             self._report(batch, error)
             raise
-        await self._write(batch[: len(batch) // 2])
-        await self._write(batch[len(batch) // 2 :])
+        if is_written or len(batch) == 1:
+            self._written += len(batch)
+            self._advance(len(batch))
+        else:
+            await self._write(batch[: len(batch) // 2])
+            await self._write(batch[len(batch) // 2 :])
 
     async def _try_transaction(self, batch: list[Item]) -> bool:
         """Commit a batch. Return False if it certainly had no effect and needs smaller requests."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvnode.cli.bulk import read_all
-from kvnode.cli.effects import plan_of, route_below
+from kvnode.cli.effects import plan_of
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.cli.plans import print_changes
@@ -16,6 +16,7 @@ from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object
 from kvnode.client.routes import kv_path
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, TransactionFailed
+from kvnode.formats.names import is_addressable
 
 _HISTORY_BYTES_PER_KEY: Final = 90
 """What the history counts for a key besides its value and, twice, its name."""
@@ -23,13 +24,7 @@ _HISTORY_BYTES_PER_KEY: Final = 90
 
 def _needs_transaction(key: str) -> bool:
     """Whether a key, such as ``a//b``, can exist although a URL cannot address it."""
-    if key.startswith("/"):
-        return False
-    try:
-        kv_path(key)
-    except BadRequest:
-        return True
-    return not key.encode(errors="surrogateescape").decode(errors="replace").isprintable()
+    return not (key.startswith("/") or is_addressable(key))
 
 
 async def delete_keys(kv: KvnodeClient, key: str, *, recurse: bool, cas: int | None) -> bool:
@@ -104,7 +99,7 @@ async def undo_warning(kv: KvnodeClient, prefix: str, count: int | None) -> str:
     """Return a warning unless the history would keep a recursive deletion of ``count`` keys."""
     readable = _addressable(prefix)
     try:
-        log = await kv.request("GET", route_below("/log/", readable), params={"limit": 0})
+        log = await kv.request("GET", kv_path(readable, "/log/"), params={"limit": 0})
         limits = parse_object(log.body)["Undoable"]
         keys_max, bytes_max = limits["Keys"], limits["Bytes"]
         if not (keys_max and bytes_max):
@@ -120,7 +115,7 @@ async def undo_warning(kv: KvnodeClient, prefix: str, count: int | None) -> str:
 
 
 async def _exceeds_history(kv: KvnodeClient, prefix: str, bytes_max: int) -> bool:
-    reply = await kv.request("GET", route_below("/usage/keys/", prefix), params={"limit": 1})
+    reply = await kv.request("GET", kv_path(prefix, "/usage/keys/"), params={"limit": 1})
     usage = parse_object(reply.body)
     size: int = usage["Bytes"] + _HISTORY_BYTES_PER_KEY * usage["Keys"]
     if size <= bytes_max < size + usage["Bytes"]:  # the second copy of the names decides

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import typer
 
-from kvnode.text.decoding import parse_duration_s
+from kvnode.client.durations import parse_seconds
 
 LONGEST_S: Final = 10 * 365 * 86_400.0
 """Ten years: the maximum TTL of a key, and more than any timeout needs."""
@@ -20,14 +20,7 @@ def seconds(text: str) -> float:
     Raises:
         ValueError: The string is not a duration.
     """
-    try:
-        number = float(text)
-    except ValueError:
-        try:
-            return parse_duration_s(text)
-        except ValueError:
-            number = math.nan
-    if math.isnan(number):
+    if math.isnan(number := parse_seconds(text)):
         raise ValueError("invalid duration: write 30s, 1m30s, 500ms, or a number of seconds")
     return number
 

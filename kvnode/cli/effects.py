@@ -31,11 +31,6 @@ class Effect(NamedTuple):
     deleted: int
 
 
-def route_below(route: str, prefix: str) -> str:
-    """Return the path of a route that takes a prefix, such as ``/log/``."""
-    return route + kv_path(prefix).removeprefix("/v1/kv/")
-
-
 async def effect_of(kv: KvnodeClient, reply: Reply, prefix: str = "") -> Effect | None:
     """Look up the effect of a successful write on a prefix in the history.
 
@@ -46,7 +41,7 @@ async def effect_of(kv: KvnodeClient, reply: Reply, prefix: str = "") -> Effect 
         return None
     query = {"since": index - 1, "after": index + 1, "limit": 1}
     with suppress(KvnodeError):  # the write has succeeded, so this must not fail the command
-        found = await kv.request("GET", route_below("/log/", prefix), params=query)
+        found = await kv.request("GET", kv_path(prefix, "/log/"), params=query)
         log = parse_object(found.body)
         for write in log.get("Writes", ()):
             return Effect(write["Created"], write["Changed"], write["Deleted"])

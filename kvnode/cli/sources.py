@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Annotated, Any, Final, NamedTuple
 
@@ -23,16 +24,6 @@ from kvnode.formats.options import ReadOptions
 _GZIP: Final = b"\x1f\x8b"
 _PANEL: Final = "Other cluster"
 
-OtherTokenFile = Annotated[
-    str,
-    typer.Option(
-        "--other-token-file",
-        metavar="FILE",
-        rich_help_panel=_PANEL,
-        help="File with the ACL token for the other cluster. Default: $KVNODE_OTHER_TOKEN, or none.",
-    ),
-]
-
 
 def _other_file(name: str, content: str) -> Any:
     return typer.Option(
@@ -40,22 +31,26 @@ def _other_file(name: str, content: str) -> Any:
     )
 
 
-OtherCaFile = Annotated[str, _other_file("--other-ca-file", "CA certificate")]
-OtherClientCert = Annotated[str, _other_file("--other-client-cert", "Client certificate")]
-OtherClientKey = Annotated[str, _other_file("--other-client-key", "Private key")]
+@dataclass(frozen=True, slots=True)
+class OtherCredentials:
+    """The ``--other-…`` options, which name files."""
 
-
-class OtherCredentials(NamedTuple):
-    """The files that the ``--other-…`` options name."""
-
-    token_file: str = ""
-    ca_file: str = ""
-    client_cert: str = ""
-    client_key: str = ""
+    token_file: Annotated[
+        str,
+        typer.Option(
+            "--other-token-file",
+            metavar="FILE",
+            rich_help_panel=_PANEL,
+            help="File with the ACL token for the other cluster. Default: $KVNODE_OTHER_TOKEN, or none.",
+        ),
+    ] = ""
+    ca_file: Annotated[str, _other_file("--other-ca-file", "CA certificate")] = ""
+    client_cert: Annotated[str, _other_file("--other-client-cert", "Client certificate")] = ""
+    client_key: Annotated[str, _other_file("--other-client-key", "Private key")] = ""
 
     def cluster(self, address: str, timeout_s: float) -> Cluster:
         """Return a connection that uses none of our own cluster's options and variables."""
-        ca, cert, key = (os.path.expanduser(name) for name in self[1:])
+        ca, cert, key = map(os.path.expanduser, (self.ca_file, self.client_cert, self.client_key))
         token = os.environ.get("KVNODE_OTHER_TOKEN", "")
         return Cluster(
             addresses=[address],

@@ -26,10 +26,10 @@ from kvnode.client.holding import (
     follow_holder,
     hold_lock,
     hold_session,
-    make_lease,
 )
 from kvnode.client.keys import Keys
 from kvnode.client.live_config import Follower, LiveConfig
+from kvnode.client.locks import Lease
 from kvnode.client.requester import Requester
 from kvnode.client.results import KVPair, Member, RaftPeer
 from kvnode.client.routes import (
@@ -320,7 +320,8 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         return SessionHandle(
             self._cleanups,
             lambda _limit_s: hold_session(
-                make_lease(self, name, ttl_s, lock_delay_s, delete=delete), on_lost
+                Lease(self, name=name, ttl_s=ttl_s, lock_delay_s=lock_delay_s, delete=delete),
+                on_lost,
             ),
         )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import socket
-from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -13,7 +13,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import aiohttp
-from yarl import URL
 
 from kvnode.client.failures import InvalidHttp, not_connected
 from kvnode.client.login import Login
@@ -44,8 +43,6 @@ class Connections:
 
     pool: aiohttp.ClientSession
     """The session from ``open_pool``."""
-    bases: Sequence[URL]
-    """Base addresses of the nodes."""
     ssl: SSLContext | bool
     """The ``ssl`` argument for aiohttp."""
     server_name: str | None

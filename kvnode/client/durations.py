@@ -31,7 +31,7 @@ def seconds(name: str, duration: Duration) -> float:
     Raises:
         BadRequest: The argument ``name`` is not a duration.
     """
-    if math.isnan(result := _parse(duration)):
+    if math.isnan(result := parse_seconds(duration)):
         raise BadRequest(
             f"{name}: {duration!r} is not a duration; pass seconds, a timedelta or a string such as '10s'"
         )
@@ -40,7 +40,7 @@ def seconds(name: str, duration: Duration) -> float:
 
 def positive_seconds(name: str, duration: Duration) -> float:
     """Return a finite duration of at least a millisecond in seconds, or raise ``BadRequest``."""
-    if not 0.001 <= (result := _parse(duration)) < math.inf:
+    if not 0.001 <= (result := parse_seconds(duration)) < math.inf:
         raise BadRequest(f"{name}: {duration!r} is not a positive duration, such as 10s")
     return result
 
@@ -50,7 +50,8 @@ def limit_seconds(name: str, duration: Duration | None) -> float:
     return math.inf if duration is None else seconds(name, duration)
 
 
-def _parse(duration: Duration) -> float:
+def parse_seconds(duration: Duration) -> float:
+    """Return a duration in seconds, or NaN if it is not one."""
     if isinstance(duration, timedelta):
         return duration.total_seconds()
     with suppress(ValueError, TypeError):

@@ -19,8 +19,7 @@ from yarl import URL
 
 from kvnode.client import runtime
 from kvnode.client.events import Event, EventParser
-from kvnode.client.failures import InvalidHttp, error_from_response
-from kvnode.client.origin import is_success
+from kvnode.client.failures import InvalidHttp
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import Outgoing, display_url, route_url
 from kvnode.client.transport import Transport
@@ -80,7 +79,7 @@ class ChangeFeed:
                 return pool
             from kvnode.client.connections import Connections
 
-            return Connections(pool, bases, ssl, server_name, connect_timeout_s)
+            return Connections(pool, ssl, server_name, connect_timeout_s)
 
         self._connect = connect
         self._path = "/v1/watch/" + quote(prefix, safe="/", errors="surrogateescape")
@@ -90,7 +89,7 @@ class ChangeFeed:
         self._on_status = on_status or self._log_status
         self._failures = 0
         """The number of connections that failed since the feed last caught up."""
-        self._addresses = len(bases)
+        self._bases = bases
         self._backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         self._changes = self._run()
         self._is_closed = False
@@ -181,7 +180,7 @@ class ChangeFeed:
         while True:
             try:
                 connections = connections or await self._connect()
-                base = connections.bases[self.reconnects % len(connections.bases)]
+                base = self._bases[self.reconnects % len(self._bases)]
                 async with aclosing(self._follow(connections, base)) as changes:
                     async for change in changes:
                         yield change
@@ -200,9 +199,7 @@ class ChangeFeed:
         )
         try:
             async with connections.stream(request, silence_s=self._silence_s) as response:
-                if not is_success(response.status, response.headers):
-                    body = await response.read_all()
-                    raise error_from_response(url, response.status, response.headers, body)
+                await response.require_success(url)
                 parser = EventParser()
                 while data := await response.read():
                     for event in parser.feed(data):
@@ -224,7 +221,7 @@ class ChangeFeed:
     def _log_status(self, error: NotNow | None) -> None:
         """Log an outage once, after every address has failed."""
         self._failures = 0 if error is None else self._failures + 1
-        if self._failures == self._addresses + 1:
+        if self._failures == len(self._bases) + 1:
             runtime.LOG.warning("kvnode: %s; the change feed keeps reconnecting", error)
 
     def _take(self, event: Event) -> Change | None:

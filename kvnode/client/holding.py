@@ -22,7 +22,7 @@ from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
 from kvnode.client import background, runtime
-from kvnode.client.durations import Duration, limit_seconds, positive_seconds, seconds
+from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.keys import Keys
 from kvnode.client.locks import (
     LOCK_DELAY_PAUSE_S,
@@ -237,19 +237,6 @@ class Holding(Generic[S]):
             run(partial(self._context.copy().run, call, self._on_lost.pop()))
 
 
-def make_lease(
-    client: Keys, name: str, ttl_s: Duration, lock_delay_s: Duration, *, delete: bool
-) -> Lease:
-    """Prepare a session from the arguments of ``KvnodeClient.session``."""
-    return Lease(
-        client,
-        name=name,
-        ttl_s=positive_seconds("ttl_s", ttl_s),
-        delete=delete,
-        lock_delay_s=seconds("lock_delay_s", lock_delay_s),
-    )
-
-
 async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> Holding[Session]:
     """Create a session, and start renewing it."""
     await lease.begin()
@@ -275,7 +262,7 @@ async def hold_lock(
     """Acquire a lock, and start renewing its session. See ``KvnodeClient.lock``."""
     wait_s = max(0.0, limit_seconds("wait_s", wait_s))
     label = f"lock {name} at {socket.gethostname()}"
-    lease = make_lease(client, label, ttl_s, lock_delay_s, delete=limit > 1)
+    lease = Lease(client, name=label, ttl_s=ttl_s, lock_delay_s=lock_delay_s, delete=limit > 1)
     held = make_lock(name, lease, limit, value)
     deadline = time.monotonic() + wait_s
     try:

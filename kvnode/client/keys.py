@@ -149,7 +149,7 @@ class Keys:
         ``operator:write``.
         """
         await self.requester.require_kvnode("purging the history")
-        path = "/history/" + kv_path(key if recurse else require_key(key)).removeprefix("/v1/kv/")
+        path = kv_path(key if recurse else require_key(key), "/history/")
         query = make_query(recurse=recurse)
         # Not retried after an unknown outcome, because a second purge would return 0.
         return results.parse_purged((await self.requester.request("DELETE", path, query)).body)
@@ -258,7 +258,7 @@ class Keys:
         from kvnode.client.search import parse_matches
 
         await self.requester.require_kvnode("searching")
-        path = "/search/" + kv_path(prefix).removeprefix("/v1/kv/")
+        path = kv_path(prefix, "/search/")
         query = make_query(
             consistency,
             pattern=pattern,

@@ -24,10 +24,11 @@ from typing import Any, Final, Literal
 from kvnode.client import runtime
 from kvnode.client.differences import LOCK_FLAGS as LOCK_FLAGS
 from kvnode.client.differences import SEMAPHORE_FLAGS as SEMAPHORE_FLAGS
+from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
-from kvnode.client.routes import Query, Reply, blocking_query, kv_path
+from kvnode.client.routes import Query, Reply, blocking_query, kv_path, milliseconds
 from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError
 
 LOCK_KEY: Final = ".lock"
@@ -47,7 +48,7 @@ class Lease:
     """A session that lives as long as this process renews it."""
 
     def __init__(
-        self, client: Keys, *, name: str, ttl_s: float, delete: bool, lock_delay_s: float
+        self, client: Keys, *, name: str, ttl_s: Duration, delete: bool, lock_delay_s: Duration
     ) -> None:
         """Prepare the session without creating it.
 
@@ -59,14 +60,14 @@ class Lease:
             lock_delay_s: How long the session's keys cannot be locked after it is invalidated.
         """
         self.client = client
+        self.ttl_s = positive_seconds("ttl_s", ttl_s)
         self._document: dict[str, Any] = {
             "Name": name,
-            "TTL": f"{round(ttl_s * 1000)}ms",
+            "TTL": milliseconds(self.ttl_s),
             "Behavior": "delete" if delete else "release",
-            "LockDelay": f"{round(lock_delay_s * 1000)}ms",
+            "LockDelay": milliseconds(lock_delay_s, "lock_delay_s"),
             "NodeChecks": [],
         }
-        self.ttl_s = ttl_s
         self.valid_until = 0.0
         """Until this time of the monotonic clock, the session cannot have expired."""
         self.on_renewed: Callable[[float], None] = lambda _valid_until: None

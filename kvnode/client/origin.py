@@ -36,16 +36,6 @@ def is_not_found(status: int, headers: Mapping[str, str], body: bytes) -> bool:
     return is_from_server or body.startswith((b"Session id ", b"Requested policy does not exist"))
 
 
-def is_denied_list(headers: Mapping[str, str]) -> bool:
-    """Whether a list is empty because the token may read no key under the prefix."""
-    return "X-Kvnode-Denied" in headers
-
-
-def is_from_consul(headers: Mapping[str, str]) -> bool:
-    """Whether a read was served by Consul, which ignores kvnode's additional parameters."""
-    return "X-Consul-Index" in headers and "X-Kvnode-Node" not in headers
-
-
 def is_success(status: int, headers: Mapping[str, str]) -> bool:
     """Whether the request succeeded.
 

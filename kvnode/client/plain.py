@@ -13,7 +13,7 @@ import time
 import weakref
 from base64 import b64encode
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterable, AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import SimpleNamespace
 from typing import Any, Final
@@ -44,7 +44,6 @@ class PlainPool:
 
     def __init__(
         self,
-        bases: Sequence[URL],
         context: ssl.SSLContext | bool,
         server_name: str | None,
         connect_timeout_s: float,
@@ -53,7 +52,6 @@ class PlainPool:
         *,
         keep_alive: bool,
     ) -> None:
-        self.bases = bases
         self._context, self._server_name = context, server_name
         self._connect_timeout_s = connect_timeout_s or math.inf
         self._token, self._login = token, login

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from importlib import import_module
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Final
-
-from yarl import URL
 
 from kvnode.client import runtime
 from kvnode.client.destination import Destination
@@ -35,15 +33,13 @@ class Pools:
     def __init__(
         self,
         destination: Destination,
-        bases: Sequence[URL],
         ssl: SSLContext | bool,
         server_name: str | None,
         connect_timeout_s: float,
     ) -> None:
-        self._bases = bases
         self._settings = (ssl, server_name, connect_timeout_s)
         self._token = destination.token
-        self.anonymous = PlainPool(bases, *self._settings, keep_alive=False)
+        self.anonymous = PlainPool(*self._settings, keep_alive=False)
         """Sends each request on a connection of its own, without the client's token."""
         self.login = Login(*destination.login, self.anonymous.send) if destination.login else None
         self._plain: PlainPool | None = None
@@ -61,9 +57,7 @@ class Pools:
 
     def new_plain(self, *, keep_alive: bool) -> PlainPool:
         """Return a plain pool with the client's credentials."""
-        return PlainPool(
-            self._bases, *self._settings, self._token, self.login, keep_alive=keep_alive
-        )
+        return PlainPool(*self._settings, self._token, self.login, keep_alive=keep_alive)
 
     async def of_loop(self) -> Connections:
         """Return the pool of the running event loop."""
@@ -72,7 +66,7 @@ class Pools:
         if loop not in self._by_loop:
             from kvnode.client.connections import Connections, open_pool
 
-            pool = Connections(open_pool(self._token, self.login), self._bases, *self._settings)
+            pool = Connections(open_pool(self._token, self.login), *self._settings)
             closer = _close_with_loop(pool)
             self._by_loop[loop] = pool, closer
             await anext(closer)

@@ -14,7 +14,7 @@ from yarl import URL
 from kvnode.client import runtime
 from kvnode.client.destination import DefaultDestination, Destination
 from kvnode.client.failures import OutcomeUnknown, Rejected, error_from_response
-from kvnode.client.origin import is_denied_list, is_from_consul, is_not_found, is_success
+from kvnode.client.origin import is_not_found, is_success
 from kvnode.client.plain import PlainPool
 from kvnode.client.pools import Pools, load_aiohttp
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
@@ -103,9 +103,7 @@ class Requester:
             if len(self.bases) > 1
         ]
         """One for each address, or none if there is no other address to fail over to."""
-        self._pools = Pools(
-            destination, self.bases, self.ssl, self.server_name, self.connect_timeout_s
-        )
+        self._pools = Pools(destination, self.ssl, self.server_name, self.connect_timeout_s)
         self._plain: PlainPool | None = None
 
     async def _update_destination(self, deadline: float | None = None) -> None:
@@ -312,7 +310,7 @@ class Requester:
         error.
         """
         reply = await self.request("GET", path, query, safe=True, allow_missing=True)
-        if is_from_consul(reply.headers):
+        if "X-Consul-Index" in reply.headers and "X-Kvnode-Node" not in reply.headers:
             raise BadRequest(f"{feature} requires a kvnode server, but this is Consul")
         return reply
 
@@ -362,7 +360,7 @@ def _shorten_wait(
 
 def _unless_denied(url: URL, reply: Reply) -> Reply:
     """Return the reply, or raise ``PermissionDenied`` if ACLs filtered every key out of a list."""
-    if is_denied_list(reply.headers):
+    if "X-Kvnode-Denied" in reply.headers:
         prefix = url.path.partition("/v1/kv/")[2]
         raise PermissionDenied(f"Permission denied: no key under {prefix!r} may be read")
     return reply

@@ -129,8 +129,8 @@ def display_url(url: URL) -> str:
     return str(url.with_query(None).with_user(None)).rstrip("/")
 
 
-def kv_path(key: str) -> str:
-    """Return the percent-encoded path of a key or prefix.
+def kv_path(key: str, route: str = "/v1/kv/") -> str:
+    """Return the percent-encoded path of a key or prefix under a route.
 
     Raises:
         BadRequest: Servers and proxies would normalize the path to a different key.
@@ -142,7 +142,7 @@ def kv_path(key: str) -> str:
             f"{key!r} cannot be used in a URL: it has an empty segment, . or .. between its "
             "slashes, which servers remove from a path"
         )
-    return "/v1/kv/" + quote(key, safe="/", errors="surrogateescape")
+    return route + quote(key, safe="/", errors="surrogateescape")
 
 
 def require_key(key: str) -> str:

@@ -10,8 +10,7 @@ from typing import IO
 
 from kvnode.client import runtime
 from kvnode.client.durations import Duration, limit_seconds
-from kvnode.client.failures import error_from_response
-from kvnode.client.origin import is_success, number_in
+from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
 from kvnode.client.results import RestoreReport, Skipped
 from kvnode.client.routes import Outgoing, Query, make_query, route_url
@@ -111,15 +110,13 @@ class Snapshots:
         headers = {} if size is None else {"Content-Length": str(size)}
         transport = await self.requester.open()
         failure = PeerUnreachable("no address given", took_effect="no")
-        for base in transport.bases:
+        for base in self.requester.bases:
             url = route_url(base, "/v1/snapshot", query)
             request, is_sent = Outgoing(method, url, None, headers), False
             try:
                 async with transport.stream(request, limit_s, upload=upload()) as response:
                     is_sent = True
-                    if not is_success(response.status, response.headers):
-                        body = await response.read_all()
-                        raise error_from_response(url, response.status, response.headers, body)
+                    await response.require_success(url)
                     yield response
                     return
             except PeerUnreachable as error:

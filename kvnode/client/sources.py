@@ -23,11 +23,6 @@ _WHOLE: Final = 2**32
 """A limit with which a page ends only at the server's size limit, so that most reads are one snapshot."""
 
 
-def log_path(prefix: str) -> str:
-    """Return the path that lists the writes under a prefix."""
-    return "/log/" + kv_path(prefix).removeprefix("/v1/kv/")
-
-
 def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
     """Parse a key's state in the history. A string is the reason why it is unknown."""
     if item is None:
@@ -96,7 +91,9 @@ async def read_source(requester: Requester, prefix: str, as_of: Moment | None) -
 async def sees_all(requester: Requester, prefix: str) -> bool:
     """Whether the token can certainly read every key under a prefix."""
     try:
-        reply = await requester.request("GET", log_path(prefix), make_query(limit=0), safe=True)
+        reply = await requester.request(
+            "GET", kv_path(prefix, "/log/"), make_query(limit=0), safe=True
+        )
         return parse_object(reply.body).get("IsFiltered") is False
     except BadRequest:
         pass  # Consul and older versions of kvnode, which filter lists without reporting it

@@ -41,11 +41,7 @@ def _same_signature(
     other: Callable[Concatenate[Any, P], Any],
 ) -> Callable[[Callable[..., T]], Callable[Concatenate[SyncKvnodeClient, P], T]]:
     """Give a method the parameters and the documentation of an asynchronous one."""
-
-    def decorate(method: Callable[..., T]) -> Callable[Concatenate[SyncKvnodeClient, P], T]:
-        return wraps(other)(method)
-
-    return decorate
+    return lambda method: wraps(other)(method)
 
 
 def _blocking(

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterable, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Final, NamedTuple, Protocol, runtime_checkable
 
 from yarl import URL
 
+from kvnode.client.failures import error_from_response
+from kvnode.client.origin import is_success
 from kvnode.client.routes import Outgoing, Reply
 
 PIECE_BYTES: Final = 256 << 10
@@ -31,14 +33,15 @@ class Stream(NamedTuple):
             pieces.append(piece)
         return b"".join(pieces)
 
+    async def require_success(self, url: URL) -> None:
+        """Raise the error of a response that is not a success."""
+        if not is_success(self.status, self.headers):
+            raise error_from_response(url, self.status, self.headers, await self.read_all())
+
 
 @runtime_checkable
 class Transport(Protocol):
     """A connection pool. It sends each request once, and raises a ``KvnodeError`` if no response arrives."""
-
-    @property
-    def bases(self) -> Sequence[URL]:
-        """The base addresses of the nodes."""
 
     async def send(self, request: Outgoing, timeout_s: float) -> Reply:
         """Return the complete response, regardless of its status."""

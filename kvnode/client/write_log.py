@@ -12,8 +12,8 @@ from kvnode.client.differences import Difference, Plan, compare, is_same, withou
 from kvnode.client.durations import Moment, moment_parameter
 from kvnode.client.requester import Requester
 from kvnode.client.results import KVPair, expecting, parse_pair, parse_time
-from kvnode.client.routes import make_query, next_after
-from kvnode.client.sources import HIDDEN, RENAMED, log_path, parse_state, read_past, read_present
+from kvnode.client.routes import kv_path, make_query, next_after
+from kvnode.client.sources import HIDDEN, RENAMED, parse_state, read_past, read_present
 from kvnode.errors import BadRequest
 
 _PAGE: Final = 5000
@@ -71,7 +71,7 @@ async def read_log(
     )
     while True:
         query = make_query(since=start, after=after, limit=int(min(_PAGE, limit - len(writes))))
-        reply = await requester.request("GET", log_path(prefix), query, safe=True)
+        reply = await requester.request("GET", kv_path(prefix, "/log/"), query, safe=True)
         with expecting("a list of writes", reply.body):
             page, after = json.loads(reply.body), next_after(reply)
             writes += map(_write, page["Writes"])
@@ -180,7 +180,9 @@ class UndoPlanner:
         after = None
         while True:
             query = make_query(write=index, limit=_PAGE, after=after)
-            reply = await self._requester.request("GET", log_path(self._prefix), query, safe=True)
+            reply = await self._requester.request(
+                "GET", kv_path(self._prefix, "/log/"), query, safe=True
+            )
             with expecting("a list of changes", reply.body, is_shown=False):
                 page = json.loads(reply.body)
                 effects = [_effect(item) for item in page["Changes"]]

@@ -12,15 +12,7 @@ from kvnode.cli.formatting import counted_keys, document
 from kvnode.cli.moments import call_on_history, moment
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 from kvnode.cli.plans import diff_lines, print_changes, print_omissions
-from kvnode.cli.sources import (
-    Location,
-    OtherCaFile,
-    OtherClientCert,
-    OtherClientKey,
-    OtherCredentials,
-    OtherTokenFile,
-    read_location,
-)
+from kvnode.cli.sources import Location, OtherCredentials, read_location
 from kvnode.cli.streams import report
 from kvnode.client import compare
 from kvnode.errors import KvnodeError
@@ -43,10 +35,8 @@ def diff(
     recurse: Annotated[
         bool, typer.Option("--recurse", help="Compare the names and values of two sources.")
     ] = False,
-    other_token_file: OtherTokenFile = "",
-    other_ca_file: OtherCaFile = "",
-    other_client_cert: OtherClientCert = "",
-    other_client_key: OtherClientKey = "",
+    *,
+    other: OtherCredentials,
     output: OutputOption = Output.text,
 ) -> None:
     """Print the difference between two revisions of a key, or between two sources of many keys.
@@ -70,7 +60,6 @@ def diff(
         fail("--recurse compares two sources, such as staging/ prod/ or shop/@1h shop/", code=2)
     if first.is_cluster and second.is_cluster and first.origin != second.origin:
         fail("only one source can be in another cluster; select the other with --http-addr", code=2)
-    other = OtherCredentials(other_token_file, other_ca_file, other_client_cert, other_client_key)
     try:
         sources = [read_location(cluster, location, other) for location in (first, second)]
     except KvnodeError as error:

@@ -32,17 +32,7 @@ from kvnode.cli.plans import (
     print_undo_hint,
 )
 from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
-from kvnode.cli.sources import (
-    Location,
-    OtherCaFile,
-    OtherClientCert,
-    OtherClientKey,
-    OtherCredentials,
-    OtherTokenFile,
-    file_source,
-    read_archive,
-    read_location,
-)
+from kvnode.cli.sources import Location, OtherCredentials, file_source, read_archive, read_location
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source, compare
 from kvnode.client.client import Consistency
 from kvnode.formats import FileFormat, Item, write
@@ -212,10 +202,8 @@ def import_(
     dry_run: DryRun = False,
     show_values: ShowValues = False,
     prune: Prune = False,
-    other_token_file: OtherTokenFile = "",
-    other_ca_file: OtherCaFile = "",
-    other_client_cert: OtherClientCert = "",
-    other_client_key: OtherClientKey = "",
+    *,
+    other: OtherCredentials,
     output: OutputOption = Output.text,
 ) -> None:
     """Import keys from an export, a directory or a configuration file. Other keys are left unchanged.
@@ -237,9 +225,6 @@ def import_(
         require_dry_run(dry_run=dry_run, show_values=show_values)
         if data or form or document or variables or ini_dialect:
             fail("--from cannot be combined with DATA or with options for file formats", code=2)
-        other = OtherCredentials(
-            other_token_file, other_ca_file, other_client_cert, other_client_key
-        )
         location = Location.parse(source)
         prefix = f"{prefix.rstrip('/')}/" if prefix else location.prefix
         keys = read_location(cluster, location, other)
@@ -331,6 +316,4 @@ def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied
 
 def _common_prefix(keys: Sequence[str]) -> str:
     """Return the common prefix of the keys, without trailing dots, which a URL path cannot end in."""
-    first, last = min(keys, default=""), max(keys, default="")
-    same = next((at for at, (a, b) in enumerate(zip(first, last, strict=False)) if a != b), None)
-    return first[:same].rstrip(".")
+    return os.path.commonprefix(list(keys)).rstrip(".")
