@@ -133,12 +133,6 @@ def check_step(old: HardState, new: HardState) -> None:
         raise InvariantBroken(f"a second vote in term {old.term}: {new.vote} after {old.vote}")
 
 
-def recorded_log_end(data: bytes) -> LogEnd:
-    """Return the synced end that is recorded in the content of a hard state file."""
-    newest = _newest(data)
-    return NOWHERE if newest is None else newest.log_end
-
-
 def _newest(data: bytes) -> _Copy | None:
     """Return the valid copy with the higher number, or None if both are corrupt."""
     found = [_decode(data[offset : offset + SECTOR]) for offset in _COPY_OFFSETS]

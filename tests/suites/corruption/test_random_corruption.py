@@ -20,7 +20,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.hard_state import recorded_log_end
+from kvnode.disk.hard_state import _newest
 from kvnode.disk.journal import JournalCore, Operation, Reset, Save
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
@@ -95,8 +95,9 @@ def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def is_at_rest(raft: Path) -> bool:
     """Return whether the hard state records the log as synced up to its last frame."""
     last = max(raft.glob("*.seg"))
-    noted = recorded_log_end((raft / "hard_state").read_bytes())
-    return noted == (int(last.name.partition("-")[0]), len(last.read_bytes().rstrip(b"\0")))
+    noted = _newest((raft / "hard_state").read_bytes())
+    end = int(last.name.partition("-")[0]), len(last.read_bytes().rstrip(b"\0"))
+    return noted is not None and noted.log_end == end
 
 
 class DirectJournal:

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvnode.disk.files import SECTOR
-from kvnode.disk.hard_state import recorded_log_end
-from kvnode.disk.log_format import LogEnd, SegmentHeader, scan
+from kvnode.disk.hard_state import _newest
+from kvnode.disk.log_format import NOWHERE, LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
@@ -325,7 +325,7 @@ class Nemesis:
 
     def _fault_stop(self) -> None:
         """Shut a node down gracefully, as on SIGTERM, and restart it."""
-        up = [n for n in self.sim.up() if n.replica and not n.replica.members.shutdown.is_under_way]
+        up = [n for n in self.sim.up() if n.replica and n.replica.members.shutdown._done is None]
         if not up:
             return
         node = self.rng.choice(up)
@@ -533,7 +533,7 @@ class Nemesis:
     def terminate(self, node: SimNode) -> None:
         """Send SIGTERM to a pod, and kill it after the grace period."""
         replica, life = node.replica, node.life
-        if replica is None or replica.members.shutdown.is_under_way:
+        if replica is None or replica.members.shutdown._done is not None:
             return
 
         def gone() -> None:
@@ -681,9 +681,8 @@ class Nemesis:
 
 def _synced_end(files: dict[str, bytes]) -> LogEnd:
     """Return the synced end of the log, as recorded in the hard state."""
-    return max(
-        recorded_log_end(data) for name, data in files.items() if name.endswith("hard_state")
-    )
+    copies = [_newest(data) for name, data in files.items() if name.endswith("hard_state")]
+    return max(NOWHERE if copy is None else copy.log_end for copy in copies)
 
 
 def _is_log_tail(files: dict[str, bytes], path: str, at: int) -> bool:

@@ -97,11 +97,6 @@ class GracefulShutdown:
         """The missing voters that were last logged."""
         self._was_surplus = False
 
-    @property
-    def is_under_way(self) -> bool:
-        """Whether a graceful shutdown has started."""
-        return self._done is not None
-
     def begin(
         self,
         done: Callable[[], None],
