@@ -316,4 +316,4 @@ def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied
 
 def _common_prefix(keys: Sequence[str]) -> str:
     """Return the common prefix of the keys, without trailing dots, which a URL path cannot end in."""
-    return os.path.commonprefix(list(keys)).rstrip(".")
+    return os.path.commonprefix(list(keys)).rstrip(".")  # noqa: RUF071  # keys are not paths
