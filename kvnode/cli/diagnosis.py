@@ -25,7 +25,7 @@ async def diagnose(cluster: Cluster) -> Diagnosis:
     The first view that includes a leader is used, and otherwise the one that reaches the most nodes.
     """
     addresses = cluster.addresses[:_ADDRESSES_MAX]
-    views = []
+    views: list[Diagnosis] = []
     async with running(*(_view(replace(cluster, addresses=[a])) for a in addresses)) as tasks:
         for task in asyncio.as_completed(tasks):
             views.append(await task)

@@ -18,7 +18,7 @@ from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
 from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
 from kvnode.cli.streams import one_line
 from kvnode.client import Applied, KVPair, Plan
-from kvnode.client.differences import CHANGED_AGAIN
+from kvnode.client.differences import CHANGED_AGAIN, OnConflict
 from kvnode.errors import Conflict
 
 INCOMPLETE: Final = 3
@@ -33,6 +33,11 @@ class Choice(StrEnum):
     fail = "fail"
     skip = "skip"
     overwrite = "overwrite"
+
+    @property
+    def on_conflict(self) -> OnConflict:
+        """The value for the client."""
+        return self.value
 
 
 ChoiceOption = Annotated[
@@ -165,13 +170,12 @@ class _Progress:
 
 def apply_plan(cluster: Cluster, plan: Plan, prefix: str, choice: Choice) -> Applied:
     """Apply a plan, or exit with 1 at a conflict. After a partial failure, report how to go on."""
+    on_conflict = choice.on_conflict
     stack = ExitStack()
     report = _Progress(stack)
     try:
         with stack:
-            return cluster.call(
-                lambda kv: kv.apply(plan, on_conflict=choice.value, progress=report)
-            )
+            return cluster.call(lambda kv: kv.apply(plan, on_conflict=on_conflict, progress=report))
     except BaseException as error:
         so_far = report.applied
         is_partial = so_far is not None and _written(so_far) > 0
@@ -213,7 +217,7 @@ def restore(
 ) -> None:
     """Apply or print the plan of an undo or a rollback. Exit with 3 if anything was left out."""
     if dry_run:
-        plan = plan if choice is Choice.fail else plan.resolved(choice.value)
+        plan = plan if choice is Choice.fail else plan.resolved(choice.on_conflict)
         print_changes(plan, output)
         print_omissions(plan, "would skip")
         deleted = sum(change.new is None for change in plan.changes)
