@@ -10,7 +10,7 @@ something.
   ``kvnode.client``, and share the options in ``connection.py``.
 - ``fast_start/`` runs the most common commands without importing typer.
 - ``consul/`` gives commands the flags, output and exit codes of Consul's when kvnode is invoked by that name.
-- ``key_api.py`` reads, writes and deletes keys for all three of these.
+- ``fast_start/key_api.py`` reads, writes and deletes keys for all three of these.
 - ``children/`` starts and supervises child processes, for ``dev``, ``lock``, ``exec`` and others.
 - ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
   ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write

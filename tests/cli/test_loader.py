@@ -20,7 +20,7 @@ QUICK = {
     "kvnode", "kvnode.cli", "kvnode.cli.formatting", "kvnode.cli.main", "kvnode.cli.fast_start.commands",
     "kvnode.cli.fast_start", "kvnode.cli.fast_start.request", "kvnode.cli.streams", "kvnode.errors",
     "kvnode.client", "kvnode.client.environment", "kvnode.text", "kvnode.text.decoding",
-    "kvnode.cli.splitter", "kvnode.client.wording", "kvnode.cli.key_api",
+    "kvnode.cli.splitter", "kvnode.client.wording", "kvnode.cli.fast_start.key_api",
 }  # fmt: skip
 """All modules outside the standard library that the fast-start commands import."""
 PARSING = {"kvnode.client.results"}

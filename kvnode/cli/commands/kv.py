@@ -14,6 +14,7 @@ from kvnode.cli.copying import Transfer
 from kvnode.cli.deletion import confirm_deletion, preview_deletion, undo_warning
 from kvnode.cli.durations import duration_option
 from kvnode.cli.effects import DryRun, ShowValues, require_dry_run
+from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import (
     document,
     index_mismatch,
@@ -23,7 +24,6 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
 )
 from kvnode.cli.inputs import argument_bytes
-from kvnode.cli.key_api import KeyApi
 from kvnode.cli.moments import call_on_history, moment_option
 from kvnode.cli.output import (
     Output,

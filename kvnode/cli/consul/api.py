@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvnode.cli.consul.flags import Line
 from kvnode.cli.fast_start.commands import plain_target
-from kvnode.cli.key_api import KeyApi, Query
+from kvnode.cli.fast_start.key_api import KeyApi, Query
 from kvnode.client.environment import VARIABLES, Environment
 from kvnode.errors import BadRequest, RemoteProtocolError
 

@@ -18,6 +18,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
+from kvnode.cli.fast_start.key_api import PLAIN_KEY, KeyApi, send
 from kvnode.cli.fast_start.request import FastRequest, Target
 from kvnode.cli.formatting import (
     as_json,
@@ -29,7 +30,6 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
     report_outcome,
 )
-from kvnode.cli.key_api import PLAIN_KEY, KeyApi
 from kvnode.cli.splitter import InvalidArguments, Option, sort
 from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
@@ -129,8 +129,8 @@ def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -
     from kvnode.cli.formatting import format_members
     from kvnode.client.results import parse_members, parse_text
 
-    found = parse_members(FastRequest(target, "GET", "/v1/agent/members").complete().body)
-    leader = parse_text(FastRequest(target, "GET", "/v1/status/leader").complete().body)
+    found = parse_members(send(FastRequest(target, "GET", "/v1/agent/members")).body)
+    leader = parse_text(send(FastRequest(target, "GET", "/v1/status/leader")).body)
     return write(format_members(found, leader, in_json=_in_json(options))) or 0
 
 

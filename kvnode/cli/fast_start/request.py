@@ -69,16 +69,7 @@ class FastRequest:
         """The Idempotency-Key of a write."""
         self.deadline = time.monotonic() + target.timeout_s
 
-    def complete(self) -> FastResponse:
-        """Return a successful response, or the 404 of a missing key. The full client handles any failure."""
-        response = self.send()
-        if isinstance(response, FastResponse) and self._is_expected(response):
-            return response
-        from kvnode.cli.fast_start.fallback import continue_with_client
-
-        return continue_with_client(self, response)
-
-    def _is_expected(self, reply: FastResponse) -> bool:
+    def is_expected_response(self, reply: FastResponse) -> bool:
         """Whether the response is a success, or the 404 of a missing key."""
         if "X-Kvnode-Denied" in reply.headers:  # the client turns it into an error
             return False

@@ -48,7 +48,7 @@ def test_lock_has_its_released_exit_code_and_arguments_without_a_flag_of_consul(
 def test_only_the_timeout_of_consul_limits_the_wait_for_a_lock(
     consul: Consul, monkeypatch: pytest.MonkeyPatch, flags: str, acquire_s: int
 ) -> None:
-    monkeypatch.setattr(lock, "run_locked", lambda *_, **options: options["acquire_s"])
+    monkeypatch.setattr(lock.LockedRun, "run", lambda run: run.acquire_s)
     assert consul(f"lock {flags} a true")[0] == acquire_s
 
 

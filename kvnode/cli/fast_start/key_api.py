@@ -58,9 +58,9 @@ class KeyApi:
         ]
         is_plain = all(value == quote(value, errors="replace") for _, value in pairs)
         if self._target and is_plain and (not feature or _is_kvnode(self._target)):
-            return FastRequest(self._target, method, path, pairs, body).complete()
+            return send(FastRequest(self._target, method, path, pairs, body))
 
-        async def send(kv: KvnodeClient) -> FastResponse:
+        async def with_client(kv: KvnodeClient) -> FastResponse:
             if feature:
                 await kv.requester.require_kvnode(feature)
             is_read = method == "GET"
@@ -69,7 +69,7 @@ class KeyApi:
             )  # fmt: skip
             return FastResponse(*reply)
 
-        return self.cluster.call(send)
+        return self.cluster.call(with_client)
 
     def items(self, key: str, query: Query) -> bytes:
         """Return the JSON array of the entries or names that a read of a key or prefix selects."""
@@ -131,6 +131,16 @@ class KeyApi:
         from kvnode.cli.deletion import delete_keys
 
         return self.cluster.call(lambda kv: delete_keys(kv, key, recurse=recurse, cas=cas))
+
+
+def send(request: FastRequest) -> FastResponse:
+    """Return a successful response, or the 404 of a missing key. The full client handles any failure."""
+    response = request.send()
+    if isinstance(response, FastResponse) and request.is_expected_response(response):
+        return response
+    from kvnode.cli.fast_start.fallback import continue_with_client
+
+    return continue_with_client(request, response)
 
 
 def _path(key: str) -> str:
