@@ -36,6 +36,9 @@ backup:
   enabled: true
   verify: true
   size: 50Gi
+  # Snapshots contain every value. To encrypt them, list public keys from `age-keygen`; see docs/operations/backup.md.
+  encryption:
+    recipients: []
 
 # The ServiceMonitor and the alerts require the Prometheus Operator.
 metrics:

@@ -181,6 +181,10 @@ backup:
   keepDays: 0
   # -- Also restore each snapshot into a temporary cluster inside the Job, and compare the data.
   verify: false
+  encryption:
+    # -- Public keys (`age1…`, `ssh-ed25519 …` or `ssh-rsa …`) to which snapshots are encrypted with age. The private key
+    # of any one decrypts them. If empty, snapshots are not encrypted.
+    recipients: []
   s3:
     # -- Prefix in S3-compatible storage, such as `s3://bucket/kvnode/`. If empty, snapshots are saved to a claim.
     url: ""
@@ -236,6 +240,11 @@ restore:
   # -- StatefulSet and namespace whose snapshot is restored, such as `kv-kvnode.kv`. Required if the directory or prefix
   # has snapshots of several releases.
   source: ""
+  identity:
+    # -- Secret with the private key of an encrypted snapshot. Only the restore Job mounts it; delete it afterwards.
+    existingSecret: ""
+    # -- Name of the key file in that Secret.
+    key: key.txt
   # -- Time limit of the restore in seconds.
   activeDeadlineSeconds: 1800
 

@@ -10,4 +10,5 @@ HTTP.
 - ``staging`` proposes the pieces and the final entry.
 - ``spool`` frees the disk space of the uploaded archive while it is staged.
 - ``report`` has the options, the result and the errors of a restore.
+- ``encryption`` encrypts and decrypts archives for the command line. Nodes never hold a key.
 """

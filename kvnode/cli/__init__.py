@@ -18,6 +18,7 @@ something.
 - ``effects.py`` reports what a write changed or would change, and ``lock_holders.py`` names holders.
 - ``bulk.py``, ``copying.py`` and ``deletion.py`` change many keys, ``prefixes.py`` selects the keys of a
   prefix, ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
+- ``archive_input.py`` opens and decrypts snapshot archives, and ``age_keys.py`` reads their keys.
 - ``sources.py`` and ``file_items.py`` read the sets of keys that commands compare, ``plans.py`` prints and
   applies the differences, and ``moments.py`` parses indexes and times.
 - ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, Final
 
+from kvnode.backup import encryption
+from kvnode.cli.age_keys import IDENTITY_VARIABLE, IdentityFiles
 from kvnode.cli.archive_folder import is_source_name
 from kvnode.cli.inputs import open_seekable
 from kvnode.cli.object_store import SCHEME, Archives
 from kvnode.cli.output import fail, print_message
+from kvnode.errors import BadArchive
 
 TRANSFER_S: Final = 600.0
 
@@ -26,8 +29,47 @@ def remote_archives(file: str, timeout: float, source: str) -> Archives | None:
 
 
 @contextmanager
-def open_archive(file: str, timeout: float = TRANSFER_S, source: str = "") -> Iterator[IO[bytes]]:
-    """Open an archive; one in S3 is copied to a temporary file first."""
+def open_archive(
+    file: str, keys: IdentityFiles, timeout: float = TRANSFER_S, source: str = "", *, code: int = 1
+) -> Iterator[IO[bytes]]:
+    """Open an archive as a seekable file, or exit with ``code`` if it cannot be decrypted.
+
+    An encrypted archive is first decrypted completely, into a temporary file that has no name.
+    """
+    if file == "-" and "-" in keys.names:
+        fail("standard input cannot provide both the archive and --identity", code=2)
+    with ExitStack() as stack:
+        archive = stack.enter_context(_open_stored(file, timeout, source))
+        start = archive.read(encryption.START_BYTES)
+        archive.seek(0)
+        if not encryption.is_encrypted(start):
+            yield archive
+            return
+        shown = "standard input" if file == "-" else file
+        if not keys.names:
+            fail(
+                f"{shown}: the archive is encrypted; name the file with its private key in "
+                f"--identity or {IDENTITY_VARIABLE}",
+                code=code,
+            )
+        with tempfile.TemporaryFile() as plain:
+            try:
+                encryption.decrypt(archive, plain, keys.identities)
+            except BadArchive as error:
+                fail(f"{shown}: {error}", code=code)
+            except OSError as error:
+                with suppress(OSError):  # closing repeats the failed write
+                    plain.close()
+                place = tempfile.gettempdir()
+                fail(f"cannot decrypt {shown} into {place}: {error.strerror or error}", code=code)
+            stack.close()  # frees the space of a downloaded copy
+            plain.seek(0)
+            yield plain
+
+
+@contextmanager
+def _open_stored(file: str, timeout: float, source: str) -> Iterator[IO[bytes]]:
+    """Open an archive as it is stored; one in S3 is copied to a temporary file first."""
     remote = remote_archives(file, timeout, source)
     if remote is None:
         with open_seekable(file) as archive:

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Annotated, Any, Final, NamedTuple
+from typing import IO, Annotated, Any, Final, NamedTuple
 
 import typer
 
+from kvnode.backup.encryption import START_BYTES, is_encrypted
+from kvnode.cli.age_keys import IdentityFiles
 from kvnode.cli.connection import Cluster
 from kvnode.cli.file_items import read_items
 from kvnode.cli.inputs import argument_text, path
 from kvnode.cli.moments import call_on_history, parse_moment
 from kvnode.cli.output import fail
-from kvnode.client import ClientTls, Source
+from kvnode.client import ClientTls, KVPair, Source
 from kvnode.errors import BadArchive
 from kvnode.formats import Item
 from kvnode.formats.options import ReadOptions
@@ -89,7 +91,9 @@ class Location(NamedTuple):
         return self.origin.startswith("http")
 
 
-def read_location(cluster: Cluster, location: Location, other: OtherCredentials) -> Source:
+def read_location(
+    cluster: Cluster, location: Location, other: OtherCredentials, keys: IdentityFiles
+) -> Source:
     """Read a source, or exit."""
     origin, prefix, as_of = location
     if location.is_cluster:
@@ -99,7 +103,7 @@ def read_location(cluster: Cluster, location: Location, other: OtherCredentials)
     if as_of is not None:
         fail(f"{origin} has no history; remove the @ and the time after the prefix", code=2)
     if origin.startswith("s3://") or _is_archive(origin[1:]):
-        return read_archive(origin.removeprefix("@"), prefix)
+        return read_archive(origin.removeprefix("@"), prefix, keys)
     given = "-" if origin == "@-" else origin
     return file_source(read_items(given, None, ReadOptions(environment=os.environ)), prefix)
 
@@ -115,17 +119,33 @@ def _is_archive(name: str) -> bool:
     with suppress(OSError):
         if path(name).is_file():  # reading from a pipe would consume it
             with path(name).open("rb") as file:
-                return file.read(2) == _GZIP
+                start = file.read(START_BYTES)
+                return start.startswith(_GZIP) or is_encrypted(start)
     return False
 
 
-def read_archive(name: str, prefix: str) -> Source:
+def read_archive(name: str, prefix: str, keys: IdentityFiles) -> Source:
     """Read a prefix out of a snapshot archive in a file, on stdin or in S3, or exit with 2."""
     from kvnode.backup.archive.keys import read_source
+
+    with _archive_or_exit(name, keys) as archive:
+        return read_source(archive, prefix)
+
+
+def stream_archive(name: str, prefix: str, keys: IdentityFiles) -> Iterator[KVPair]:
+    """Yield the keys that ``read_archive`` returns, without holding them all in memory."""
+    from kvnode.backup.archive.keys import stream_pairs
+
+    with _archive_or_exit(name, keys) as archive:
+        yield from stream_pairs(archive, prefix)
+
+
+@contextmanager
+def _archive_or_exit(name: str, keys: IdentityFiles) -> Iterator[IO[bytes]]:
     from kvnode.cli.archive_input import open_archive
 
-    with open_archive(name) as archive:
+    with open_archive(name, keys, code=2) as archive:
         try:
-            return read_source(archive, prefix)
+            yield archive
         except BadArchive as error:
             fail(f"{name}: {error}", code=2)

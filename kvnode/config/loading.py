@@ -47,7 +47,7 @@ _NOT_SETTINGS = frozenset(
     "KVNODE_" + name
     for name in (
         "HTTP_ADDR", "HTTP_TOKEN", "HTTP_SSL", "HTTP_SSL_VERIFY", "CACERT", "CLIENT_CERT", "CLIENT_KEY",
-        "HTTP_TOKEN_FILE", "AUTH_METHOD", "AUTH_TOKEN_FILE", "INDEX",
+        "HTTP_TOKEN_FILE", "AUTH_METHOD", "AUTH_TOKEN_FILE", "INDEX", "AGE_IDENTITY_FILE",
         "LOCK_HELD", "LOCK_KEY", "LOCK_SESSION", "LOCK_FENCING_TOKEN",
     )
 )  # fmt: skip

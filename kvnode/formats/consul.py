@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from binascii import a2b_base64
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from kvnode.formats.items import Item
@@ -15,6 +15,9 @@ _FIELDS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",
     "modify_index", "lock_index", "session", "namespace", "partition", "ttl",
 })  # fmt: skip
+_PIECE_BYTES: Final = 256 << 10
+_ROW_BYTES: Final = 50
+"""The size of a row without its key and value."""
 _ARRAY_HINT: Final = 'an array is read as a Consul export, so write other lists as {"name": […]}'
 
 
@@ -87,3 +90,16 @@ def dump(items: Sequence[Item]) -> bytes:
         for item in items
     ]
     return json.dumps(rows, indent="\t", ensure_ascii=False).encode() + b"\n"
+
+
+def dump_pieces(items: Iterable[Item]) -> Iterator[bytes]:
+    """Yield the output of ``dump`` in pieces of whole lines, so that memory use stays constant."""
+    batch: list[Item] = []
+    size = start = 0
+    for item in items:
+        if size > _PIECE_BYTES:
+            yield dump(batch)[start:].removesuffix(b"\n]\n") + b",\n"
+            batch, size, start = [], 0, len(b"[\n")
+        batch.append(item)
+        size += _ROW_BYTES + len(item.key) + len(item.value)
+    yield dump(batch)[start:]

@@ -28,6 +28,8 @@ class S3Proxy(ThreadingHTTPServer):
         """The last byte of each response to this method is withheld; for PUT, the whole response."""
         self.slow_downs = 0
         """How many of the next requests get ``503 SlowDown``."""
+        self.upload_headers: dict[str, str] = {}
+        """The headers of the latest PUT, with their names in lower case."""
         self.stopping = threading.Event()
         if certificate is not None:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -49,6 +51,8 @@ class _Handler(BaseHTTPRequestHandler):
 
     def forward(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        if self.command == "PUT":
+            self.server.upload_headers = {name.lower(): text for name, text in self.headers.items()}
         is_stalled = self.command == self.server.stalled_method
         if is_stalled and self.command == "PUT":
             self.server.stopping.wait()

@@ -20,6 +20,7 @@ from kvnode.tls import authority
 from tests.cli.conftest import Node
 from tests.cli.s3_proxy import S3Proxy
 from tests.suites.deployment.charts import ROOT
+from tests.support.age import key_file
 from tests.support.ports import free_ports
 from tests.support.waiting import block_until
 
@@ -137,6 +138,26 @@ def test_older_versions_find_a_copy_of_the_newest_archive(
     assert (copy.name, copy.read_bytes()) == (new.name.replace(".a.", "."), new.read_bytes())
 
 
+def test_encrypted_archives_expire_without_a_key_and_are_restored_with_one(
+    run: Run, storage: tuple[str, Path], tmp_path: Path
+) -> None:
+    """Archives from before the encryption expire too, and the anonymous copy is also encrypted."""
+    folder, url, key = storage[1] / "age", "s3://backups/age/", key_file(tmp_path)
+    folder.mkdir()
+    (folder / "kvnode-20200101T000000Z.snap").write_text("plaintext")
+    (folder / "kvnode-20200102T000000Z.a.snap").write_text("age-encryption.org/v1")
+    CliRunner().invoke(app, ["kv", "put", "s3/a", "before"])
+    saved = run("save", "--keep=1", "--source=a", "--recipient", key.public, url)
+    assert saved.exit_code == 0, saved.output
+    new, copy = sorted(folder.iterdir())
+    assert new.read_bytes() == copy.read_bytes()
+    assert new.read_bytes().startswith(b"age-encryption.org/v1\n-> ")
+    CliRunner().invoke(app, ["kv", "put", "s3/a", "after"])
+    assert "the archive is encrypted" in run("restore", url).stderr
+    assert run("restore", "--allow-skipped", "--identity", key.file, url).exit_code == 0
+    assert CliRunner().invoke(app, ["kv", "get", "s3/a"]).stdout == "before"
+
+
 def test_archive_is_saved_under_an_explicit_name(run: Run, storage: tuple[str, Path]) -> None:
     done = run("save", "s3://backups/one.snap")
     assert done.exit_code == 0, done.output
@@ -207,6 +228,19 @@ def test_timeout_option_limits_a_stalled_transfer(
     done = run(command, "--timeout", timeout, "s3://backups/slow.snap")
     assert done.exit_code == 1
     assert f"did not finish within {timeout} s; raise --timeout" in done.stderr
+
+
+def test_server_side_encryption_is_requested_only_if_configured(
+    run: Run, proxy: S3Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    header = "x-amz-server-side-encryption"
+    assert run("save", "s3://backups/sse.snap").exit_code == 0
+    assert header not in proxy.upload_headers
+    monkeypatch.setenv("AWS_SERVER_SIDE_ENCRYPTION", "aws:kms")
+    monkeypatch.setenv("AWS_SSE_KMS_KEY_ID", "alias/backups")
+    assert run("save", "s3://backups/sse.snap").exit_code == 0
+    assert proxy.upload_headers[header] == "aws:kms"
+    assert proxy.upload_headers[f"{header}-aws-kms-key-id"] == "alias/backups"
 
 
 def test_throttled_request_is_retried_until_the_timeout(run: Run, proxy: S3Proxy) -> None:
@@ -324,21 +358,22 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
 
 
 def test_backup_and_restore_jobs_of_the_chart(
-    run: Run, private_ca: bytes, start: Callable[..., Node], tmp_path: Path
+    private_ca: bytes, storage: tuple[str, Path], start: Callable[..., Node], tmp_path: Path
 ) -> None:
-    """The backup Job verifies its archive, and the restore Job restores the newest one exactly once.
+    """The backup Job verifies and encrypts its archive, and the restore Job restores it exactly once.
 
     The response to the restore is lost, and a key is written before the Job retries.
     """
     # The shared node may have services of other tests, which a restore elsewhere would skip.
     source = start("-dev", "--http-port=0", "--peer-port=0").ready()
     CliRunner().invoke(app, ["kv", "put", "--http-addr", source, "s3/jobs", "kept"])
-    url = "s3://backups/jobs/"
+    url, age_key = "s3://backups/jobs/", key_file(tmp_path)
     environment = os.environ | {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
         "S3_URL": url, "KEEP": "2", "KEEP_DAYS": "30", "VERIFY": "true", "SNAPSHOT": url,
         "S3_CA_CERT": private_ca.decode(), "TIMEOUT": "300", "TMPDIR": str(tmp_path),
         "NAME": "kv", "NAMESPACE": "shop", "SOURCE": "kv.shop", "KVNODE_HTTP_ADDR": source,
+        "RECIPIENTS": age_key.public,
     }  # fmt: skip
 
     def job(name: str) -> str:
@@ -350,6 +385,9 @@ def test_backup_and_restore_jobs_of_the_chart(
         return done.stdout + done.stderr
 
     assert "keys match" in job("backup.sh")
+    (stored,) = (storage[1] / "jobs").iterdir()
+    assert stored.read_bytes().startswith(b"age-encryption.org/v1\n")
+    environment["KVNODE_AGE_IDENTITY_FILE"] = age_key.file
     environment["KVNODE_HTTP_ADDR"] = start("-dev", "--http-port=0", "--peer-port=0").ready()
     forgetful = tmp_path / "kvnode"
     forgetful.write_text(

@@ -2,10 +2,16 @@
 if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
+# An image without encryption rejects this option, so it never saves plaintext instead.
+if [ -n "${RECIPIENTS:-}" ]; then
+    recipients=$(mktemp)
+    printf '%s\n' "$RECIPIENTS" > "$recipients"
+    set -- --recipients-file "$recipients"
+fi
 if [ -n "${S3_URL:-}" ]; then
     # Images before 0.3.0 have no --source.
     case $(kvnode snapshot save --help) in
-    *--source*) set -- --source "$NAME.$NAMESPACE" ;;
+    *--source*) set -- "$@" --source "$NAME.$NAMESPACE" ;;
     *) echo "this image cannot tell releases apart in S3; do not share $S3_URL" >&2 ;;
     esac
     exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$@" --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
@@ -14,8 +20,13 @@ fi
 # the last name, still finds the newest snapshot.
 export LC_ALL=C
 file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap
-kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$file.part"
-summary=$(kvnode snapshot inspect "$file.part")
+if [ -n "${RECIPIENTS:-}" ]; then
+    # This Job cannot decrypt the file. The save has checked the snapshot before encrypting it.
+    summary=$(kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$@" --output json "$file.part")
+else
+    kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$file.part"
+    summary=$(kvnode snapshot inspect "$file.part")
+fi
 printf '%s\n' "$summary"
 mv "$file.part" "$file"
 # List the files whose timestamp is followed by a pattern, the oldest first.
@@ -35,7 +46,7 @@ if [ "$KEEP" -gt 0 ]; then
 fi
 if [ "${KEEP_DAYS:-0}" -gt 0 ]; then
     # The snapshot's ID ends with the cluster's time. The earlier clock counts, so that one wrong clock deletes nothing.
-    now=$({ date +%s; printf '%s\n' "$summary" | sed -nE 's/^ *ID.*-([0-9]{10})[0-9]{3} *$/\1/p'; } | sort -n | head -n 1)
+    now=$({ date +%s; printf '%s\n' "$summary" | sed -nE 's/^ *(ID|"id").*-([0-9]{10})[0-9]{3}[", ]*$/\2/p'; } | sort -n | head -n 1)
     limit=/backup/$NAME-$(date -u -d "@$((now - 86400 * KEEP_DAYS))" +%Y%m%dT%H%M%SZ)
     others | while read -r old; do [ "$(printf '%s\n' "$old" "$limit" | sort | head -n 1)" = "$limit" ] || rm -f "$old"; done
 fi

@@ -35,6 +35,10 @@ s3://*) set -- ${SOURCE:+--source "$SOURCE"} ;;
 esac
 # Print the number of keys. Nodes that wait for this restore have none, and reject the request.
 count_keys() {
+    # The command retries that rejection until its timeout, so a short attempt goes first.
+    case $(kvnode kv list --count --timeout 1 2>&1) in
+    *await_restore*) echo 0; return ;;
+    esac
     reply=$(kvnode kv list --count 2>&1) && { echo "$reply" | tail -n 1; return; }
     case $reply in
     *await_restore*) echo 0 ;;
@@ -64,6 +68,7 @@ until [ "$attempts" -ge 5 ]; do
             case $SNAPSHOT in
             s3://*/) echo "in the chart, the address is restore.s3Url, and --source is restore.source" >&2 ;;
             esac
+            echo "if the snapshot is encrypted, restore.identity must name the Secret with its private key" >&2
             exit 1
         }
         # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response is

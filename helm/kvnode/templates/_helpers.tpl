@@ -467,7 +467,7 @@ do not apply to the Service type are rejected here, because Kubernetes would dro
 {{- if and .Values.restore.enabled (not (or .Values.restore.existingClaim .Values.restore.s3Url)) -}}
 {{- fail "restore: set existingClaim or s3Url to the location of the snapshot" -}}
 {{- end -}}
-{{- if and .Values.restore.enabled .Values.restore.source (regexMatch "^s3://.*[^/]$|\\.snap$" (.Values.restore.s3Url | default .Values.restore.file)) -}}
+{{- if and .Values.restore.enabled .Values.restore.source (regexMatch "^s3://.*[^/]$|\\.(snap|age)$" (.Values.restore.s3Url | default .Values.restore.file)) -}}
 {{- fail "restore.source: it selects among the snapshots in a directory or S3 prefix, but file or s3Url names one snapshot; remove one of the two" -}}
 {{- end -}}
 {{- if and (or (and .Values.backup.enabled $s3.url) (and .Values.restore.enabled .Values.restore.s3Url)) (not (or $s3.existingSecret $s3.serviceAccountName)) -}}

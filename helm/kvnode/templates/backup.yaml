@@ -119,6 +119,10 @@ containers:
       - name: VERIFY
         value: "true"
       {{- end }}
+      {{- with .Values.backup.encryption.recipients }}
+      - name: RECIPIENTS
+        value: {{ join "\n" . | quote }}
+      {{- end }}
       - name: NAME
         value: {{ include "kvnode.fullname" . }}
       - name: NAMESPACE

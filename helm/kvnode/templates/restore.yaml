@@ -7,6 +7,7 @@
 
 {{- define "kvnode.restorePod" -}}
 {{- $url := .Values.restore.s3Url -}}
+{{- $identity := .Values.restore.identity -}}
 {{ include "kvnode.jobPod" (dict "root" . "account" (empty $url | ternary "" .Values.backup.s3.serviceAccountName) "fsGroup" true) }}
 containers:
   - name: restore
@@ -30,6 +31,10 @@ containers:
       - name: SOURCE
         value: {{ . | quote }}
       {{- end }}
+      {{- if $identity.existingSecret }}
+      - name: KVNODE_AGE_IDENTITY_FILE
+        value: {{ printf "/etc/kvnode/age/%s" $identity.key | quote }}
+      {{- end }}
       {{- if $url }}
       {{- include "kvnode.s3Env" . | nindent 6 }}
       {{- end }}
@@ -38,6 +43,11 @@ containers:
       {{- if not $url }}
       - name: backup
         mountPath: /backup
+        readOnly: true
+      {{- end }}
+      {{- if $identity.existingSecret }}
+      - name: age-identity
+        mountPath: /etc/kvnode/age
         readOnly: true
       {{- end }}
       # Scratch space for unpacking and checking the snapshot. The root file system is read-only.
@@ -52,6 +62,13 @@ volumes:
     persistentVolumeClaim:
       claimName: {{ .Values.restore.existingClaim | quote }}
       readOnly: true
+  {{- end }}
+  {{- with $identity.existingSecret }}
+  # The Secret may be deleted after the restore, and Argo CD runs this Job on every sync.
+  - name: age-identity
+    secret:
+      secretName: {{ . | quote }}
+      optional: true
   {{- end }}
   - name: kvnode-tmp
     emptyDir: {}

@@ -19,6 +19,7 @@ from typing import IO, Any, Final, NamedTuple, cast
 import msgpack
 from isal import isal_zlib
 
+from kvnode.backup.encryption import START_BYTES, is_encrypted
 from kvnode.errors import BadArchive, InvariantBroken
 
 META: Final = "meta.json"
@@ -262,11 +263,13 @@ def _number(value: dict[str, Any], name: str) -> int:
 
 def _check_gzip(archive: IO[bytes]) -> None:
     """Reject a file that is not in gzip format, with the same message as Consul."""
-    start = archive.read(10)
+    start = archive.read(START_BYTES)
     archive.seek(0)
     why = "" if start.startswith(b"\x1f\x8b\x08") else "gzip: invalid header"
     if len(start) < 10:
         why = "unexpected EOF" if start else "EOF"
+    if is_encrypted(start):
+        why += "; the archive is encrypted with age: use kvnode snapshot restore --identity"
     if why:
         raise BadArchive(f"failed to decompress snapshot: {why}")
 

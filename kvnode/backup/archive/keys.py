@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Iterator
+from itertools import pairwise
 from typing import IO, Final
 
 from kvnode.backup.archive import state as records
@@ -21,14 +23,36 @@ def read_source(archive: IO[bytes], prefix: str = "") -> Source:
     Raises:
         BadArchive: The file is not an archive, or is corrupt.
     """
-    start, pairs = prefix.encode(errors="surrogateescape"), {}
     with tempfile.TemporaryFile() as scratch:
         container = open_container(archive, scratch, _STATE_BYTES_MAX, lambda _size: None)
-        for _, fields, _, _ in Reader(container.state, frozenset({records.KV})).records():
-            if fields is not None and raw_bytes(fields, b"Key").startswith(start):
-                pair = _pair(fields)
-                pairs[pair.key[len(prefix) :]] = pair
-    return Source(prefix=prefix, pairs=dict(sorted(pairs.items())))
+        pairs = _sorted(_pairs(container.state, prefix))
+    return Source(prefix=prefix, pairs={pair.key[len(prefix) :]: pair for pair in pairs})
+
+
+def stream_pairs(archive: IO[bytes], prefix: str = "") -> Iterator[KVPair]:
+    """Yield the keys under a prefix in order. Only those of an unsorted archive are held in memory.
+
+    Raises:
+        BadArchive: The file is not an archive, or is corrupt. This is raised before the first key.
+    """
+    with tempfile.TemporaryFile() as scratch:
+        state = open_container(archive, scratch, _STATE_BYTES_MAX, lambda _size: None).state
+        is_sorted = all(one.key < other.key for one, other in pairwise(_pairs(state, prefix)))
+        state.seek(0)
+        yield from _pairs(state, prefix) if is_sorted else _sorted(_pairs(state, prefix))
+
+
+def _pairs(state: IO[bytes], prefix: str) -> Iterator[KVPair]:
+    start = prefix.encode(errors="surrogateescape")
+    for record in Reader(state, frozenset({records.KV})).records():
+        if record.fields is not None and raw_bytes(record.fields, b"Key").startswith(start):
+            yield _pair(record.fields)
+
+
+def _sorted(pairs: Iterator[KVPair]) -> list[KVPair]:
+    """Sort keys by name. If a name occurs twice, the later record counts."""
+    by_key = {pair.key: pair for pair in pairs}
+    return [by_key[key] for key in sorted(by_key)]
 
 
 def _pair(fields: Fields) -> KVPair:

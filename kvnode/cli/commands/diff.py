@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from kvnode.cli.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import counted_keys, document
 from kvnode.cli.moments import call_on_history, moment
@@ -35,6 +36,7 @@ def diff(
     recurse: Annotated[
         bool, typer.Option("--recurse", help="Compare the names and values of two sources.")
     ] = False,
+    identity: IdentityOption = None,
     *,
     other: OtherCredentials,
     output: OutputOption = Output.text,
@@ -60,8 +62,9 @@ def diff(
         fail("--recurse compares two sources, such as staging/ prod/ or shop/@1h shop/", code=2)
     if first.is_cluster and second.is_cluster and first.origin != second.origin:
         fail("only one source can be in another cluster; select the other with --http-addr", code=2)
+    keys = IdentityFiles(identity)
     try:
-        sources = [read_location(cluster, location, other) for location in (first, second)]
+        sources = [read_location(cluster, location, other, keys) for location in (first, second)]
     except KvnodeError as error:
         report(error)
         raise typer.Exit(2) from error

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated, Any
 
 import typer
 
+from kvnode.cli.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.bulk import read_all, read_as_of, write_all
 from kvnode.cli.commands.kv import consistency
 from kvnode.cli.connection import Cluster, Stale
@@ -32,10 +34,18 @@ from kvnode.cli.plans import (
     print_undo_hint,
 )
 from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
-from kvnode.cli.sources import Location, OtherCredentials, file_source, read_archive, read_location
+from kvnode.cli.sources import (
+    Location,
+    OtherCredentials,
+    file_source,
+    read_archive,
+    read_location,
+    stream_archive,
+)
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source, compare
 from kvnode.client.client import Consistency
 from kvnode.formats import FileFormat, Item, write
+from kvnode.formats.consul import dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
@@ -76,6 +86,7 @@ def export(
             help="Export from a snapshot archive, without a cluster: a file, - for stdin, or s3://….",
         ),
     ] = "",
+    identity: IdentityOption = None,
     stale: Stale = False,
 ) -> None:
     """Export keys and values, in the JSON format of consul kv export or in another format.
@@ -98,8 +109,11 @@ def export(
         fail("--as-of, --snapshot and --stale are mutually exclusive", code=2)
     literal = prefix if form is FileFormat.consul else prefix.lstrip("/")
     earlier: Sequence[KVPair] | None = None
+    if snapshot and form is FileFormat.consul:
+        _export_pairs(prefix, stream_archive(snapshot, literal, IdentityFiles(identity)))
+        return
     if snapshot:
-        earlier = list(read_archive(snapshot, literal).pairs.values())
+        earlier = list(read_archive(snapshot, literal, IdentityFiles(identity)).pairs.values())
     elif as_of is not None:
         earlier = call_on_history(cluster, lambda kv: read_as_of(kv, literal, as_of))
     if form is FileFormat.consul:
@@ -136,17 +150,24 @@ async def _read_relative(kv: KvnodeClient, given: str, mode: Consistency) -> lis
     return relative_items(prefix, await read_all(kv, prefix, mode))
 
 
-def _export_pairs(prefix: str, pairs: Sequence[KVPair]) -> None:
+def _export_pairs(prefix: str, pairs: Iterable[KVPair]) -> None:
     """Write Consul's format. As in Consul the prefix is literal, so that a backup loses no keys."""
-    names = [pair.key.encode(errors="surrogateescape").decode(errors="replace") for pair in pairs]
-    items = [Item(name, pair.value, pair.flags) for name, pair in zip(names, pairs, strict=True)]
-    emit(write(items, FileFormat.consul))
-    inside = sum(pair.key.startswith(f"{prefix}/") for pair in pairs)
-    if prefix[-1:] != "/" and 0 < inside < len(pairs):
+    counts: Counter[str] = Counter()
+
+    def items() -> Iterator[Item]:
+        for pair in pairs:
+            name = pair.key.encode(errors="surrogateescape").decode(errors="replace")
+            counts["inside" if pair.key.startswith(f"{prefix}/") else "outside"] += 1
+            counts["renamed"] += "\ufffd" in name
+            yield Item(name, pair.value, pair.flags)
+
+    for piece in dump_pieces(items()):
+        emit(piece)
+    if prefix[-1:] != "/" and counts["inside"] and counts["outside"]:
         print_message(
-            f"keys outside {prefix}/ are included: {len(pairs) - inside}; add the slash to omit them"
+            f"keys outside {prefix}/ are included: {counts['outside']}; add the slash to omit them"
         )
-    if renamed := sum("\ufffd" in name for name in names):
+    if renamed := counts["renamed"]:
         print_message(
             f"keys that are not valid UTF-8 were renamed in the JSON: {renamed}; see kvnode "
             "snapshot save"
@@ -202,6 +223,7 @@ def import_(
     dry_run: DryRun = False,
     show_values: ShowValues = False,
     prune: Prune = False,
+    identity: IdentityOption = None,
     *,
     other: OtherCredentials,
     output: OutputOption = Output.text,
@@ -227,7 +249,7 @@ def import_(
             fail("--from cannot be combined with DATA or with options for file formats", code=2)
         location = Location.parse(source)
         prefix = f"{prefix.rstrip('/')}/" if prefix else location.prefix
-        keys = read_location(cluster, location, other)
+        keys = read_location(cluster, location, other, IdentityFiles(identity))
         _check(list(keys.pairs), prefix, prune=prune)
         plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune))
         if dry_run:

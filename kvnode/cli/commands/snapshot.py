@@ -8,8 +8,8 @@ import sys
 import tempfile
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import IO, Annotated, Final, NamedTuple
@@ -18,6 +18,14 @@ import typer
 
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
 from kvnode.backup.archive.state import NAMES, Reader
+from kvnode.backup.encryption import Recipient, encrypt
+from kvnode.cli.age_keys import (
+    IdentityFiles,
+    IdentityOption,
+    RecipientOption,
+    RecipientsFileOption,
+    read_recipients,
+)
 from kvnode.cli.archive_input import TRANSFER_S, open_archive, remote_archives
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
@@ -129,6 +137,8 @@ def save(
             help="Save the node's local state, which works without a leader but may be stale.",
         ),
     ] = False,
+    recipient: RecipientOption = None,
+    recipients_file: RecipientsFileOption = None,
     source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = TRANSFER_S,
@@ -137,36 +147,36 @@ def save(
 
     The file is created or replaced atomically, after the archive has been verified and synced to disk.
 
+    With --recipient or --recipients-file, the archive is verified in TMPDIR and then encrypted, so the
+    destination receives no plaintext. The private key of any one recipient decrypts it.
+
     With s3://bucket/folder/, the archive gets a timestamped name; inspect and restore use the newest
     one in a folder. The endpoint and credentials come from AWS_ENDPOINT_URL, AWS_REGION,
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. AWS_CA_BUNDLE names the PEM file of a private CA.
 
     Examples: kvnode snapshot save backup.snap · kvnode snapshot save --stale rescue.snap ·
-    kvnode snapshot save --keep 14 s3://backups/kvnode/
+    kvnode snapshot save --keep 14 s3://backups/kvnode/ ·
+    kvnode snapshot save --recipients-file recipients.txt backup.snap.age
     """
+    recipients = read_recipients(recipient, recipients_file)
+    if file.endswith(".age") and not recipients:
+        print_message(f"warning: {file} will not be encrypted, because no --recipient is given")
     remote = remote_archives(file, timeout, source)
     if (keep or keep_days) and (remote is None or not remote.is_folder):
         fail("--keep and --keep-days require a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
     stored = None
     with _temporary_file(directory) as part:
-        with progress("saving", None, in_bytes=True) as advance:
-
-            def sink(piece: bytes) -> None:
-                part.write(piece)
-                advance(len(piece))
-
-            cluster.call(
-                lambda kv: kv.save_snapshot(sink, stale=stale, unconfirmed=True, timeout_s=timeout)
-            )
-        part.flush()
-        part.seek(0)
-        try:
-            found = summarize_archive(part, directory)
-        except BadArchive as error:
-            fail(f"the received archive is invalid and was discarded: {error}")
-        if verified:
-            _try_restore(part, timeout)
+        with _plaintext_file() if recipients else nullcontext(part) as plain:
+            _download(cluster, plain, stale=stale, timeout=timeout)
+            try:
+                found = summarize_archive(plain, None if recipients else directory)
+            except BadArchive as error:
+                fail(f"the received archive is invalid and was discarded: {error}")
+            if verified:
+                _try_restore(plain, timeout)
+            if recipients:
+                _encrypt(plain, part, recipients)
         part.seek(0)
         if file == "-":
             _copy_out(part)
@@ -180,9 +190,26 @@ def save(
         for old in remote.prune(stored, keep=keep, days=keep_days):
             print_message(f"Deleted {remote.url_of(old)}")
     if output is Output.json and file != "-":
-        emit_json(_document(found))
-    else:
-        print_message(f"Saved and verified snapshot to index {found.meta.index}")
+        emit_json(_document(found) | {"recipients": len(recipients)})
+        return
+    print_message(f"Saved and verified snapshot to index {found.meta.index}")
+    if recipients:
+        print_message(f"Encrypted to {len(recipients)} public key{'s' * (len(recipients) > 1)}")
+
+
+def _download(cluster: Cluster, file: IO[bytes], *, stale: bool, timeout: float) -> None:
+    """Write the cluster's archive to a file, and rewind the file."""
+    with progress("saving", None, in_bytes=True) as advance:
+
+        def sink(piece: bytes) -> None:
+            file.write(piece)
+            advance(len(piece))
+
+        cluster.call(
+            lambda kv: kv.save_snapshot(sink, stale=stale, unconfirmed=True, timeout_s=timeout)
+        )
+    file.flush()
+    file.seek(0)
 
 
 def _confirm(cluster: Cluster) -> None:
@@ -200,6 +227,7 @@ def _confirm(cluster: Cluster) -> None:
 @app.command("inspect")
 def inspect(
     file: Annotated[str, typer.Argument(help="Archive: a file, - for stdin, or s3://bucket/….")],
+    identity: IdentityOption = None,
     source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = TRANSFER_S,
@@ -208,7 +236,7 @@ def inspect(
 
     Examples: kvnode snapshot inspect backup.snap · kvnode snapshot inspect --output json backup.snap
     """
-    with open_archive(file, timeout, source) as archive:
+    with open_archive(file, IdentityFiles(identity), timeout, source) as archive:
         found = _summarize_or_exit(archive, file)
     if output is Output.json:
         emit_json(_document(found))
@@ -237,6 +265,7 @@ def verify(
             help="Also restore it into a temporary local cluster and compare all keys.",
         ),
     ] = False,
+    identity: IdentityOption = None,
     source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = TRANSFER_S,
@@ -245,7 +274,7 @@ def verify(
 
     Examples: kvnode snapshot verify backup.snap · kvnode snapshot verify --restore s3://backups/kvnode/
     """
-    with open_archive(file, timeout, source) as archive:
+    with open_archive(file, IdentityFiles(identity), timeout, source) as archive:
         found = _summarize_or_exit(archive, file)
         print_message(
             f"Valid: {found.loaded.keys} keys, {found.loaded.sessions} sessions, index {found.meta.index}"
@@ -297,6 +326,7 @@ def restore(
         bool,
         typer.Option("--allow-skipped", help="Exit with 0 instead of 3 if records were skipped."),
     ] = False,
+    identity: IdentityOption = None,
     source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = TRANSFER_S,
@@ -307,10 +337,11 @@ def restore(
     the old state. Agents keep their services, and a cluster that has ACLs keeps them unless --replace-acls
     is given. Exits with 3 if the archive was restored, but some records were skipped.
 
-    Examples: kvnode snapshot restore backup.snap · kvnode snapshot restore --replace-acls backup.snap
+    Examples: kvnode snapshot restore backup.snap · kvnode snapshot restore --replace-acls backup.snap ·
+    kvnode snapshot restore --identity key.txt backup.snap.age
     """
     reports: list[RestoreReport] = []
-    with open_archive(file, timeout, source) as archive:
+    with open_archive(file, IdentityFiles(identity), timeout, source) as archive:
         loaded = _summarize_or_exit(archive, file).loaded
         size = archive.seek(0, os.SEEK_END)
         loading = f"the cluster is loading {loaded.keys:,} keys"
@@ -434,6 +465,29 @@ def _temporary_file(directory: str | None) -> Iterator[IO[bytes]]:
     finally:
         with suppress(FileNotFoundError):
             os.unlink(part.name)
+
+
+@contextmanager
+def _plaintext_file() -> Iterator[IO[bytes]]:
+    """Create a file for an archive before its encryption. It has no name, so a crash leaves none behind."""
+    try:
+        with tempfile.TemporaryFile() as file:
+            yield file
+    except OSError as error:
+        fail(
+            f"cannot verify the snapshot in {tempfile.gettempdir()}: {error.strerror or error}; "
+            "TMPDIR selects another directory"
+        )
+
+
+def _encrypt(plain: IO[bytes], part: IO[bytes], recipients: Sequence[Recipient]) -> None:
+    plain.seek(0)
+    try:
+        encrypt(plain, part, recipients)
+    except OSError as error:
+        with suppress(OSError):  # closing repeats the failed write
+            part.close()
+        fail(f"cannot write the snapshot: {error.strerror or error}")
 
 
 def _copy_out(part: IO[bytes]) -> None:

@@ -6,6 +6,7 @@ import asyncio
 import json
 import os
 import random
+import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import pytest
 
 from tests.suites.conformance.wire import Wire
 from tests.suites.consul_clients.programs import find_consul
+from tests.support.age import find_age, key_file
 
 pytestmark = pytest.mark.integration
 
@@ -185,9 +187,12 @@ async def test_index_after_a_restore_exceeds_both_indexes(theirs: Wire, ours: Wi
             assert after > max(known, former)
 
 
-async def run(*words: str) -> tuple[int, str]:
+async def run(*words: str, program: str = "") -> tuple[int, str]:
     process = await asyncio.create_subprocess_exec(
-        find_consul(), *words, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT
+        program or find_consul(),
+        *words,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
     )
     out, _ = await asyncio.wait_for(process.communicate(), 60)
     assert process.returncode is not None
@@ -217,6 +222,33 @@ async def test_consul_cli_saves_inspects_and_restores(ours: Wire, tmp_path: Path
     assert code == 1
     assert "Unexpected response code: 500 (failed to" in output
     assert await content(ours) == before
+
+
+async def test_age_decrypts_an_archive_that_consul_restores(
+    theirs: Wire, ours: Wire, tmp_path: Path
+) -> None:
+    """The opposite direction works too: kvnode restores an archive of Consul's that age encrypted."""
+    age, key = find_age(), key_file(tmp_path)
+    plain, encrypted = str(tmp_path / "backup.snap"), str(tmp_path / "backup.snap.age")
+    consul, kvnode = (f"--http-addr=http://{wire.host}:{wire.port}" for wire in (theirs, ours))
+
+    async def check(program: str, *words: str) -> None:
+        code, output = await run(*words, program=program)
+        assert code == 0, output
+
+    await fill(ours, random.Random(5))
+    save = ("-m", "kvnode", "snapshot", "save", kvnode, "--recipient", key.public)
+    await check(sys.executable, *save, encrypted)
+    await check(age, "--decrypt", "--identity", key.file, "--output", plain, encrypted)
+    await check(find_consul(), "snapshot", "restore", consul, plain)
+    assert await content(theirs) == await content(ours)
+
+    await theirs("PUT", "/v1/kv/only-in-consul", b"v")
+    await check(find_consul(), "snapshot", "save", consul, plain)
+    await check(age, "--armor", "--recipient", key.public, "--output", encrypted, plain)
+    restore = ("-m", "kvnode", "snapshot", "restore", kvnode, "--identity", key.file)
+    await check(sys.executable, *restore, "--allow-skipped", encrypted)
+    assert await content(ours) == await content(theirs)
 
 
 async def test_invalid_archives_get_the_same_errors(theirs: Wire, ours: Wire) -> None:

@@ -476,9 +476,10 @@ def test_old_backups_in_the_claim_are_deleted_by_their_age(tmp_path: Path) -> No
     assert (len(left), left[0]) == (2, names[1])
 
 
-def test_backup_job_with_a_fast_clock_keeps_recent_backups(tmp_path: Path) -> None:
+@pytest.mark.parametrize("summary", ["ID       2-9-1579478400000", '  "id": "2-9-1579478400000",'])
+def test_backup_job_with_a_fast_clock_keeps_recent_backups(summary: str, tmp_path: Path) -> None:
+    """The cluster's time is January 20, 2020. The summary of an encrypted snapshot is JSON."""
     names = {"kv-20200101T000000Z.a.snap", "kv-20200119T000000Z.a.snap"}
-    summary = "ID       2-9-1579478400000"  # January 20, 2020
     left = left_after_backup(tmp_path, names, KEEP="0", KEEP_DAYS="2", SUMMARY=summary)
     assert left & names == {max(names)}
 
@@ -696,6 +697,10 @@ REJECTED = {
         "backup: {enabled: true, upload: {image: rclone}, s3: {url: s3://b/kv/, existingSecret: aws}}",
         "upload",
     ),
+    "a private key as a recipient": (
+        "backup: {encryption: {recipients: [AGE-SECRET-KEY-1QQQ]}}",
+        "recipients",
+    ),
     "an invalid schedule": ("backup: {schedule: daily}", "schedule"),
     "a restore without a source": ("restore: {enabled: true}", "restore"),
     "a source of a single snapshot": (
@@ -839,6 +844,12 @@ def test_notes_warn_only_if_the_network_policy_blocks_health_checks() -> None:
     assert "networkPolicy.extraEgress" in notes("replicas: 3")
     for values in ("enabled: false", "extraEgress: [{}]"):
         assert "health checks" not in notes(f"networkPolicy: {{{values}}}")
+
+
+def test_notes_warn_only_about_backups_that_are_not_encrypted() -> None:
+    assert "backups are not encrypted" in notes("backup: {enabled: true}")
+    encrypted = "backup: {enabled: true, encryption: {recipients: [ssh-ed25519 AAAA]}}"
+    assert "backups are not encrypted" not in notes(encrypted)
 
 
 @pytest.mark.parametrize(

@@ -108,25 +108,30 @@ spec:
             - -euc
             - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
               [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
-              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0 have no --source.\n    case
-              $(kvnode snapshot save --help) in\n    *--source*) set -- --source \"$NAME.$NAMESPACE\" ;;\n    *) echo \"this
-              image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec kvnode snapshot save
-              ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\"
-              \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp, so that the restore
-              Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport LC_ALL=C\nfile=/backup/$NAME-$(date
-              -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify}
-              \"$file.part\"\nsummary=$(kvnode snapshot inspect \"$file.part\")\nprintf '%s\\n' \"$summary\"\nmv \"$file.part\"
-              \"$file\"\n# List the files whose timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-*
-              | grep -E \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\"; }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted
-              the namespace. Its snapshots count as this release's if the claim shows no sign of a second release with this\n#
-              name. That is decided from the second backup on, so that such a release had the time to save one.\nwriters=$(named
-              '.*\\.snap' | sed 's/.*Z//' | uniq | xargs)\nif [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named
-              \"$own\" | wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed \"$own\\.part\" | xargs rm
-              -f\n# Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers()
-              { named \"$own\" | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\"
-              | xargs rm -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's ID ends with the cluster's time.
-              The earlier clock counts, so that one wrong clock deletes nothing.\n    now=$({ date +%s; printf '%s\\n' \"$summary\"
-              | sed -nE 's/^ *ID.*-([0-9]{10})[0-9]{3} *$/\\1/p'; } | sort -n | head -n 1)\n    limit=/backup/$NAME-$(date
+              > \"$AWS_CA_BUNDLE\"\nfi\n# An image without encryption rejects this option, so it never saves plaintext instead.\nif
+              [ -n \"${RECIPIENTS:-}\" ]; then\n    recipients=$(mktemp)\n    printf '%s\\n' \"$RECIPIENTS\" > \"$recipients\"\n
+              \   set -- --recipients-file \"$recipients\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0
+              have no --source.\n    case $(kvnode snapshot save --help) in\n    *--source*) set -- \"$@\" --source \"$NAME.$NAMESPACE\"
+              ;;\n    *) echo \"this image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec
+              kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days
+              \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp,
+              so that the restore Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport
+              LC_ALL=C\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nif [ -n \"${RECIPIENTS:-}\" ]; then\n
+              \   # This Job cannot decrypt the file. The save has checked the snapshot before encrypting it.\n    summary=$(kvnode
+              snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --output json \"$file.part\")\nelse\n
+              \   kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\n    summary=$(kvnode
+              snapshot inspect \"$file.part\")\nfi\nprintf '%s\\n' \"$summary\"\nmv \"$file.part\" \"$file\"\n# List the files
+              whose timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E
+              \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\"; }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace.
+              Its snapshots count as this release's if the claim shows no sign of a second release with this\n# name. That
+              is decided from the second backup on, so that such a release had the time to save one.\nwriters=$(named '.*\\.snap'
+              | sed 's/.*Z//' | uniq | xargs)\nif [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" |
+              wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed \"$own\\.part\" | xargs rm -f\n# Never
+              delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { named \"$own\"
+              | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\" | xargs rm
+              -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's ID ends with the cluster's time. The earlier
+              clock counts, so that one wrong clock deletes nothing.\n    now=$({ date +%s; printf '%s\\n' \"$summary\" |
+              sed -nE 's/^ *(ID|\"id\").*-([0-9]{10})[0-9]{3}[\", ]*$/\\2/p'; } | sort -n | head -n 1)\n    limit=/backup/$NAME-$(date
               -u -d \"@$((now - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n    others | while read -r old; do [ \"$(printf '%s\\n'
               \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nnamed \"$own\" | xargs
               ls -l\n"
@@ -408,17 +413,20 @@ spec:
           has snapshots of several clusters:\" $(echo \"$writers\" | sort -u)\"; set restore.source to one, or restore.file
           to a file\" >&2\n        return 1\n    fi\n    echo \"$1/$found\"\n}\ncase $SNAPSHOT in\ns3://*) set -- ${SOURCE:+--source
           \"$SOURCE\"} ;;\nesac\n# Print the number of keys. Nodes that wait for this restore have none, and reject the request.\ncount_keys()
-          {\n    reply=$(kvnode kv list --count 2>&1) && { echo \"$reply\" | tail -n 1; return; }\n    case $reply in\n    *await_restore*)
-          echo 0 ;;\n    *) echo \"$reply\" >&2; return 1 ;;\n    esac\n}\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge
-          5 ]; do\n    if keys=$(count_keys); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list
-          --count kvnode/restored)\" = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run:
-          kvnode snapshot restore\" >&2\n                exit 1\n            fi\n            echo \"already restored from
-          $(kvnode kv get kvnode/restored)\"\n            exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest
-          \"$SNAPSHOT\")\n        fi\n        # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot
-          inspect --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\"
+          {\n    # The command retries that rejection until its timeout, so a short attempt goes first.\n    case $(kvnode
+          kv list --count --timeout 1 2>&1) in\n    *await_restore*) echo 0; return ;;\n    esac\n    reply=$(kvnode kv list
+          --count 2>&1) && { echo \"$reply\" | tail -n 1; return; }\n    case $reply in\n    *await_restore*) echo 0 ;;\n
+          \   *) echo \"$reply\" >&2; return 1 ;;\n    esac\n}\ntries=0\nattempts=0\nuntil [ \"$attempts\" -ge 5 ]; do\n    if
+          keys=$(count_keys); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count kvnode/restored)\"
+          = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run: kvnode snapshot restore\"
+          >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
+          \           exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest \"$SNAPSHOT\")\n
+          \       fi\n        # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot inspect
+          --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\"
           ;;\n        *) kvnode snapshot inspect \"$@\" \"$SNAPSHOT\" ;;\n        esac || {\n            case $SNAPSHOT in\n
           \           s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2 ;;\n
-          \           esac\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
+          \           esac\n            echo \"if the snapshot is encrypted, restore.identity must name the Secret with its
+          private key\" >&2\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
           so the next attempt can detect success if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout
           \"$TIMEOUT\"} \"$@\" --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries
           + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit

@@ -342,25 +342,30 @@ spec:
             - -euc
             - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
               [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
-              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0 have no --source.\n    case
-              $(kvnode snapshot save --help) in\n    *--source*) set -- --source \"$NAME.$NAMESPACE\" ;;\n    *) echo \"this
-              image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec kvnode snapshot save
-              ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\"
-              \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp, so that the restore
-              Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport LC_ALL=C\nfile=/backup/$NAME-$(date
-              -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nkvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify}
-              \"$file.part\"\nsummary=$(kvnode snapshot inspect \"$file.part\")\nprintf '%s\\n' \"$summary\"\nmv \"$file.part\"
-              \"$file\"\n# List the files whose timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-*
-              | grep -E \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\"; }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted
-              the namespace. Its snapshots count as this release's if the claim shows no sign of a second release with this\n#
-              name. That is decided from the second backup on, so that such a release had the time to save one.\nwriters=$(named
-              '.*\\.snap' | sed 's/.*Z//' | uniq | xargs)\nif [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named
-              \"$own\" | wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed \"$own\\.part\" | xargs rm
-              -f\n# Never delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers()
-              { named \"$own\" | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\"
-              | xargs rm -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's ID ends with the cluster's time.
-              The earlier clock counts, so that one wrong clock deletes nothing.\n    now=$({ date +%s; printf '%s\\n' \"$summary\"
-              | sed -nE 's/^ *ID.*-([0-9]{10})[0-9]{3} *$/\\1/p'; } | sort -n | head -n 1)\n    limit=/backup/$NAME-$(date
+              > \"$AWS_CA_BUNDLE\"\nfi\n# An image without encryption rejects this option, so it never saves plaintext instead.\nif
+              [ -n \"${RECIPIENTS:-}\" ]; then\n    recipients=$(mktemp)\n    printf '%s\\n' \"$RECIPIENTS\" > \"$recipients\"\n
+              \   set -- --recipients-file \"$recipients\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0
+              have no --source.\n    case $(kvnode snapshot save --help) in\n    *--source*) set -- \"$@\" --source \"$NAME.$NAMESPACE\"
+              ;;\n    *) echo \"this image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec
+              kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days
+              \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp,
+              so that the restore Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport
+              LC_ALL=C\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nif [ -n \"${RECIPIENTS:-}\" ]; then\n
+              \   # This Job cannot decrypt the file. The save has checked the snapshot before encrypting it.\n    summary=$(kvnode
+              snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --output json \"$file.part\")\nelse\n
+              \   kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\n    summary=$(kvnode
+              snapshot inspect \"$file.part\")\nfi\nprintf '%s\\n' \"$summary\"\nmv \"$file.part\" \"$file\"\n# List the files
+              whose timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E
+              \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\"; }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace.
+              Its snapshots count as this release's if the claim shows no sign of a second release with this\n# name. That
+              is decided from the second backup on, so that such a release had the time to save one.\nwriters=$(named '.*\\.snap'
+              | sed 's/.*Z//' | uniq | xargs)\nif [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" |
+              wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed \"$own\\.part\" | xargs rm -f\n# Never
+              delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { named \"$own\"
+              | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\" | xargs rm
+              -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's ID ends with the cluster's time. The earlier
+              clock counts, so that one wrong clock deletes nothing.\n    now=$({ date +%s; printf '%s\\n' \"$summary\" |
+              sed -nE 's/^ *(ID|\"id\").*-([0-9]{10})[0-9]{3}[\", ]*$/\\2/p'; } | sort -n | head -n 1)\n    limit=/backup/$NAME-$(date
               -u -d \"@$((now - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n    others | while read -r old; do [ \"$(printf '%s\\n'
               \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nnamed \"$own\" | xargs
               ls -l\n"
