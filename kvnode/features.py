@@ -44,7 +44,7 @@ class Feature(Enum):
     """Members prepare large commands and restores ahead, and allow a forwarded large delete extra time."""
     LIMITED_TRIM = 1
 
-    ATOMIC_RESTORE = 2, "[atomic restores](restore.md#during-an-upgrade)"
+    ATOMIC_RESTORE = 2, "[atomic restores](#backups-and-restores-across-versions)"
     """A restore stages every kind of record, and may move its keys in steps."""
     BACKUP_TIME = 2, "the replicated backup time"
     HISTORY_DETAILS = 2, "times, authors and purges in the history"

@@ -60,6 +60,8 @@ FILES: Final = {
     "config/db/host": "x",
     "site.j2": "",
 }
+PREREQUISITES: Final = {"operations/restore.md": "operations/backup.md"}
+"""Pages that use the files that the examples of another page create."""
 KEYS: Final = ("app/a", "app/b", "app/c", "app/env/a", "app/workers", "live/x", "old")
 
 
@@ -166,6 +168,8 @@ PAGES: Final = [
 @pytest.mark.integration
 @pytest.mark.parametrize("page", PAGES)
 def test_page_examples_work(cluster_of_one: str, page: str, tmp_path: Path) -> None:
+    if page in PREREQUISITES:
+        assert run_page(PREREQUISITES[page], cluster_of_one, tmp_path) == []
     assert run_page(page, cluster_of_one, tmp_path) == []
 
 
