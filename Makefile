@@ -93,7 +93,7 @@ integration-tests:
 LOWEST := .cache/venv-lowest
 # Together, these tests exercise every dependency.
 USING := $(addprefix tests/,cli/test_main.py cli/test_streams.py cli/commands/test_tls.py client/test_client.py client/test_keys.py bench/test_load.py \
-	discovery backup/archive/test_container.py backup/test_encryption.py acl/test_login.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py process/test_logs.py)
+	discovery backup/archive/test_container.py backup/test_encryption.py acl/test_login.py auth/test_oidc.py http/server/test_https.py catalog/test_filters.py formats cli/commands/test_render.py transport/test_metrics.py transport/test_uvloop.py process/test_logs.py)
 .PHONY: lowest test-lowest
 lowest: # separate, so that it can be installed together with the system packages
 	@$(INSTALL) --lowest $(LOWEST) test

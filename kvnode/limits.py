@@ -184,6 +184,9 @@ PROVIDER_RESPONSE: Final = Limit("logins", "the response of an identity provider
 LOGIN_BODY: Final = Limit("logins", "the body of a login or bootstrap request", 128 * KIB, "bytes")
 BEARER_TOKEN: Final = Limit("logins", "the bearer token of a login", 64 * KIB, "bytes")
 LOGIN_META: Final = Limit("logins", "the Meta of a login, as JSON", 8 * KIB, "bytes")
+OIDC_META: Final = Limit("logins", "the Meta of an OIDC login, as JSON", 512, "bytes")
+OIDC_PARAMETER: Final = Limit("logins", "a redirect, state, code or client nonce", 8 * KIB, "bytes")
+OIDC_SUBJECT: Final = Limit("logins", "the subject of an ID token", 255, "bytes")
 
 # -- Snapshot archives ----------------------------------------------------------------------------
 

@@ -1,5 +1,5 @@
-"""Download Consul, py-consul's test suite and the npm Consul client into ``.cache`` for compatibility
-tests.
+"""Download Consul, py-consul's test suite, the npm Consul client and an OIDC provider into ``.cache`` for
+compatibility tests.
 
 Usage: python scripts/fetch_clients.py
 
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -28,6 +29,9 @@ PY_CONSUL_TESTS = TOOLS / "py_consul-1.8.0"
 """The unpacked source distribution, because the wheel has no tests."""
 NODE_CONSUL = "consul@2.0.1"
 NODE_CONSUL_MODULES = TOOLS / "node_consul-2.0.1"
+OIDC_PROVIDER = "oidc-provider@9.16.1"
+OIDC_PROVIDER_MODULES = TOOLS / "oidc_provider-9.16.1" / "node_modules"
+"""ES modules find their dependencies only in a folder of this name."""
 
 
 def main() -> None:
@@ -36,7 +40,16 @@ def main() -> None:
     for name, there, fetch in (
         ("consul", CACHE / "consul" / "root", _fetch_consul),
         ("py-consul's tests", PY_CONSUL_TESTS, _fetch_py_consul),
-        ("npm's consul", NODE_CONSUL_MODULES, _fetch_node_consul),
+        (
+            "npm's consul",
+            NODE_CONSUL_MODULES,
+            partial(_fetch_npm, NODE_CONSUL, NODE_CONSUL_MODULES),
+        ),
+        (
+            "oidc-provider",
+            OIDC_PROVIDER_MODULES,
+            partial(_fetch_npm, OIDC_PROVIDER, OIDC_PROVIDER_MODULES),
+        ),
     ):
         if there.exists() or (name == "consul" and shutil.which("consul")):
             continue
@@ -68,17 +81,18 @@ def _fetch_py_consul() -> None:
         (Path(folder) / PY_CONSUL_TESTS.name).rename(PY_CONSUL_TESTS)
 
 
-def _fetch_node_consul() -> None:
+def _fetch_npm(package: str, modules: Path) -> None:
     if shutil.which("npm") is None:
         raise ValueError("npm is not installed")
     with tempfile.TemporaryDirectory(dir=TOOLS) as folder:
         _run(
             ["npm", "install", "--silent", "--ignore-scripts", "--no-audit", "--no-fund", "--prefix", folder,
-             NODE_CONSUL]
+             package]
         )  # fmt: skip
-        if not (Path(folder) / "node_modules" / "consul").is_dir():
+        if not (Path(folder) / "node_modules" / package.partition("@")[0]).is_dir():
             raise ValueError("npm installed nothing")
-        (Path(folder) / "node_modules").rename(NODE_CONSUL_MODULES)
+        modules.parent.mkdir(exist_ok=True)
+        (Path(folder) / "node_modules").rename(modules)
 
 
 def _run(command: list[str]) -> None:

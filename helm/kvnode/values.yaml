@@ -165,6 +165,35 @@ acl:
     # -- Binding rules of the auth method: `[{Selector: 'serviceaccount.namespace=="shop"', BindType: role, BindName:
     # shop}]`.
     bindingRules: []
+  oidc:
+    # -- Let people sign in with their company account, through the auth method `sso` (docs/operations/sign-in.md).
+    enabled: false
+    # -- Name of the provider on the web UI's sign-in button.
+    displayName: your company account
+    # -- Issuer URL of the OpenID Connect provider. The NetworkPolicy lets the nodes reach its port and port 443.
+    discoveryURL: ""
+    # -- PEM certificate of the private CA that signed the provider's certificate. Defaults to the public CAs.
+    caCert: ""
+    # -- Client ID that the provider has issued.
+    clientID: ""
+    # -- Existing Secret with the client secret. Run `helm upgrade` after you change it.
+    existingSecret: ""
+    # -- Key of the client secret in `existingSecret`.
+    existingSecretKey: client-secret
+    # -- Allowed redirects: `https://HOST/ui/oidc/callback` for the web UI, and the default for `kvnode login`.
+    allowedRedirectURIs: ["http://localhost:8550/oidc/callback"]
+    # -- Scopes to request in addition to `openid`.
+    scopes: [profile, email]
+    # -- Claims that binding rules can use as `value.NAME`: `{department: team}`.
+    claimMappings: {}
+    # -- List claims that binding rules can use as `list.NAME`: `{groups: groups}`.
+    listClaimMappings: {}
+    # -- Further fields of the auth method's `Config`, such as `OIDCACRValues`.
+    extraConfig: {}
+    # -- Lifetime of a person's token. Changes at the provider take effect at the next sign-in.
+    maxTokenTTL: 8h
+    # -- Binding rules of the auth method: `[{Selector: '"ops" in list.groups', BindType: role, BindName: ops}]`.
+    bindingRules: []
 
 # ## Backup
 

@@ -18,6 +18,9 @@ login needs no token, so each of its steps has a limit (``kvnode.limits``).
 ``jwts``           verifies a JWT and extracts its claims
 ``key_sets``       fetches and caches the signing keys of an issuer (JWKS)
 ``token_review``   verifies a service account token with a Kubernetes API server
+``oidc_flow``      signs a person in through an OpenID Connect provider
+``oidc``           builds and validates the messages of that flow
+``oidc_state``     encrypts a pending login into the ``state`` parameter, so that no node stores it
 ``fetch``          the HTTP client for identity providers; its errors never contain credentials
 ``identity``       the result of verifying a bearer token
 ``selectors``      decides which binding rules match an identity

@@ -11,8 +11,7 @@ from typing import Final, TypeVar
 from kvnode.acl.models import AuthMethod
 from kvnode.auth import jwts, token_review
 from kvnode.auth.cluster_issuer import fetch_any_keys
-from kvnode.auth.fetch import FetchError
-from kvnode.auth.identity import Identity, LoginError
+from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
 from kvnode.auth.key_sets import KeySet, KeySets
 from kvnode.auth.method_config import JwtConfig, MethodConfig, load_config
 from kvnode.config import Config
@@ -27,7 +26,7 @@ _QUEUE_TIMEOUT_S: Final = 15.0
 
 
 @asynccontextmanager
-async def _slot(slots: asyncio.Semaphore) -> AsyncIterator[None]:
+async def slot(slots: asyncio.Semaphore) -> AsyncIterator[None]:
     """Admit a login to one step for the duration of the block. The HTTP server limits how many can wait.
 
     Raises:
@@ -48,7 +47,7 @@ class Authenticator:
     """The state that the logins of one node share."""
 
     def __init__(self, settings: Config) -> None:
-        self._key_sets = KeySets(partial(fetch_any_keys, settings))
+        self.key_sets = KeySets(partial(fetch_any_keys, settings))
         self._reviews = asyncio.Semaphore(_REVIEWS_MAX)
         self._thread = asyncio.Semaphore(1)
 
@@ -56,27 +55,27 @@ class Authenticator:
         """Verify a bearer token.
 
         Raises:
-            LoginError: The token is not valid, or it could not be verified.
+            LoginError: The token is not valid.
+            FetchError: The provider gave no usable response.
             PermissionDenied: The Kubernetes API server rejected the token.
             Overloaded: Too many logins are waiting.
         """
         config = config_of(method)
-        try:
-            if isinstance(config, JwtConfig):
-                return await self._verify_jwt(config, bearer)
-            if not bearer:
-                raise LoginError("missing service account token")
-            async with _slot(self._reviews):
-                return await token_review.review(config, bearer)
-        except FetchError as error:
-            name = quote(method.row_id)
-            raise LoginError(
-                f"the auth method {name} cannot query its provider: {error}"
-            ) from error
+        if method.type == "oidc":  # an ID token alone proves nothing about who presents it
+            raise InvalidLoginRequest(
+                f"the auth method {quote(method.row_id)} takes no bearer token; sign in with the web UI "
+                "or with kvnode login --type oidc"
+            )
+        if isinstance(config, JwtConfig):
+            return await self._verify_jwt(config, bearer)
+        if not bearer:
+            raise LoginError("missing service account token")
+        async with slot(self._reviews):
+            return await token_review.review(config, bearer)
 
     async def compute(self, job: Callable[[], T]) -> T:
         """Run the CPU-bound part of a login in a thread, one job at a time."""
-        async with _slot(self._thread):
+        async with slot(self._thread):
             running = asyncio.get_running_loop().run_in_executor(None, job)
             try:
                 return await asyncio.shield(running)
@@ -89,10 +88,10 @@ class Authenticator:
         if not bearer:
             raise LoginError("missing jwt")
         source = config.keys
-        keys = source if isinstance(source, KeySet) else await self._key_sets.find(source)
+        keys = source if isinstance(source, KeySet) else await self.key_sets.find(source)
         identity = await self.compute(partial(jwts.verify, config, keys, bearer))
         if identity is None and not isinstance(source, KeySet):
-            newer = await self._key_sets.find(source, refresh=True)
+            newer = await self.key_sets.find(source, refresh=True)
             if newer is not keys:
                 identity = await self.compute(partial(jwts.verify, config, newer, bearer))
         if identity is None:

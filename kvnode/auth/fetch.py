@@ -6,9 +6,10 @@ import asyncio
 import json
 import re
 import ssl
+from collections.abc import Mapping
 from functools import lru_cache
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import aiohttp
@@ -21,10 +22,23 @@ _LOG: Final = structlog.get_logger("kvnode.auth")
 TIMEOUT_S: Final = 5.0
 """The timeout of one request, including the download of the response."""
 _SCHEME: Final = re.compile(r"(\s*\w+://)?")
+_OAUTH_ERROR: Final = re.compile(rb'"error"\s*:\s*"([a-z_]{1,64})"')
 
 
 class FetchError(Exception):
     """A provider gave no usable response. The message contains no part of the URL."""
+
+    def __init__(self, reason: str, code: str = "") -> None:
+        super().__init__(reason)
+        self.code = code
+        """The OAuth error in the response to a ``Form``, such as ``invalid_grant``."""
+
+
+class Form(NamedTuple):
+    """A URL-encoded request body, and the headers that authenticate it."""
+
+    body: str
+    headers: Mapping[str, str]
 
 
 def redacted(url: str) -> str:
@@ -64,7 +78,7 @@ def tls_context(ca_pem: str) -> ssl.SSLContext:
 async def fetch_json(
     url: str, ca_pem: str, document: Any = None, bearer: str = ""
 ) -> dict[str, Any]:
-    """GET a JSON object, or POST ``document`` and return the object in the response.
+    """GET a JSON object, or POST ``document``, a ``Form`` or else JSON, and return the response's object.
 
     Certificates are always verified: against ``ca_pem``, or against the system's CAs if that is empty.
     Redirects are not followed. A failure is logged with the redacted URL.
@@ -75,9 +89,9 @@ async def fetch_json(
     try:
         return _json_object(await _request(url, ca_pem, document, bearer))
     except (FetchError, aiohttp.ClientError, OSError, ValueError) as error:
-        reason = _reason(error)
+        reason, code = _reason(error), error.code if isinstance(error, FetchError) else ""
     _LOG.warning("auth_provider_request_failed", url=redacted(url), reason=reason)
-    raise FetchError(reason)
+    raise FetchError(reason, code)
 
 
 async def _request(url: str, ca_pem: str, document: Any, bearer: str) -> bytes:
@@ -88,13 +102,19 @@ async def _request(url: str, ca_pem: str, document: Any, bearer: str) -> bytes:
         tls = await asyncio.to_thread(trusting_context)  # loading the system's CAs is slow
     headers = {"Authorization": f"Bearer {bearer}"} if bearer else {}
     method = "GET" if document is None else "POST"
+    form = None
+    if isinstance(document, Form):
+        headers |= {**document.headers, "Content-Type": "application/x-www-form-urlencoded"}
+        form, document = document.body, None
     async with (
         asyncio.timeout(TIMEOUT_S),
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=tls), headers=headers) as session,
-        session.request(method, url, json=document, allow_redirects=False) as response,
+        session.request(method, url, data=form, json=document, allow_redirects=False) as response,
     ):
         if response.status not in (HTTPStatus.OK, HTTPStatus.CREATED):
-            raise FetchError(f"the response has status {response.status}")
+            found = _OAUTH_ERROR.search(await response.content.read(4096)) if form else None
+            code = found[1].decode() if found else ""
+            raise FetchError(f"the response has status {response.status} {code}".rstrip(), code)
         body = bytearray()
         async for chunk in response.content.iter_chunked(64 << 10):
             body += chunk

@@ -21,3 +21,7 @@ class Identity(NamedTuple):
 
 class LoginError(Exception):
     """A login failed. The message is sent to a client that has not been authenticated."""
+
+
+class InvalidLoginRequest(LoginError):
+    """An OIDC login failed because of the client's request, not because of the provider or the cluster."""

@@ -31,7 +31,13 @@ class _Signed(NamedTuple):
 
 
 def verify(config: JwtConfig, key_set: KeySet, bearer: str) -> Identity | None:
-    """Return the identity in a token, or None if no key of the set has signed it. Any thread may call this.
+    """Return the identity in a token. The arguments and errors are those of ``verified_claims``."""
+    claims = verified_claims(config, key_set, bearer)
+    return None if claims is None else identity_in(config, claims)
+
+
+def verified_claims(config: JwtConfig, key_set: KeySet, bearer: str) -> dict[str, Any] | None:
+    """Return the claims of a token, or None if no key of the set has signed it. Any thread may call this.
 
     Raises:
         LoginError: The token is malformed, or its claims are not valid.
@@ -51,7 +57,7 @@ def verify(config: JwtConfig, key_set: KeySet, bearer: str) -> Identity | None:
             if key_set.issuer is not None and claims.get("iss") != key_set.issuer:
                 # Some providers sign the tokens of all their customers with the same keys.
                 raise LoginError("error validating claims: Invalid issuer")
-            return _identity(config, claims)
+            return claims
     return None
 
 
@@ -119,7 +125,14 @@ def _check_open_ended_validity(config: JwtConfig, claims: Mapping[str, Any]) -> 
         raise LoginError("error validating claims: The token is not yet valid")
 
 
-def _identity(config: JwtConfig, claims: Mapping[str, Any]) -> Identity:
+def has_mapped_claims(config: JwtConfig, claims: Mapping[str, Any]) -> bool:
+    """Whether every claim that the method maps is present."""
+    mappings = {**config.claim_mappings, **config.list_claim_mappings}
+    return len(list(_present(claims, mappings))) == len(mappings)
+
+
+def identity_in(config: JwtConfig, claims: Mapping[str, Any]) -> Identity:
+    """Map verified claims to an identity. Raises ``LoginError`` if a claim has the wrong type."""
     values = {
         name: _as_string(claim, value)
         for claim, name, value in _present(claims, config.claim_mappings)

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from kvnode import limits
@@ -46,6 +47,8 @@ class KeySet(NamedTuple):
     """Each key with its ``kid``, if it has one."""
     issuer: str | None = None
     """The ``iss`` that tokens must have, according to the discovery document."""
+    discovery: Mapping[str, Any] = MappingProxyType({})
+    """The discovery document, if there is one."""
 
 
 async def fetch_keys(source: KeySource) -> KeySet:
@@ -54,8 +57,13 @@ async def fetch_keys(source: KeySource) -> KeySet:
     Raises:
         FetchError: A request failed, or a response is malformed.
     """
-    url, issuer = await _discover(source) if source.is_issuer else (source.url, None)
-    return await load_keys(await fetch_json(url, source.ca_pem), issuer)
+    if not source.is_issuer:
+        return await load_keys(await fetch_json(source.url, source.ca_pem), None)
+    document = await _discover(source)
+    keys = await load_keys(
+        await fetch_json(document["jwks_uri"], source.ca_pem), document["issuer"]
+    )
+    return keys._replace(discovery=document)
 
 
 async def load_keys(jwks: dict[str, Any], issuer: str | None) -> KeySet:
@@ -74,8 +82,8 @@ async def load_keys(jwks: dict[str, Any], issuer: str | None) -> KeySet:
     return KeySet(await asyncio.to_thread(_signing_keys, entries), issuer)
 
 
-async def _discover(source: KeySource) -> tuple[str, str]:
-    """Return the JWKS URL and the issuer name from the OIDC discovery document."""
+async def _discover(source: KeySource) -> dict[str, Any]:
+    """Return the OIDC discovery document, with a valid ``jwks_uri`` and ``issuer``."""
     location = source.url.rstrip("/") + DISCOVERY_PATH
     document = await fetch_json(location, source.ca_pem)
     url, issuer = document.get("jwks_uri"), document.get("issuer")
@@ -83,7 +91,7 @@ async def _discover(source: KeySource) -> tuple[str, str]:
         raise FetchError("the discovery document lacks jwks_uri or issuer")
     if scheme_of(url) not in ("https", scheme_of(source.url)):
         raise FetchError("jwks_uri in the discovery document is not an https URL")
-    return url, issuer
+    return document
 
 
 def _signing_keys(entries: list[Any]) -> tuple[tuple[str | None, Any], ...]:
@@ -125,15 +133,19 @@ class KeySets:
         self._clock = clock
         self._entries: dict[KeySource, _Entry] = {}
 
-    async def find(self, source: KeySource, *, refresh: bool = False) -> KeySet:
+    async def find(
+        self, source: KeySource, *, refresh: bool = False, pause_s: float | None = None
+    ) -> KeySet:
         """Return an issuer's keys. With ``refresh``, look for newer ones even if they are fresh.
+
+        ``pause_s`` replaces ``PAUSE_S``.
 
         Raises:
             FetchError: The issuer cannot be reached, and ``refresh`` is set or no usable keys are cached.
         """
-        entry = self._entry(source)
+        entry, pause_s = self._entry(source), PAUSE_S if pause_s is None else pause_s
         if refresh or self._clock() - entry.fetched_at >= FRESH_S:
-            if entry.request is None and self._clock() - entry.attempted_at >= PAUSE_S:
+            if entry.request is None and self._clock() - entry.attempted_at >= pause_s:
                 # A task of its own, so that it continues if the client disconnects.
                 entry.request = asyncio.create_task(self._update(source, entry), name="fetch JWKS")
             # During an outage, logins with a cached key do not wait for each retry.

@@ -27,18 +27,43 @@ _LEEWAYS_S: Final = {"ClockSkewLeeway": 60.0, "ExpirationLeeway": 150.0, "NotBef
 _CA_OF_URL: Final = {"JWKSURL": "JWKSCACert", "OIDCDiscoveryURL": "OIDCDiscoveryCACert"}
 _MAPPINGS: Final = ("ClaimMappings", "ListClaimMappings")
 _KUBERNETES_REQUIRED: Final = ("Host", "CACert", "ServiceAccountJWT")
+_OIDC_REQUIRED: Final = (
+    "OIDCDiscoveryURL",
+    "OIDCClientID",
+    "OIDCClientSecret",
+    "AllowedRedirectURIs",
+)
+_ONLY_JWT: Final = ("JWTValidationPubKeys", "JWKSURL", "JWKSCACert", "BoundIssuer", *_LEEWAYS_S)
+_NOT_IN_OIDC: Final = (*_ONLY_JWT, "OIDCClientAssertion")
+"""An ``oidc`` method may have these fields only if they are empty, as Consul's Go client sends them."""
+_JWT_AND_OIDC: Final = (
+    *("JWTSupportedAlgs", "BoundAudiences", "OIDCDiscoveryURL", "OIDCDiscoveryCACert"),
+    *_MAPPINGS,
+)
 _FIELDS: Final = {
-    "jwt": (
-        *("JWTSupportedAlgs", "JWTValidationPubKeys", "BoundAudiences", "BoundIssuer"),
-        *(*_CA_OF_URL, *_CA_OF_URL.values(), *_MAPPINGS, *_LEEWAYS_S),
-    ),
+    "jwt": (*_JWT_AND_OIDC, *_ONLY_JWT),
     "kubernetes": (*_KUBERNETES_REQUIRED, "BoundAudiences"),
+    "oidc": (
+        *(*_JWT_AND_OIDC, *_OIDC_REQUIRED, *_NOT_IN_OIDC),
+        *("OIDCScopes", "OIDCACRValues", "OIDCClientUsePKCE", "VerboseOIDCLogging"),
+    ),
 }
 METHOD_TYPES: Final = tuple(_FIELDS)
 
 
+class OidcClient(NamedTuple):
+    """The registration of the cluster with an OpenID Connect provider."""
+
+    client_id: str
+    secret: str
+    redirect_uris: tuple[str, ...]
+    scopes: tuple[str, ...]
+    acr_values: tuple[str, ...]
+    logs_claims: bool
+
+
 class JwtConfig(NamedTuple):
-    """The configuration of a method of type ``jwt``."""
+    """The configuration of a method of type ``jwt`` or ``oidc``."""
 
     keys: KeySet | KeySource
     """The static keys, or the place to fetch them from."""
@@ -53,6 +78,8 @@ class JwtConfig(NamedTuple):
     """The lifetime of a token that has no ``exp``."""
     not_before_leeway_s: float
     """How long before its ``exp`` a token without ``iat`` and ``nbf`` becomes valid."""
+    client: OidcClient | None = None
+    """Only a method of type ``oidc`` has one."""
 
 
 class KubernetesConfig(NamedTuple):
@@ -76,7 +103,9 @@ def load_config(method_type: str, stored: str) -> MethodConfig:
         ValueError: The configuration cannot work.
     """
     fields = _fields(method_type, json.loads(stored))
-    return _kubernetes_config(fields) if method_type == "kubernetes" else _jwt_config(fields)
+    if method_type == "kubernetes":
+        return _kubernetes_config(fields)
+    return _oidc_config(fields) if method_type == "oidc" else _jwt_config(fields)
 
 
 def validate_config(method_type: str, config: Any) -> None:
@@ -91,7 +120,9 @@ def validate_config(method_type: str, config: Any) -> None:
     if method_type == "kubernetes":
         _check_url("Host", _kubernetes_config(fields).url)
         return
-    _jwt_config(fields)
+    (_oidc_config if method_type == "oidc" else _jwt_config)(fields)
+    for uri in _strings(fields, "AllowedRedirectURIs"):
+        _check_url("each of AllowedRedirectURIs", uri)
     for url_name, ca_name in _CA_OF_URL.items():
         if url_name in fields:
             _check_url(url_name, fields[url_name])
@@ -113,7 +144,7 @@ def without_credentials(config: Mapping[str, Any]) -> dict[str, Any]:
     sanitized = dict(config)
     for name, value in config.items():
         if isinstance(value, str) and value:
-            if name.lower() == "serviceaccountjwt":
+            if name.lower() in ("serviceaccountjwt", "oidcclientsecret"):
                 sanitized[name] = HIDDEN
             elif name.lower() in ("host", "jwksurl", "oidcdiscoveryurl"):
                 sanitized[name] = redacted(value)
@@ -184,6 +215,27 @@ def _jwt_config(fields: Mapping[str, Any]) -> JwtConfig:
         _leeway_s(fields, "ExpirationLeeway"),
         _leeway_s(fields, "NotBeforeLeeway"),
     )
+
+
+def _oidc_config(fields: Mapping[str, Any]) -> JwtConfig:
+    for name in _OIDC_REQUIRED:
+        if name not in fields:
+            raise ValueError(f"'{name}' must be set for type \"oidc\"")
+    for name in _NOT_IN_OIDC:
+        if name in fields:
+            raise ValueError(f"'{name}' must not be set for type \"oidc\"")
+    client = OidcClient(
+        _string(fields, "OIDCClientID"),
+        _string(fields, "OIDCClientSecret"),
+        _strings(fields, "AllowedRedirectURIs"),
+        _strings(fields, "OIDCScopes"),
+        _strings(fields, "OIDCACRValues"),
+        fields.get("VerboseOIDCLogging") in (True, "true"),
+    )
+    if not all(each.isprintable() for each in (*client[:2], *client.scopes, *client.acr_values)):
+        raise ValueError("the client's ID, secret, scopes and ACR values must be printable")
+    config = _jwt_config(fields)
+    return config._replace(audiences=config.audiences or (client.client_id,), client=client)
 
 
 def _keys(fields: Mapping[str, Any]) -> KeySet | KeySource:

@@ -10,8 +10,10 @@ from kvnode.auth.token_review import ACCOUNT_FIELDS
 from kvnode.catalog.filter_fields import TEXT, TEXTS, map_of, object_of
 from kvnode.catalog.filters import Filter, parse_filter
 
+_CLAIMS: Final = object_of(value=map_of(TEXT), list=map_of(TEXTS))
 _FIELDS: Final = {
-    "jwt": object_of(value=map_of(TEXT), list=map_of(TEXTS)),
+    "jwt": _CLAIMS,
+    "oidc": _CLAIMS,
     "kubernetes": object_of(serviceaccount=object_of(" ".join(ACCOUNT_FIELDS))),
 }
 _STRING: Final = r'"(?:[^"\\]|\\.)*"|`[^`]*`'

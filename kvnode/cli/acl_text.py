@@ -17,8 +17,8 @@ _INDEXES: Final = ("Hash", "CreateIndex", "ModifyIndex")
 _FIELDS: Final[dict[AclKind, tuple[str, ...]]] = {
     "policy": ("ID", "Name", "Description", "Datacenters", *_INDEXES),
     "role": ("ID", "Name", "Description", *_INDEXES),
-    "token": ("AccessorID", "SecretID", "Description", "Local", "AuthMethod?", "CreateTime",
-              "ExpirationTime?", *_INDEXES),
+    "token": ("AccessorID", "SecretID", "Description", "Local", "AuthMethod?", "Person?",
+              "CreateTime", "ExpirationTime?", *_INDEXES),
     "auth-method": ("Name", "Type", "DisplayName?", "Description", "MaxTokenTTL?", "TokenLocality?",
                     *_INDEXES),
     "binding-rule": ("ID", "AuthMethod", "Description", "BindType", "BindName", "BindVars?",
@@ -75,6 +75,8 @@ def _fields(
 def _value(name: str, value: Any) -> str:
     if name == "Hash":
         return base64.b64decode(value).hex()
+    if name == "Person":
+        return "{Name} (subject {Subject} at {Issuer})".format_map(value)
     if name.endswith("Time"):
         return str(value).replace("T", " ").replace("Z", " +0000 UTC")
     if isinstance(value, bool):

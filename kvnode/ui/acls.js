@@ -11,7 +11,7 @@ import { dateOf, timeOf } from "./timestamps.js";
 const BUILT_IN = /^00000000-0000-0000-0000-00000000000\d$/; // built-in policies, and the anonymous and initial tokens
 
 const idOf = (item) => item.AccessorID ?? item.ID;
-const nameOf = (item) => item.Name || item.Description || idOf(item);
+const nameOf = (item) => item.Name || item.Person?.Name || item.Description || idOf(item);
 const isOwn = (item) => idOf(item) === ownToken()?.AccessorID;
 
 const grantsOf = (item) => [
@@ -32,7 +32,7 @@ const KINDS = new Map([
     label: "Tokens",
     consequence: "Clients that use it lose access immediately.",
     columns: [
-      ["Token", (token) => [token.Description || "(no description)", " ", isOwn(token) ? badge("accent", "your token") : "", code(token.AccessorID)], "name"],
+      ["Token", (token) => [token.Person?.Name || token.Description || "(no description)", " ", isOwn(token) ? badge("accent", "your token") : "", code(token.AccessorID)], "name"],
       GRANTS,
       ["Created", ({ CreateTime }) => (CreateTime.startsWith("0001") ? "" : dateOf(CreateTime))],
       ["Expires", ({ ExpirationTime }) => (ExpirationTime ? new Date(ExpirationTime).toLocaleString() : quiet("never"))],
@@ -72,7 +72,7 @@ export async function aclsView(name) {
   const current = KINDS.has(name) ? name : "tokens";
   const list = KINDS.get(current);
   const items = (await getJson(`../v1/acl/${current}`)).sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
-  const textOf = (item) => [idOf(item), item.Name, item.Description, ...grantsOf(item)];
+  const textOf = (item) => [idOf(item), item.Name, item.Person?.Name, item.Description, ...grantsOf(item)];
   return {
     title,
     filter: `Filter ${current}`,

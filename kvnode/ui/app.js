@@ -18,7 +18,7 @@ import { may } from "./permissions.js";
 import { startReview } from "./review.js";
 import { startSearch } from "./search.js";
 import { locksView } from "./sessions.js";
-import { isSigningIn, loadAccess, startSignIn } from "./sign-in.js";
+import { isSigningIn, loadAccess, resumeSignIn, startSignIn } from "./sign-in.js";
 import { drawTimes } from "./timestamps.js";
 import { startUndo } from "./undo.js";
 import { usageView } from "./usage.js";
@@ -213,6 +213,7 @@ startReview();
 startFolder(listedPrefix, showFolder);
 startEditor(placed);
 
+await resumeSignIn();
 await loadAccess();
 reloadView();
 poll(loadAccess);

@@ -28,7 +28,7 @@ const descriptions = new Map(); // promises of token descriptions, by accessor I
 // Returns the start of a token's accessor ID, after the name of the person who has it. A token without a person
 // is shown by its description instead, if that can be read.
 export async function describeAuthor(accessor, person) {
-  if (person) return `\u2068${person}\u2069 (token ${accessor.slice(0, 8)})`; // isolates right-to-left names
+  if (person) return `\u2068${person}\u2069 (token\u00a0${accessor.slice(0, 8)})`; // isolates right-to-left names
   if (may.readAcls && !descriptions.has(accessor)) {
     descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}`)
       .then((response) => response.json()).then(({ Description }) => Description).catch(() => ""));

@@ -1,7 +1,8 @@
 // The sign-in screen, and the dialog that describes the current token.
 
 import { getJson, secret, setLocalReads, setSecret } from "./api.js";
-import { $, make } from "./dom.js";
+import { $, button, make } from "./dom.js";
+import { finishLogin, listProviders, revokeLogin, startLogin } from "./oidc.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
 
 let token = null; // the current token, once the node has described it
@@ -16,12 +17,44 @@ const isUnknownToken = (error) => error.status === 403 && error.message.includes
 // still serves its members and metrics to a token, so signing in must remain possible.
 const isUnconfirmed = (error) => error.message.startsWith("No cluster leader");
 
+const showFailure = ({ message }) => { $("provider-problem").textContent = `Signing in failed: ${message}`; };
+
+function providerButton({ Name, DisplayName }) {
+  return button(`Sign in with ${DisplayName || Name}`, () => {
+    $("provider-problem").textContent = "";
+    startLogin(Name).catch(showFailure);
+  }, "primary");
+}
+
+async function showProviders() {
+  const providers = await listProviders().catch(() => []); // a token can still be entered
+  const hasAny = providers.length > 0;
+  $("providers").replaceChildren(...providers.map(providerButton));
+  $("providers").hidden = !hasAny;
+  $("token-lead").textContent = hasAny ? "Or enter" : "Enter";
+  $("use-token").className = hasAny ? "" : "primary";
+  if (!$("token").value) $("providers").firstChild?.focus();
+}
+
 function showScreen(shown, problem = "") {
   $("sign-in").hidden = !shown;
   $("console").hidden = shown;
   $("token").value = "";
   $("token-problem").textContent = problem;
-  if (shown) $("token").focus();
+  $("provider-problem").textContent = "";
+  if (!shown) return;
+  $("token").focus();
+  showProviders();
+}
+
+// Completes a sign-in if a provider has just redirected the browser here.
+export async function resumeSignIn() {
+  try {
+    await finishLogin();
+  } catch (error) {
+    showScreen(true);
+    showFailure(error);
+  }
 }
 
 // Rereads the token's permissions. Opens the sign-in screen if the token is no longer valid, or if there is
@@ -41,7 +74,7 @@ export async function loadAccess() {
   }
   setLocalReads(!isOutage);
   $("access").hidden = !hasAcls() && !isOutage;
-  $("access").textContent = secret() ? token?.Description || "Signed in" : "Sign in";
+  $("access").textContent = secret() ? token?.Person?.Name || token?.Description || "Signed in" : "Sign in";
   if (secret() || isSkipped || isSigningIn()) return;
   if (isOutage && hasAcls() === null) showScreen(true, "The cluster has no leader. Sign in to see its members.");
   else if (!Object.values(may).includes(true)) showScreen(true);
@@ -80,14 +113,18 @@ async function policyRow({ ID, Name }) {
   return make("details", {}, make("summary", {}, Name), make("pre", {}, rules || "(no rules)"));
 }
 
+const templateLabel = ({ TemplateName, TemplateVariables }) => TemplateName + (TemplateVariables ? ` (${TemplateVariables.name})` : "");
+
 async function describe() {
-  const { AccessorID, Description, ExpirationTime, Policies = [], Roles = [] } = token ?? {};
-  $("token-title").textContent = Description || "ACL token";
+  const { AccessorID, Description, ExpirationTime, Person, Policies = [], Roles = [], TemplatedPolicies = [] } = token ?? {};
+  $("token-title").textContent = Person?.Name || Description || "ACL token";
   $("rights").replaceChildren(...!token ? [] : [
     make("p", { className: "quiet" }, "Accessor ID ", make("code", {}, AccessorID)),
+    ...Person ? [make("p", { className: "quiet" }, "Account ", make("code", {}, Person.Subject), ` at ${Person.Issuer}`)] : [],
     make("p", {}, ExpirationTime ? `Expires ${new Date(ExpirationTime).toLocaleString()}` : ""),
-    make("p", {}, Policies.length ? "Policies:" : "No policies are attached directly to this token."),
+    make("p", {}, Policies.length ? "Policies:" : TemplatedPolicies.length ? "" : "No policies are attached directly to this token."),
     ...await Promise.all(Policies.map(policyRow)),
+    make("p", {}, TemplatedPolicies.length ? `Templated policies: ${TemplatedPolicies.map(templateLabel).join(", ")}` : ""),
     make("p", {}, Roles.length ? `Roles: ${Roles.map(({ Name }) => Name).join(", ")}` : ""),
   ]);
   $("token-box").showModal();
@@ -102,8 +139,9 @@ export function startSignIn(changed, mayLeave) {
     isSkipped = true;
     use("");
   });
-  $("sign-out").addEventListener("click", () => {
+  $("sign-out").addEventListener("click", async () => {
     if (!mayLeave()) return;
+    await revokeLogin(token?.AccessorID);
     setSecret("");
     location.reload(); // drops everything that was read with the token
   });

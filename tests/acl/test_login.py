@@ -193,7 +193,7 @@ async def test_deleting_a_method_deletes_its_tokens_and_rules(acl_client):
             {"Name": "x", "Type": "jwt", "Config": {"JWKSURL": "x", "ClockSkewLeeway": "soon"}},
             "invalid duration",
         ),
-        ("auth-method", {"Name": "x", "Type": "oidc"}, "Type should be one of"),
+        ("auth-method", {"Name": "x", "Type": "aws-iam"}, "Type should be one of"),
         ("auth-method", {"Name": "x", "Type": "jwt", "MaxTokenTTL": "-5m"}, "MaxTokenTTL"),
         ("auth-method", {"Name": "x", "Type": "kubernetes"}, "Config.Host is required"),
         ("binding-rule", {"AuthMethod": "no"}, 'cannot find auth method with name "no"'),

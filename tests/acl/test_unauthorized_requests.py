@@ -156,7 +156,7 @@ async def test_only_the_expected_routes_are_public(acl_client):
         "/", "/ui/", "/openapi.json", "/times", "/health", "/health/live", "/health/ready", "/health/leader",
         "/health/startup", "/v1/status/leader", "/v1/status/peers", "/v1/catalog/datacenters",
         "/v1/coordinate/datacenters", "/v1/coordinate/nodes",
-        "/v1/coordinate/node/",
+        "/v1/coordinate/node/", "/v1/internal/ui/oidc-auth-methods",
     }  # fmt: skip
     assert data_permissions_only(None, None) == ()
 

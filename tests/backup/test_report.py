@@ -49,7 +49,7 @@ async def test_every_unsupported_record_is_named(site: Site) -> None:
         (kinds.PREPARED_QUERY, query),
         (kinds.PREPARED_QUERY, {b"ID": ID[:-1] + "0", b"Name": b"no\x1bservice"}),
         (kinds.ACL_TOKEN, {b"SecretID": b"secret", b"Description": b"legacy"}),
-        (kinds.ACL_AUTH_METHOD, {b"Name": b"sso", b"Type": b"oidc"}),
+        (kinds.ACL_AUTH_METHOD, {b"Name": b"sso", b"Type": b"aws-iam"}),
         (kinds.ACL_AUTH_METHOD, {b"Name": b"jwt", b"Type": b"jwt"}),
         (kinds.ACL_BINDING_RULE, rule | {b"ID": b"odd", b"BindType": b"unknown"}),
         (kinds.ACL_BINDING_RULE, rule | {b"ID": b"good", b"BindType": b"role"}),

@@ -34,7 +34,7 @@ NOT_IN_ARCHIVES = (
     *("/history/", "/ui/api/"),
 )
 """Write routes that change the membership, the settings or the history, or that store nothing."""
-TESTED_ELSEWHERE = ("/v1/acl/bootstrap", "/quotas/{prefix}")
+TESTED_ELSEWHERE = ("/v1/acl/bootstrap", "/v1/acl/oidc/", "/quotas/{prefix}")
 
 
 async def empty_node(start: Start) -> AclClient:

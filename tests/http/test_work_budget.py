@@ -72,6 +72,8 @@ EXAMPLES: dict[str, Any] = {
     "/v1/acl/auth-method": _METHOD,
     "/v1/acl/binding-rule": {"AuthMethod": "m", "BindType": "role", "BindName": "r"},
     "/v1/acl/login": {"AuthMethod": "m", "BearerToken": "a.b.c"},
+    "/v1/acl/oidc/auth-url": {"AuthMethod": "m", "RedirectURI": "http://localhost/"},
+    "/v1/acl/oidc/callback": {"AuthMethod": "m", "State": "s", "Code": "c"},
     "/v1/acl/bootstrap": {},
     "/ui/api/previews": ["k"],
     "/ui/api/permissions": ["key:write:all:app/"],
@@ -79,8 +81,13 @@ EXAMPLES: dict[str, Any] = {
     "/v1/acl/templated-policy/preview": {"name": "s"},
 }
 """A valid body for each path, without the path's parameter."""
-_NEVER_SUCCEED = ("/v1/acl/login", "/v1/acl/bootstrap")
-"""These examples always fail: the login has no signed JWT, and the node is already bootstrapped."""
+_NEVER_SUCCEED = (
+    "/v1/acl/login",
+    "/v1/acl/oidc/auth-url",
+    "/v1/acl/oidc/callback",
+    "/v1/acl/bootstrap",
+)
+"""These examples always fail: the logins have no provider, and the node is already bootstrapped."""
 
 EXTREME_VALUES = (
     r'"\ud800"', r'{"\udc00":"v"}', str(10**400), "1e400", str(10**20), "[" * 900 + "]" * 900,
@@ -115,7 +122,7 @@ class Target:
         self.node = await start(
             acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
         )
-        if self.path in ("/v1/acl/binding-rule", "/v1/acl/login"):
+        if self.path in ("/v1/acl/binding-rule", "/v1/acl/login") or "/oidc/" in self.path:
             await self._create("PUT", "/v1/acl/auth-method", _METHOD)
         if self.path == "/v1/agent/check/update":
             await self._create("PUT", "/v1/agent/check/register", _CHECK)

@@ -79,5 +79,21 @@ key: {{ .key }}
 {{- range $acl.kubernetes.bindingRules }}{{ $rules = append $rules (merge (dict "AuthMethod" "kubernetes") .) }}{{ end -}}
 {{- $_ := set $document "BindingRules" $rules -}}
 {{- end -}}
+{{- if $acl.oidc.enabled -}}
+{{- $_ := set $document "AuthMethods" (append ($document.AuthMethods | default list) (include "kvnode.oidcMethod" $acl.oidc | fromYaml)) -}}
+{{- $rules := $document.BindingRules | default list -}}
+{{- range $acl.oidc.bindingRules }}{{ $rules = append $rules (merge (dict "AuthMethod" "sso") .) }}{{ end -}}
+{{- $_ := set $document "BindingRules" $rules -}}
+{{- end -}}
 {{- toPrettyJson $document -}}
+{{- end -}}
+
+{{/* The auth method for people. Argument: the `acl.oidc` values. The ACL Job reads the client secret from its mount. */}}
+{{- define "kvnode.oidcMethod" -}}
+{{- range list "discoveryURL" "clientID" "existingSecret" -}}
+{{- if not (get $ .) }}{{ fail (printf "acl.oidc.enabled requires acl.oidc.%s; see docs/operations/sign-in.md" .) }}{{ end -}}
+{{- end -}}
+{{- $config := dict "OIDCDiscoveryURL" .discoveryURL "OIDCClientID" .clientID "OIDCClientSecret" "@/etc/kvnode/oidc/client-secret" "AllowedRedirectURIs" .allowedRedirectURIs "OIDCScopes" .scopes "ClaimMappings" .claimMappings "ListClaimMappings" .listClaimMappings -}}
+{{- with .caCert }}{{ $_ := set $config "OIDCDiscoveryCACert" . }}{{ end -}}
+{{- toYaml (dict "Name" "sso" "Type" "oidc" "DisplayName" .displayName "MaxTokenTTL" .maxTokenTTL "Config" (merge $config .extraConfig)) -}}
 {{- end -}}

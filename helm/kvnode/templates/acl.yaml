@@ -92,6 +92,11 @@ containers:
         mountPath: /etc/kvnode/reviewer
         readOnly: true
       {{- end }}
+      {{- if .Values.acl.oidc.enabled }}
+      - name: oidc
+        mountPath: /etc/kvnode/oidc
+        readOnly: true
+      {{- end }}
       {{- with include "kvnode.clientMounts" . }}
       {{- . | nindent 6 }}
       {{- end }}
@@ -111,6 +116,14 @@ volumes:
   - name: reviewer
     secret:
       secretName: {{ $reviewer }}
+  {{- end }}
+  {{- if .Values.acl.oidc.enabled }}
+  - name: oidc
+    secret:
+      secretName: {{ .Values.acl.oidc.existingSecret | quote }}
+      items:
+        - key: {{ .Values.acl.oidc.existingSecretKey | quote }}
+          path: client-secret
   {{- end }}
   {{- with include "kvnode.clientVolumes" . }}
   {{- . | nindent 2 }}

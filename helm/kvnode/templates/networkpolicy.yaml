@@ -62,6 +62,16 @@ spec:
           protocol: TCP
         {{- end }}
     {{- end }}
+    {{- if and .Values.acl.enabled .Values.acl.oidc.enabled }}
+    {{- $url := urlParse .Values.acl.oidc.discoveryURL }}
+    {{- $port := regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (eq $url.scheme "http" | ternary "80" "443") }}
+    # No selector can match the host name of the OIDC provider, whose keys and tokens may also be on other hosts.
+    - ports:
+        {{- range list "443" $port | uniq }}
+        - port: {{ . }}
+          protocol: TCP
+        {{- end }}
+    {{- end }}
     {{- with .Values.networkPolicy.extraEgress }}
     {{- include "kvnode.evaluated" (dict "value" . "root" $) | nindent 4 }}
     {{- end }}

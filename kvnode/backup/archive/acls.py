@@ -30,6 +30,7 @@ from kvnode.acl.models import (
     AuthMethod,
     BindingRule,
     Grants,
+    Person,
     Policy,
     Role,
     Template,
@@ -132,7 +133,8 @@ def acl_records(view: View) -> Iterator[bytes]:
                 b"MaxTokenTTL": method.token_ttl_ns,
                 b"TokenLocality": method.locality,
                 b"Config": _consul_config(method.config),
-                records.EXTRA: {b"JSON": method.config},
+                records.EXTRA: {b"JSON": method.config}
+                | ({b"Salt": method.salt} if method.salt else {}),
                 **indexes(method),
             },
         )
@@ -174,6 +176,7 @@ def _token_fields(view: View, token: Token) -> Fields:
     roles = [find(view, Role, role_id) for role_id in token.roles]
     seed = sha256(b"Consul" + token.secret.encode()).digest()[:16]
     is_anonymous = token.row_id == ANONYMOUS_ID
+    person = {b"Person": list(token.person)} if token.person else {}
     return {
         b"AccessorID": token.row_id,
         b"SecretID": ANONYMOUS if is_anonymous else str(UUID(bytes=seed, version=4)),
@@ -183,7 +186,7 @@ def _token_fields(view: View, token: Token) -> Fields:
         b"AuthMethod": token.auth_method,
         b"CreateTime": _go_time(token.created),
         b"ExpirationTime": _go_time(token.expires) if token.expires else None,
-        records.EXTRA: {b"Secret": token.secret},
+        records.EXTRA: {b"Secret": token.secret, **person},
         **_grants(view, token.grants),
         **indexes(token),
     }
@@ -335,6 +338,7 @@ class AclReader:
             _read_time(fields, b"CreateTime"),
             _read_time(fields, b"ExpirationTime"),
             text(fields, b"AuthMethod"),
+            person=_person(fields),
         )
         return token_rows(token)
 
@@ -372,8 +376,10 @@ class AclReader:
 
     def _auth_method(self, fields: Fields) -> list[AclPut]:
         name, kind = text(fields, b"Name"), text(fields, b"Type")
-        if kind not in ("jwt", "kubernetes"):
-            self._omissions.add("auth method", "kvnode supports only jwt and kubernetes", name)
+        if kind not in ("jwt", "kubernetes", "oidc"):
+            self._omissions.add(
+                "auth method", "kvnode supports only jwt, kubernetes and oidc", name
+            )
             return []
         config = fields.get(b"Config") or {}
         if not isinstance(config, dict):
@@ -386,6 +392,7 @@ class AclReader:
             text(fields, b"TokenLocality"),
             exact_json(fields, config),
             display_name=exact_text(fields, b"DisplayName"),
+            salt=text(records.extra(fields), b"Salt"),
         )
         return [put(method)]
 
@@ -393,6 +400,13 @@ class AclReader:
 def _is_unsupported(template: str) -> bool:
     """Whether a template is one of Consul's that kvnode lacks."""
     return is_built_in(template) and template not in TEMPLATES
+
+
+def _person(fields: Fields) -> Person | None:
+    parts = text_list(records.extra(fields), b"Person")
+    if len(parts) not in (0, len(Person._fields)):
+        raise BadArchive("the person of a token is not readable")
+    return Person(*parts) if parts else None
 
 
 def _binding_rule(fields: Fields) -> BindingRule:

@@ -95,7 +95,7 @@ class _Options:
 def create(
     cluster: Cluster,
     name: Name,
-    kind: Annotated[str, typer.Option("--type", help="jwt or kubernetes.")],
+    kind: Annotated[str, typer.Option("--type", help="jwt, kubernetes or oidc.")],
     options: _Options,
     display: Display,
 ) -> None:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+import shlex
 import tempfile
+from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import typer
 
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import file_bytes, key_values, path
-from kvnode.cli.output import Output, OutputOption, emit_json, fail
+from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import decode_text, trim
 
@@ -32,20 +35,46 @@ def login(
         list[str] | None,
         typer.Option(metavar="KEY=VALUE", help="Metadata for the token's description; repeatable."),
     ] = None,
-    kind: Annotated[str, typer.Option("--type", hidden=True)] = "",
+    kind: Annotated[
+        str, typer.Option("--type", metavar="TYPE", help="oidc signs a person in with a browser.")
+    ] = "",
+    no_browser: Annotated[
+        bool,
+        typer.Option("--no-browser", help="With oidc: use a browser on another machine."),
+    ] = False,
+    oidc_callback_listen_addr: Annotated[
+        str,
+        typer.Option(metavar="HOST:PORT", help="With oidc: where the browser is redirected to."),
+    ] = "localhost:8550",
     output: OutputOption = Output.text,
 ) -> None:
-    """Exchange a JWT for an ACL token, and write its secret to a file that only you can read.
+    """Get an ACL token for a JWT or a person, and write its secret to a file that only you can read.
 
-    Examples: kvnode login --method pods --bearer-token-file jwt --token-sink-file token
+    With --type oidc, the command opens the provider's sign-in page in a browser. On a machine without a
+    display, it prints the page's URL, and reads the address to which your browser was redirected.
+
+    Examples: kvnode login --method pods --bearer-token-file jwt --token-sink-file token ·
+    kvnode login --type oidc --method sso --token-sink-file token
     """
-    if kind not in ("", "jwt", "kubernetes"):
-        fail("--type must be jwt or kubernetes", code=2)
-    metadata, source = key_values("--meta", meta), bearer_token_file or _POD_TOKEN
-    try:
-        bearer = trim(decode_text(file_bytes(source)))
-    except (OSError, ValueError) as error:
-        fail(f"--bearer-token-file {source}: {getattr(error, 'strerror', None) or error}", code=2)
+    if kind not in ("", "jwt", "kubernetes", "oidc"):
+        fail("--type must be jwt, kubernetes or oidc", code=2)
+    if kind == "oidc" and bearer_token_file:
+        fail("--bearer-token-file cannot be used with --type oidc", code=2)
+    if kind != "oidc" and no_browser:
+        fail("--no-browser requires --type oidc", code=2)
+    metadata = key_values("--meta", meta)
+    anonymous = replace(cluster, token="", auth_method="")  # an old token may have expired
+    get_token: Callable[[], dict[str, Any]]
+    if kind == "oidc":
+        from kvnode.cli import browser_login  # slow to import
+
+        address = oidc_callback_listen_addr
+        get_token = partial(
+            browser_login.sign_in, anonymous, method, metadata, address, no_browser=no_browser
+        )
+    else:
+        bearer = _read_bearer(bearer_token_file)
+        get_token = partial(anonymous.call, lambda kv: kv.login(method, bearer, meta=metadata))
     # The file is created first, so that an unwritable directory does not leave a token behind.
     try:
         descriptor, temporary = tempfile.mkstemp(dir=token_sink_file.parent, prefix=".token-")
@@ -53,14 +82,28 @@ def login(
         fail(f"--token-sink-file {token_sink_file}: {error.strerror}")
     try:
         with os.fdopen(descriptor, "w") as file:
-            anonymous = replace(cluster, token="", auth_method="")  # an old token may have expired
-            token = anonymous.call(lambda kv: kv.login(method, bearer, meta=metadata))
+            token = get_token()
             file.write(token["SecretID"])
         Path(temporary).replace(token_sink_file)
     finally:
         Path(temporary).unlink(missing_ok=True)
     if output is Output.json:
         emit_json({name: value for name, value in token.items() if name != "SecretID"})
+    elif "Person" in token:
+        print_message(f"signed in as {token['Person']['Name']}; to use the token, run")
+        print_message(
+            f"  export KVNODE_HTTP_TOKEN_FILE={shlex.quote(str(token_sink_file.absolute()))}"
+        )
+
+
+def _read_bearer(file: str) -> str:
+    source = file or _POD_TOKEN
+    try:
+        return trim(decode_text(file_bytes(source)))
+    except (OSError, ValueError) as error:
+        reason = getattr(error, "strerror", None) or error
+        advice = "" if file else "; to sign in as a person, pass --type oidc"
+        fail(f"--bearer-token-file {source}: {reason}{advice}", code=2)
 
 
 def logout(cluster: Cluster, output: OutputOption = Output.text) -> None:

@@ -60,10 +60,12 @@ _FIELDS: Final = {
         "TemplatedPolicy": "TemplateName TemplateID TemplateVariables Datacenters",
         "TemplatedPolicyVariables": "Name",
         "Login": "AuthMethod BearerToken Meta Namespace Partition",
+        "OIDCAuthURLParams": "AuthMethod RedirectURI ClientNonce Meta Namespace Partition",
+        "OIDCCallbackParams": "AuthMethod State Code ClientNonce Namespace Partition",
         "Bootstrap": "BootstrapSecret",
     }.items()
 }
-_ANONYMOUS_BODIES: Final = ("Login", "Bootstrap")
+_ANONYMOUS_BODIES: Final = ("Login", "OIDCAuthURLParams", "OIDCCallbackParams", "Bootstrap")
 """The kinds of body that a client can send without a token."""
 
 

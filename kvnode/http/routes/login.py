@@ -1,34 +1,28 @@
 """``/v1/acl/login``, and the auth methods and binding rules that it uses.
 
-An auth method verifies a bearer token (``kvnode.auth``). Each binding rule whose selector matches the
-resulting identity, such as ``serviceaccount.namespace==shop``, adds rights to the new token.
+An auth method verifies a bearer token (``kvnode.auth``), and ``token_issuer`` applies its binding rules.
 """
 
 from __future__ import annotations
 
 import json
-import uuid
+import secrets
 from collections.abc import Coroutine
-from datetime import timedelta
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from kvnode import limits
-from kvnode.acl import sizes
 from kvnode.acl.lookup import binding_rule_rows, find, find_all
 from kvnode.acl.models import (
     BIND_TYPES,
     TEMPLATED,
     AuthMethod,
     BindingRule,
-    Grants,
-    Token,
-    from_row,
 )
 from kvnode.auth import bindings
-from kvnode.auth.authenticator import Authenticator, config_of
+from kvnode.auth.authenticator import config_of
 from kvnode.auth.enforcer import AccessControl
-from kvnode.auth.identity import Identity, LoginError
+from kvnode.auth.identity import LoginError
 from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_credentials
 from kvnode.auth.selectors import parse_selector
 from kvnode.auth.users import login_accessor
@@ -37,7 +31,7 @@ from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import Response, json_response
+from kvnode.http.messages import Response
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, WRITING, Parameter
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
@@ -46,31 +40,20 @@ from kvnode.http.routes import acl_requests
 from kvnode.http.routes.acl_crud import (
     AclChange,
     AclRows,
-    new_token,
     plan_method_removal,
     plan_put,
     rows_of,
 )
-from kvnode.http.routes.acl_serializers import binding_rule_json, method_json, token_json
-from kvnode.http.routes.token_writer import TokenWriter
+from kvnode.http.routes.acl_serializers import binding_rule_json, method_json
+from kvnode.http.routes.oidc import OidcRoutes
+from kvnode.http.routes.token_issuer import TokenIssuer, VerifiedClient, login_description
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import catch_up
-from kvnode.store.commands.acl import AclRow
 from kvnode.store.engine import Engine
 
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
 """The minimum ``MaxTokenTTL``. It catches a number of seconds where nanoseconds are expected."""
-
-
-class _VerifiedLogin(NamedTuple):
-    """The bindings of a login, and the method and rules that they were computed from."""
-
-    method: AuthMethod
-    rules: list[AclRow]
-    identity: Identity
-    bindings: list[bindings.Binding]
 
 
 class LoginRoutes:
@@ -82,9 +65,7 @@ class LoginRoutes:
         self._replica = replica
         self._rows = AclRows(replica, access)
         self._access = access
-        self._authenticator = Authenticator(settings)
-        self._tokens = TokenWriter(replica)
-        self._datacenter = settings.datacenter
+        self._issuer = TokenIssuer(replica, access.audit, settings)
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes that this class handles."""
@@ -92,6 +73,7 @@ class LoginRoutes:
         return (
             Route("POST", "/v1/acl/login", self.login, WRITING, needs=no_permission),
             Route("POST", "/v1/acl/logout", self.logout, WRITING, needs=no_permission),
+            *OidcRoutes(self._replica, self._rows, self._issuer).routes(),
             Route("GET", method + "s", self.methods, BLOCKING, needs=ACL_READ),
             Route("PUT", method, self.write_method, WRITING, needs=ACL_WRITE),
             Route("GET", method + "/", self.method, BLOCKING, needs=ACL_READ),
@@ -112,59 +94,13 @@ class LoginRoutes:
         with acl_requests.decoding("Login"):
             name = acl_requests.limited_text(fields, "AuthMethod", limits.ACL_NAME)
             bearer = acl_requests.limited_text(fields, "BearerToken", limits.BEARER_TOKEN)
-            description = _login_description(fields)
-        secret = str(uuid.uuid4())
-        blank = new_token(secret, self._replica.wall_clock.now())._replace(
-            row_id=login_accessor(bearer, description), description=description
-        )
-        try:
-            while True:
-                login = await self._verify(name, bearer)
-                token = await self._tokens.write(partial(self._grant, blank, login))
-                if token is not None:
-                    self._access.audit.logged_in(request.caller, token.row_id, name, login.identity)
-                    return json_response(token_json(self._replica.store.engine, token, secret))
-        except PermissionDenied as denied:
-            self._access.audit.login_failed(request.caller, name, denied)
-            raise
-        except (LoginError, limits.LimitError) as error:
-            self._access.audit.login_failed(request.caller, name, error)
-            raise ApiError(500, str(error)) from error
+            description = login_description(fields, "token created via login", limits.LOGIN_META)
 
-    async def _verify(self, name: str, bearer: str) -> _VerifiedLogin:
-        """Verify a bearer token and evaluate the method's binding rules."""
-        await catch_up(self._replica)
-        method = find(self._replica.store.engine, AuthMethod, name)
-        if method is None:
-            raise PermissionDenied("ACL not found", lacks="an auth method of this name")
-        identity = await self._authenticator.identify(method, bearer)
-        rules = binding_rule_rows(self._replica.store.engine, name)
-        found = await self._authenticator.compute(partial(_evaluate, method, rules, identity))
-        return _VerifiedLogin(method, rules, identity, found)
+        async def verify(method: AuthMethod) -> VerifiedClient:
+            identity = await self._issuer.authenticator.identify(method, bearer)
+            return VerifiedClient(identity, login_accessor(bearer, description), description)
 
-    def _grant(self, token: Token, login: _VerifiedLogin, engine: Engine) -> Token | None:
-        """Give a token the permissions and lifetime of a login. Return None if the method or its rules
-        changed.
-
-        Raises:
-            PermissionDenied: The binding rules grant nothing.
-            LimitError: The granted permissions exceed a size limit.
-        """
-        method, name = login.method, login.method.row_id
-        rules = binding_rule_rows(engine, name)
-        if find(engine, AuthMethod, name) != method or rules != login.rules:
-            return None
-        grants, roles = bindings.resolve(engine, login.bindings, self._datacenter)
-        if grants == Grants() and not roles:
-            raise PermissionDenied(lacks="a binding rule")
-        if method.token_ttl_ns:
-            lifetime = timedelta(microseconds=method.token_ttl_ns // 1000)
-            expires = acl_requests.stamp(self._replica.wall_clock.now() + lifetime)
-            token = token._replace(expires=expires)
-        local = method.locality != "global"
-        token = token._replace(grants=grants, roles=roles, local=local, auth_method=name)
-        sizes.check_token(engine, token)
-        return token
+        return await self._issuer.issue(request, name, verify)
 
     def logout(self, request: Request) -> Read:
         """Delete the request's token, which must have been created by a login."""
@@ -213,7 +149,8 @@ class LoginRoutes:
             existing = find(engine, AuthMethod, given.row_id)
             kind = given.type or (existing.type if existing else "")
             if kind not in METHOD_TYPES:
-                raise ApiError(500, "Invalid Auth Method: Type should be one of: [jwt kubernetes]")
+                types = " ".join(METHOD_TYPES)
+                raise ApiError(500, f"Invalid Auth Method: Type should be one of: [{types}]")
             if existing is not None and existing.type != kind:
                 raise ApiError(500, "the Type field of an Auth Method is immutable")
             try:
@@ -229,6 +166,11 @@ class LoginRoutes:
                     self._replica.store.level(),
                 )
             method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
+            if kind == "oidc":
+                subject, level = "an auth method of type oidc", self._replica.store.level()
+                acl_requests.require_feature(Feature.OIDC, subject, level)
+                # An update keeps the salt, so that pending logins survive it.
+                method = method._replace(salt=(existing and existing.salt) or secrets.token_hex(32))
             return plan_put(existing, method, method_json)
 
         return self._rows.change(plan)
@@ -294,31 +236,6 @@ class LoginRoutes:
         """Delete a binding rule. Existing tokens keep their permissions."""
         row_id = acl_requests.require_id(request, "binding rule")
         return self._rows.remove(BindingRule, row_id)
-
-
-def _login_description(members: JsonFields) -> str:
-    """Return the description of a login's token, which includes the ``Meta`` of the request."""
-    meta = members.typed("Meta", dict, "map[string]string")
-    if not meta:
-        return "token created via login"
-    if not all(value is None or isinstance(value, str) for value in meta.values()):
-        raise ValueError("the values of Meta must be strings")
-    encoded = json.dumps(meta, separators=(",", ":"), sort_keys=True)
-    limits.LOGIN_META.check(len(encoded))
-    return f"token created via login: {encoded}"
-
-
-def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> list[bindings.Binding]:
-    """Return the bindings of the rules that select an identity. Any thread may call this."""
-    selected = []
-    for row in rows:
-        rule = from_row(BindingRule, row)
-        try:
-            if parse_selector(rule.selector, method.type, is_stored=True)(identity.fields):
-                selected.append(rule)
-        except BadRequest as error:
-            raise LoginError(f"error in the binding rule {rule.row_id}: {error}") from error
-    return bindings.bind(selected, identity)
 
 
 def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:

@@ -38,6 +38,7 @@ def ui_files() -> dict[bytes, tuple[bytes, bytes]]:
             # The file names are not versioned, so browsers must revalidate; an unchanged file gets 304.
             head = kind + _UI_HEAD + b'ETag: "%b"\r\nCache-Control: no-cache\r\n' % tag
             files[item.name.encode()] = (head, content)
+    files[b"oidc/callback"] = files.pop(b"oidc-callback.html")  # the path of Consul's UI
     return files
 
 

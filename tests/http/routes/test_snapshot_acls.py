@@ -142,7 +142,7 @@ async def test_unusable_acl_records_are_skipped_or_rejected(acl_client: AclClien
     records = [
         (ACL_TOKEN, {b"SecretID": b"old", b"Rules": b"{}"}),
         (ACL_POLICY, {b"ID": b"p", b"Name": b"p", b"Rules": b"what {}"}),
-        (ACL_AUTH_METHOD, {b"Name": b"m", b"Type": b"oidc"}),
+        (ACL_AUTH_METHOD, {b"Name": b"m", b"Type": b"aws-iam"}),
         (ACL_TOKEN, token),
     ]
     assert (await acl_client.request("PUT", PATH, archive(state(records)))).status == 200

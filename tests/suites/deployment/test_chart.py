@@ -882,3 +882,8 @@ def notes(values: str) -> str:
     done = helm("helm-4", ("install", "kvnode", "--dry-run=client"), values, crds=())
     assert done.returncode == 0, done.stderr
     return done.stdout.partition("\nNOTES:\n")[2]
+
+
+def test_oidc_without_a_client_secret_is_rejected() -> None:
+    values = "acl: {enabled: true, oidc: {enabled: true, discoveryURL: 'https://a', clientID: b}}"
+    assert "requires acl.oidc.existingSecret" in helm(HELMS[-1], ("template",), values).stderr

@@ -22,19 +22,26 @@ apiVersion: v1
 data:
   access.json: "{\n  \"AuthMethods\": [\n    {\n      \"Config\": {\n        \"CACert\": \"@/etc/kvnode/reviewer/ca.crt\",\n
     \       \"Host\": \"https://kubernetes.default.svc\",\n        \"ServiceAccountJWT\": \"@/etc/kvnode/reviewer/token\"\n
-    \     },\n      \"MaxTokenTTL\": \"1h\",\n      \"Name\": \"kubernetes\",\n      \"Type\": \"kubernetes\"\n    }\n  ],\n
-    \ \"BindingRules\": [\n    {\n      \"AuthMethod\": \"kubernetes\",\n      \"BindName\": \"shop\",\n      \"BindType\":
-    \"role\",\n      \"Selector\": \"serviceaccount.namespace==\\\"shop\\\"\"\n    }\n  ],\n  \"Policies\": [\n    {\n      \"Description\":
-    \"For helm test, the load test and scaling down\",\n      \"Name\": \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\"
-    { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\" { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy
-    = \\\"read\\\" }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\":
-    \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    },\n    {\n      \"Name\":
-    \"shop\",\n      \"Rules\": \"key_prefix \\\"shop/\\\" { policy = \\\"write\\\" }\"\n    }\n  ],\n  \"Roles\": [\n    {\n
-    \     \"Name\": \"shop\",\n      \"Policies\": [\n        {\n          \"Name\": \"shop\"\n        }\n      ]\n    }\n
-    \ ],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
-    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
-    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
-    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+    \     },\n      \"MaxTokenTTL\": \"1h\",\n      \"Name\": \"kubernetes\",\n      \"Type\": \"kubernetes\"\n    },\n    {\n
+    \     \"Config\": {\n        \"AllowedRedirectURIs\": [\n          \"http://localhost:8550/oidc/callback\"\n        ],\n
+    \       \"ClaimMappings\": {},\n        \"ListClaimMappings\": {\n          \"groups\": \"groups\"\n        },\n        \"OIDCACRValues\":
+    [\n          \"mfa\"\n        ],\n        \"OIDCClientID\": \"kvnode\",\n        \"OIDCClientSecret\": \"@/etc/kvnode/oidc/client-secret\",\n
+    \       \"OIDCDiscoveryURL\": \"https://login.example:8443/realms/staff\",\n        \"OIDCScopes\": [\n          \"profile\",\n
+    \         \"email\"\n        ]\n      },\n      \"DisplayName\": \"your company account\",\n      \"MaxTokenTTL\": \"8h\",\n
+    \     \"Name\": \"sso\",\n      \"Type\": \"oidc\"\n    }\n  ],\n  \"BindingRules\": [\n    {\n      \"AuthMethod\": \"kubernetes\",\n
+    \     \"BindName\": \"shop\",\n      \"BindType\": \"role\",\n      \"Selector\": \"serviceaccount.namespace==\\\"shop\\\"\"\n
+    \   },\n    {\n      \"AuthMethod\": \"sso\",\n      \"BindName\": \"shop\",\n      \"BindType\": \"role\",\n      \"Selector\":
+    \"\\\"shop\\\" in list.groups\"\n    }\n  ],\n  \"Policies\": [\n    {\n      \"Description\": \"For helm test, the load
+    test and scaling down\",\n      \"Name\": \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy
+    = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\" { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\"
+    }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n
+    \     \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    },\n    {\n      \"Name\": \"shop\",\n      \"Rules\":
+    \"key_prefix \\\"shop/\\\" { policy = \\\"write\\\" }\"\n    }\n  ],\n  \"Roles\": [\n    {\n      \"Name\": \"shop\",\n
+    \     \"Policies\": [\n        {\n          \"Name\": \"shop\"\n        }\n      ]\n    }\n  ],\n  \"Tokens\": [\n    {\n
+    \     \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n
+    \     ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\":
+    [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n
+    \   }\n  ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -273,6 +280,9 @@ spec:
         - mountPath: /etc/kvnode/reviewer
           name: reviewer
           readOnly: true
+        - mountPath: /etc/kvnode/oidc
+          name: oidc
+          readOnly: true
       enableServiceLinks: false
       restartPolicy: Never
       securityContext:
@@ -296,6 +306,12 @@ spec:
       - name: reviewer
         secret:
           secretName: kvnode-reviewer
+      - name: oidc
+        secret:
+          items:
+          - key: client-secret
+            path: client-secret
+          secretName: provider
 ---
 apiVersion: batch/v1
 kind: Job
@@ -692,6 +708,11 @@ spec:
     - port: 443
       protocol: TCP
     - port: 6443
+      protocol: TCP
+  - ports:
+    - port: 443
+      protocol: TCP
+    - port: 8443
       protocol: TCP
   ingress:
   - from:

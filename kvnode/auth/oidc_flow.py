@@ -1,0 +1,159 @@
+"""The two steps of an OIDC login, with their requests to the provider."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+import structlog
+
+from kvnode import limits
+from kvnode.acl.models import AuthMethod
+from kvnode.auth import jwts, oidc, oidc_state
+from kvnode.auth.authenticator import Authenticator, config_of, slot
+from kvnode.auth.fetch import FetchError, fetch_json
+from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
+from kvnode.auth.key_sets import KeySet, KeySource
+from kvnode.auth.method_config import JwtConfig, OidcClient
+from kvnode.auth.oidc_state import PendingLogin
+from kvnode.gocompat.go_text import quote
+
+_LOG: Final = structlog.get_logger("kvnode.auth")
+_EXCHANGES_MAX: Final = 16
+"""The maximum number of concurrent requests to token and userinfo endpoints."""
+_ADVICE: Final = {
+    "invalid_client": "check OIDCClientID and OIDCClientSecret",
+    "unauthorized_client": "check OIDCClientID and OIDCClientSecret",
+    "invalid_grant": "the code has expired or was already used, so sign in again",
+}
+"""What to do about the OAuth errors of a token endpoint (RFC 6749 §5.2)."""
+
+
+class OidcFlow:
+    """Signs people in through the auth methods of type ``oidc``.
+
+    The methods raise ``LoginError`` if the login fails, ``FetchError`` if the provider gives no usable
+    response, and ``Overloaded`` if too many logins are waiting.
+    """
+
+    def __init__(self, authenticator: Authenticator, clock: Callable[[], float]) -> None:
+        """``clock`` returns the cluster's Unix time."""
+        self._key_sets = authenticator.key_sets
+        self._compute = authenticator.compute
+        self._clock = clock
+        self._exchanges = asyncio.Semaphore(_EXCHANGES_MAX)
+
+    async def start(
+        self, method: AuthMethod, redirect_uri: str, client_nonce: str, description: str
+    ) -> str:
+        """Return the URL at which a person signs in."""
+        _, client, source = _parts(method)
+        login = oidc.new_login(client, redirect_uri, description)
+        # The refresh finds an outage before the person is sent to a page that does not load.
+        provider = oidc.provider_of(source.url, await self._key_sets.find(source, refresh=True))
+        seal = partial(oidc_state.seal, method, client, login, client_nonce, self._clock())
+        return await self._compute(lambda: oidc.authorization_url(client, provider, login, seal()))
+
+    async def finish(
+        self, method: AuthMethod, state: str, code: str, client_nonce: str
+    ) -> tuple[Identity, str]:
+        """Redeem a code. Return the person's identity, and the description that ``start`` was given."""
+        config, client, source = _parts(method)
+        unseal = partial(oidc_state.unseal, method, client, state, client_nonce, self._clock())
+        login = await self._compute(unseal)
+        keys = await self._key_sets.find(source)
+        provider = oidc.provider_of(source.url, keys)
+        tokens = await self._redeem(client, source, provider, login, code)
+        claims = await self._verify(config, source, keys, tokens["id_token"])
+        await self._compute(
+            partial(oidc.check_id_token, client, login, claims, config.clock_skew_s)
+        )
+        claims = await self._userinfo(config, source, provider, tokens, claims) | claims
+        if client.logs_claims:
+            _LOG.info("oidc_claims_received", auth_method=method.row_id, claims=str(claims)[:8192])
+        identity = await self._compute(partial(jwts.identity_in, config, claims))
+        return identity._replace(person=oidc.person_of(claims)), login.description
+
+    async def _redeem(
+        self,
+        client: OidcClient,
+        source: KeySource,
+        provider: oidc.Provider,
+        login: PendingLogin,
+        code: str,
+    ) -> dict[str, Any]:
+        form = await self._compute(partial(oidc.token_request, client, provider, login, code))
+        try:
+            async with slot(self._exchanges):
+                tokens = await fetch_json(provider.token_url, source.ca_pem, form)
+        except FetchError as error:
+            if error.code not in _ADVICE:
+                raise
+            kind = InvalidLoginRequest if error.code == "invalid_grant" else LoginError
+            raise kind(
+                f"the provider rejected the login ({error.code}); {_ADVICE[error.code]}"
+            ) from error
+        if not isinstance(tokens.get("id_token"), str):
+            raise LoginError("the provider's response has no ID token")
+        limits.BEARER_TOKEN.check(len(tokens["id_token"]))
+        return tokens
+
+    async def _verify(
+        self, config: JwtConfig, source: KeySource, keys: KeySet, id_token: str
+    ) -> dict[str, Any]:
+        """Return the claims of an ID token. The provider may have rotated its keys a moment ago."""
+        try:
+            claims = await self._compute(partial(jwts.verified_claims, config, keys, id_token))
+            if claims is None:
+                # No pause is needed: this token is from the provider, not from an anonymous caller.
+                keys = await self._key_sets.find(source, refresh=True, pause_s=0)
+                claims = await self._compute(partial(jwts.verified_claims, config, keys, id_token))
+        except LoginError as error:
+            raise LoginError(f"the provider's ID token is not valid: {error}") from error
+        if claims is None:
+            raise LoginError(
+                "the provider's ID token is not signed with one of its published keys and an algorithm "
+                "of JWTSupportedAlgs"
+            )
+        return claims
+
+    async def _userinfo(
+        self,
+        config: JwtConfig,
+        source: KeySource,
+        provider: oidc.Provider,
+        tokens: dict[str, Any],
+        claims: dict[str, Any],
+    ) -> dict[str, Any]:
+        """Return the claims of the userinfo endpoint, if the ID token lacks the name or a mapped claim."""
+        access_token, is_complete = (
+            tokens.get("access_token"),
+            jwts.has_mapped_claims(config, claims),
+        )
+        is_available = provider.userinfo_url and isinstance(access_token, str)
+        if not is_available or (is_complete and oidc.name_in(claims)):
+            return {}
+        try:
+            async with slot(self._exchanges):
+                more = await fetch_json(
+                    provider.userinfo_url, source.ca_pem, None, str(access_token)
+                )
+        except FetchError as error:
+            if is_complete:
+                return {}
+            # Without the claim, a binding rule that restricts the person might not apply.
+            raise LoginError(
+                f"the ID token lacks a mapped claim, and the provider's userinfo endpoint failed: {error}"
+            ) from error
+        if more.get("sub") != claims["sub"]:  # OpenID Connect Core §5.3.2
+            raise LoginError("the provider's userinfo response is about another subject")
+        return more
+
+
+def _parts(method: AuthMethod) -> tuple[JwtConfig, OidcClient, KeySource]:
+    config = config_of(method)
+    if isinstance(config, JwtConfig) and config.client and isinstance(config.keys, KeySource):
+        return config, config.client, config.keys
+    raise InvalidLoginRequest(f"the auth method {quote(method.row_id)} is not of type oidc")
