@@ -30,7 +30,6 @@ from kvnode.acl.lookup import (
 from kvnode.acl.models import (
     BOOTSTRAP,
     HIDDEN,
-    RESERVED,
     SECRET,
     Grants,
     Policy,
@@ -60,6 +59,7 @@ from kvnode.http.routes.acl_crud import (
     plan_put,
     rows_of,
     with_indexes,
+    with_warning,
     within_limits,
 )
 from kvnode.http.routes.acl_serializers import expansion_json, policy_json, role_json, token_json
@@ -164,7 +164,7 @@ class AclRoutes:
         """Create the first management token. This succeeds only once."""
         fields = acl_requests.decode_body(request.body or b"{}", "Bootstrap")
         with acl_requests.decoding("Bootstrap"):
-            secret = _chosen_id(fields, "BootstrapSecret")
+            secret = acl_requests.chosen_id(fields, "BootstrapSecret")
         token = new_token(secret, self._replica.wall_clock.now())._replace(
             description="Bootstrap Token (Global Management)", grants=Grants((MANAGEMENT_ID,))
         )
@@ -248,7 +248,10 @@ class AclRoutes:
         fields = acl_requests.decode_body(request.body, "Token")
         now = self._replica.wall_clock.now()
         with acl_requests.decoding("Token"):
-            accessor, secret = _chosen_id(fields, "AccessorID"), _chosen_id(fields, "SecretID")
+            accessor, secret = (
+                acl_requests.chosen_id(fields, "AccessorID"),
+                acl_requests.chosen_id(fields, "SecretID"),
+            )
         created = Token(
             accessor,
             hashed(secret),
@@ -293,11 +296,7 @@ class AclRoutes:
                 raise ApiError(500, f"Cannot find token {quote(accessor)}")
             if secret and secret != HIDDEN and hashed(secret) != existing.secret:
                 raise ApiError(500, "Changing a tokens SecretID is not permitted")
-            acl_requests.check_expiry_unchanged(fields, existing)
-            token = acl_requests.read_token(fields, engine, existing)
-            if token.local != existing.local:
-                raise ApiError(500, f"cannot toggle local mode of {accessor}")
-            return _plan_token(engine, token)
+            return _plan_token(engine, acl_requests.read_token_update(fields, engine, existing))
 
         return self._rows.change(plan)
 
@@ -383,7 +382,8 @@ class AclRoutes:
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find policy {row_id}")
             policy = acl_requests.read_policy(fields, engine, row_id)
-            return within_limits(engine, existing, policy, plan_put(existing, policy, policy_json))
+            change = with_warning(plan_put(existing, policy, policy_json), policy)
+            return within_limits(engine, existing, policy, change)
 
         return self._rows.change_after(partial(acl_requests.read_ahead, fields), request, plan)
 
@@ -455,16 +455,6 @@ def _plan_token(engine: Engine, token: Token, secret: str = "") -> AclChange:
     return AclChange(
         token_rows(token), (), lambda index: token_json(engine, with_indexes(token, index), secret)
     )
-
-
-def _chosen_id(members: JsonFields, name: str) -> str:
-    """Return the UUID that the client chose for a field, or a random one."""
-    value = members.text(name) or str(uuid.uuid4())
-    if not acl_requests.is_id(value):
-        raise ApiError(500, f"Invalid Token: {name} is not a valid UUID")
-    if value.startswith(RESERVED):
-        raise ApiError(500, f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved")
-    return value
 
 
 def _matches(token: Token, policy: str, role: str, method: str, service: str) -> bool:

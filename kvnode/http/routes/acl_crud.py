@@ -15,10 +15,13 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple, TypeVar
 
+import structlog
+
 from kvnode import limits
 from kvnode.acl import sizes
+from kvnode.acl.advice import warning_for
 from kvnode.acl.filtered_store import require_permissions
-from kvnode.acl.lookup import each_login_token, find_all
+from kvnode.acl.lookup import each_login_token, find_all, read_rules
 from kvnode.acl.models import (
     KINDS,
     SECRET,
@@ -60,6 +63,8 @@ from kvnode.store.engine import Engine
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, Result
 from kvnode.store.view import View
+
+_LOG = structlog.get_logger("kvnode.http")
 
 V = TypeVar("V")
 D = TypeVar("D", Policy, Template, Role, AuthMethod, BindingRule)
@@ -264,6 +269,21 @@ def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
     """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
     stored = value._replace(create_index=former.create_index if former else 0)
     return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))
+
+
+def with_warning(change: AclChange, value: Policy | Template) -> AclChange:
+    """Return a change that reports a questionable rule in the log and in ``X-Kvnode-Warning``."""
+    name, text = (
+        (value.name, value.rules) if isinstance(value, Policy) else (value.row_id, value.text)
+    )
+    warning = warning_for(read_rules(text).rules, is_template=isinstance(value, Template))
+
+    def respond(index: int) -> Response:
+        _LOG.warning("acl_rule_matches_literally", name=name, detail=warning)
+        head = b"X-Kvnode-Warning: %b\r\n" % warning.encode("ascii", "backslashreplace")
+        return json_response(change.document(index), head=head)
+
+    return change._replace(document=respond) if warning else change
 
 
 def within_limits(

@@ -12,12 +12,13 @@ from typing import Any, Final, TypeVar
 from kvnode import limits
 from kvnode.acl import sizes
 from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, find_template, read_rules
-from kvnode.acl.models import HIDDEN, KINDS, Grants, Policy, Role, Template, Token, hashed
+from kvnode.acl.models import HIDDEN, KINDS, RESERVED, Grants, Policy, Role, Template, Token, hashed
 from kvnode.acl.rules import Rule
 from kvnode.acl.templates import (
     ALLOWED_CHARACTERS,
     TEMPLATES,
     check_template_rules,
+    is_built_in,
     is_identity_name,
     no_such_template,
     template_variable,
@@ -31,7 +32,7 @@ from kvnode.http.operations import Request
 from kvnode.http.routes.acl_serializers import token_json
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import read_acl_row
-from kvnode.store.engine import Engine
+from kvnode.store.engine import RowSource
 
 D = TypeVar("D", Policy, Role)
 
@@ -135,7 +136,7 @@ def read_ahead(members: JsonFields) -> None:
         read_rules(limited_text(members, "Rules", limits.POLICY_RULES))
 
 
-def read_policy(members: JsonFields, engine: Engine, row_id: str) -> Policy:
+def read_policy(members: JsonFields, engine: RowSource, row_id: str) -> Policy:
     """Build a policy from a body.
 
     Raises:
@@ -157,6 +158,16 @@ def _valid_rules(text: str) -> tuple[Rule, ...]:
     if problems:
         raise ApiError(500, problems[0])
     return rules
+
+
+def own_template_name(name: str) -> str:
+    """Return the name of a template after checking that an operator may define it."""
+    if is_built_in(name):
+        raise ApiError(
+            500, "Changing a builtin templated policy is not permitted; use another name"
+        )
+    check_name("Templated Policy", name)
+    return name
 
 
 def read_template(members: JsonFields, name: str) -> Template:
@@ -186,7 +197,7 @@ def require_feature(feature: Feature, subject: str, level: int) -> None:
         )
 
 
-def read_role(members: JsonFields, engine: Engine, row_id: str) -> Role:
+def read_role(members: JsonFields, engine: RowSource, row_id: str) -> Role:
     """Build a role from a body.
 
     Raises:
@@ -207,7 +218,7 @@ def check_name(what: str, name: str) -> None:
         raise ApiError(500, f"Invalid {what}: invalid Name. {ALLOWED_CHARACTERS}")
 
 
-def _name(members: JsonFields, engine: Engine, kind: type[D], row_id: str) -> str:
+def _name(members: JsonFields, engine: RowSource, kind: type[D], row_id: str) -> str:
     """Return the name of a policy or role after checking that it is valid and unique."""
     kind_name = kind.__name__
     with decoding(kind_name):
@@ -221,7 +232,7 @@ def _name(members: JsonFields, engine: Engine, kind: type[D], row_id: str) -> st
     return name
 
 
-def read_token(members: JsonFields, engine: Engine, former: Token) -> Token:
+def read_token(members: JsonFields, engine: RowSource, former: Token) -> Token:
     """Return ``former`` with the description and the permissions from a body.
 
     Raises:
@@ -238,6 +249,25 @@ def read_token(members: JsonFields, engine: Engine, former: Token) -> Token:
         )
         sizes.check_token(engine, token)
     return token
+
+
+def read_token_update(members: JsonFields, engine: RowSource, former: Token) -> Token:
+    """Like ``read_token``, but reject a change of the fields that are fixed at creation."""
+    check_expiry_unchanged(members, former)
+    token = read_token(members, engine, former)
+    if token.local != former.local:
+        raise ApiError(500, f"cannot toggle local mode of {former.row_id}")
+    return token
+
+
+def chosen_id(members: JsonFields, name: str) -> str:
+    """Return the UUID that the client chose for a field, or a random one."""
+    value = members.text(name) or str(uuid.uuid4())
+    if not is_id(value):
+        raise ApiError(500, f"Invalid Token: {name} is not a valid UUID")
+    if value.startswith(RESERVED):
+        raise ApiError(500, f"Invalid Token: UUIDs with the prefix {quote(RESERVED)} are reserved")
+    return value
 
 
 def read_expiry(members: JsonFields, now: datetime) -> str:
@@ -272,7 +302,7 @@ def check_expiry_unchanged(members: JsonFields, token: Token) -> None:
         raise ApiError(500, f"Cannot change expiration time of {token.row_id}")
 
 
-def read_clone_description(members: JsonFields, engine: Engine, original: Token) -> str:
+def read_clone_description(members: JsonFields, engine: RowSource, original: Token) -> str:
     """Return the description for a clone. The body may repeat the other fields of the original.
 
     Raises:
@@ -323,7 +353,7 @@ def _datacenters(members: JsonFields) -> tuple[str, ...]:
     return names
 
 
-def _grants(members: JsonFields, engine: Engine) -> Grants:
+def _grants(members: JsonFields, engine: RowSource) -> Grants:
     policies = _links(members, "Policies", engine, Policy)
     services = _objects(members, "ServiceIdentities", "ServiceIdentity")
     nodes = _objects(members, "NodeIdentities", "NodeIdentity")
@@ -360,14 +390,14 @@ def _node_identity(item: JsonFields) -> tuple[str, str]:
     return name, datacenter
 
 
-def _templated_policy(item: JsonFields, engine: Engine) -> tuple[str, ...]:
+def _templated_policy(item: JsonFields, engine: RowSource) -> tuple[str, ...]:
     template = item.text("TemplateName")
     require_template(engine, template)
     name = checked_variable(template, variable_of(item, "TemplateVariables"))
     return template, name, *_datacenters(item)
 
 
-def require_template(engine: Engine, name: str, context: str = "") -> None:
+def require_template(engine: RowSource, name: str, context: str = "") -> None:
     """Raise ``ApiError`` unless a template exists. The message begins with ``context``."""
     if not (name in TEMPLATES or (_is_name(name) and find_template(engine, name))):
         raise ApiError(500, context + no_such_template(name))
@@ -387,7 +417,7 @@ def checked_variable(template: str, name: str) -> str:
         raise ApiError(500, str(error)) from error
 
 
-def _links(members: JsonFields, field: str, engine: Engine, kind: type[D]) -> tuple[str, ...]:
+def _links(members: JsonFields, field: str, engine: RowSource, kind: type[D]) -> tuple[str, ...]:
     """Return the IDs of the policies or roles that a list names by ID or by name."""
     word, names = KINDS[kind], NameIndex(engine, kind)
     built_in = [each.row_id for each in built_in_policies(engine) if KINDS[type(each)] == word]

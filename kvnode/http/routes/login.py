@@ -49,7 +49,7 @@ from kvnode.http.routes.oidc import OidcRoutes
 from kvnode.http.routes.token_issuer import TokenIssuer, VerifiedClient, login_description
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.engine import Engine
+from kvnode.store.engine import Engine, RowSource
 
 _OF_METHOD: Final = Parameter("authmethod", "Only rules of this auth method.")
 _TOKEN_TTL_MIN_NS: Final = 10**9
@@ -143,34 +143,10 @@ class LoginRoutes:
     def write_method(self, request: Request) -> Read:
         """Create or update an auth method."""
         fields = acl_requests.decode_body(request.body, "AuthMethod")
-        given, config = _read_method(fields, request.name), fields.get("Config") or {}
 
         def plan(engine: Engine) -> AclChange:
-            existing = find(engine, AuthMethod, given.row_id)
-            kind = given.type or (existing.type if existing else "")
-            if kind not in METHOD_TYPES:
-                types = " ".join(METHOD_TYPES)
-                raise ApiError(500, f"Invalid Auth Method: Type should be one of: [{types}]")
-            if existing is not None and existing.type != kind:
-                raise ApiError(500, "the Type field of an Auth Method is immutable")
-            try:
-                validate_config(kind, config)
-            except limits.LimitError as error:
-                raise acl_requests.failed("AuthMethod", error) from error
-            except ValueError as error:
-                raise ApiError(500, f"Invalid Auth Method: {error}") from error
-            if kind == "kubernetes" and "boundaudiences" in map(str.lower, config):
-                acl_requests.require_feature(
-                    Feature.LOGIN_EXTENSIONS,
-                    "BoundAudiences in a Kubernetes method",
-                    self._replica.store.level(),
-                )
-            method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
-            if kind == "oidc":
-                subject, level = "an auth method of type oidc", self._replica.store.level()
-                acl_requests.require_feature(Feature.OIDC, subject, level)
-                # An update keeps the salt, so that pending logins survive it.
-                method = method._replace(salt=(existing and existing.salt) or secrets.token_hex(32))
+            method = read_method(fields, engine, request.name, self._replica.store.level())
+            existing = find(engine, AuthMethod, method.row_id)
             return plan_put(existing, method, method_json)
 
         return self._rows.change(plan)
@@ -208,23 +184,12 @@ class LoginRoutes:
         """Create or update a binding rule."""
         fields = acl_requests.decode_body(request.body, "BindingRule")
         row_id, is_new = acl_requests.row_id(fields, request, "BindingRule", "binding rule")
-        with acl_requests.decoding("BindingRule"):
-            given = BindingRule(
-                row_id,
-                acl_requests.limited_text(fields, "AuthMethod", limits.ACL_NAME),
-                acl_requests.limited_text(fields, "BindType", limits.ACL_NAME),
-                acl_requests.limited_text(fields, "BindName", limits.BIND_NAME),
-                acl_requests.limited_text(fields, "Selector", limits.SELECTOR),
-                acl_requests.description_of(fields),
-                acl_requests.variable_of(fields, "BindVars"),
-            )
 
         def plan(engine: Engine) -> AclChange:
             existing = find(engine, BindingRule, row_id)
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find binding rule {row_id}")
-            rule = given._replace(method=given.method or (existing.method if existing else ""))
-            _check_rule(engine, rule, self._replica.store.level())
+            rule = read_rule(fields, engine, row_id, self._replica.store.level())
             if existing is None or existing.method != rule.method:
                 with acl_requests.decoding("BindingRule"):
                     limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
@@ -238,8 +203,35 @@ class LoginRoutes:
         return self._rows.remove(BindingRule, row_id)
 
 
-def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
-    """Build an auth method from a body, without its configuration."""
+def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level: int) -> AuthMethod:
+    """Build an auth method from a body. Raise ``ApiError`` if it is invalid, or ``LevelTooLow``."""
+    given, config = _method_without_config(fields, name_in_path), fields.get("Config") or {}
+    existing = find(engine, AuthMethod, given.row_id)
+    kind = given.type or (existing.type if existing else "")
+    if kind not in METHOD_TYPES:
+        types = " ".join(METHOD_TYPES)
+        raise ApiError(500, f"Invalid Auth Method: Type should be one of: [{types}]")
+    if existing is not None and existing.type != kind:
+        raise ApiError(500, "the Type field of an Auth Method is immutable")
+    try:
+        validate_config(kind, config)
+    except limits.LimitError as error:
+        raise acl_requests.failed("AuthMethod", error) from error
+    except ValueError as error:
+        raise ApiError(500, f"Invalid Auth Method: {error}") from error
+    if kind == "kubernetes" and "boundaudiences" in map(str.lower, config):
+        acl_requests.require_feature(
+            Feature.LOGIN_EXTENSIONS, "BoundAudiences in a Kubernetes method", level
+        )
+    method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
+    if kind == "oidc":
+        acl_requests.require_feature(Feature.OIDC, "an auth method of type oidc", level)
+        # An update keeps the salt, so that pending logins survive it.
+        method = method._replace(salt=(existing and existing.salt) or secrets.token_hex(32))
+    return method
+
+
+def _method_without_config(members: JsonFields, name_in_path: str) -> AuthMethod:
     with acl_requests.decoding("AuthMethod"):
         name = members.text("Name") or name_in_path
         method = AuthMethod(
@@ -262,7 +254,25 @@ def _read_method(members: JsonFields, name_in_path: str) -> AuthMethod:
     return method
 
 
-def _check_rule(engine: Engine, rule: BindingRule, level: int) -> None:
+def read_rule(fields: JsonFields, engine: RowSource, row_id: str, level: int) -> BindingRule:
+    """Build a binding rule from a body. Raise ``ApiError`` if it is invalid, or ``LevelTooLow``."""
+    with acl_requests.decoding("BindingRule"):
+        given = BindingRule(
+            row_id,
+            acl_requests.limited_text(fields, "AuthMethod", limits.ACL_NAME),
+            acl_requests.limited_text(fields, "BindType", limits.ACL_NAME),
+            acl_requests.limited_text(fields, "BindName", limits.BIND_NAME),
+            acl_requests.limited_text(fields, "Selector", limits.SELECTOR),
+            acl_requests.description_of(fields),
+            acl_requests.variable_of(fields, "BindVars"),
+        )
+    existing = find(engine, BindingRule, row_id)
+    rule = given._replace(method=given.method or (existing.method if existing else ""))
+    _check_rule(engine, rule, level)
+    return rule
+
+
+def _check_rule(engine: RowSource, rule: BindingRule, level: int) -> None:
     """Reject a binding rule that could never work, or that needs more than the feature level ``level``."""
     if not rule.method:
         raise ApiError(500, "Invalid Binding Rule: no AuthMethod is set")

@@ -11,7 +11,7 @@ from typing import Any
 from kvnode import limits
 from kvnode.acl.lookup import find, find_all, find_template
 from kvnode.acl.models import KINDS, Template
-from kvnode.acl.templates import TEMPLATES, is_built_in
+from kvnode.acl.templates import TEMPLATES
 from kvnode.features import Feature
 from kvnode.gocompat.go_text import quote
 from kvnode.http.messages import Response
@@ -20,7 +20,7 @@ from kvnode.http.parameters import BLOCKING, WRITING
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE
 from kvnode.http.router import Priority, Route, declare
 from kvnode.http.routes import acl_requests
-from kvnode.http.routes.acl_crud import AclChange, AclRows, plan_put, within_limits
+from kvnode.http.routes.acl_crud import AclChange, AclRows, plan_put, with_warning, within_limits
 from kvnode.http.routes.acl_serializers import policy_json, synthetic_policy, template_json
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
@@ -95,7 +95,7 @@ class TemplateRoutes:
             if existing is None:
                 with acl_requests.decoding("Template"):
                     limits.TEMPLATES.check(len(list(read_acl_rows(engine, KINDS[Template]))) + 1)
-            change = plan_put(existing, template, template_json)
+            change = with_warning(plan_put(existing, template, template_json), template)
             return within_limits(engine, existing, template, change)
 
         return self._rows.change_in_slices(request, plan)
@@ -106,11 +106,6 @@ class TemplateRoutes:
 
 
 def _own_name(request: Request) -> str:
-    """Return the name in the path after checking that an operator may define it."""
-    name = acl_requests.require_name(request, "templated policy Name")
-    if is_built_in(name):
-        raise ApiError(
-            500, "Changing a builtin templated policy is not permitted; use another name"
-        )
-    acl_requests.check_name("Templated Policy", name)
-    return name
+    return acl_requests.own_template_name(
+        acl_requests.require_name(request, "templated policy Name")
+    )

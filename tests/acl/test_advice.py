@@ -1,0 +1,42 @@
+"""Warnings about rules with patterns that are matched literally."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from kvnode.acl.advice import warning_for
+from kvnode.acl.rules import parse_rules
+from tests.acl.conftest import AclClient
+from tests.acl.teams import PATH, TEAM, status_of
+
+
+@pytest.mark.parametrize(
+    ("head", "advice"),
+    [
+        ('key "app/*"', 'key_prefix "app/" matches any ending'),
+        ('key_prefix "app/**"', 'key_prefix "app/" matches any ending'),
+        ('service "*"', 'service_prefix "" matches any ending'),
+        ('key_prefix "teams/*/config/"', "write one rule for each name"),
+        ('key_prefix "teams/{{.Name}}/"', "only a template fills in {{.Name}}"),
+    ],
+)
+def test_pattern_in_a_policy_gives_a_warning(head: str, advice: str) -> None:
+    warning = warning_for(parse_rules(head + ' { policy = "read" }'), is_template=False)
+    assert (warning.startswith(head), warning.endswith(advice)) == (True, True), warning
+
+
+async def test_rule_with_an_asterisk_is_stored_with_a_warning(acl_client: AclClient) -> None:
+    async def warning(path: str, **fields: str) -> str:
+        response = await acl_client.request("PUT", path, json.dumps(fields))
+        assert response.status == 200
+        return response.headers.get("x-kvnode-warning", "")
+
+    assert not await warning("/v1/acl/policy", Name="plain", Rules='/* a* */ operator = "read"')
+    assert not await warning(PATH + "team", Template=TEAM)
+    assert "no wildcard" in await warning(PATH + "team", Template=TEAM.replace("locked/", "*"))
+    odd = r'key "é\r\n*" { policy = "read" } key "a*" { policy = "write" }'
+    assert r'key "\xe9\r\n*" has no' in await warning("/v1/acl/policy", Name="star", Rules=odd)
+    secret = (await acl_client.make("token", Policies=[{"Name": "star"}]))["SecretID"]
+    assert [await status_of(acl_client, secret, key) for key in ("a*", "ab")] == [200, 403]
