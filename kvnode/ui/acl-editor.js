@@ -1,4 +1,4 @@
-// The dialog that shows, creates and changes a token, a policy or a role.
+// The dialog that shows, creates and changes a token, a policy, a template or a role.
 
 import { apiRequest, getJson } from "./api.js";
 import { $, changed, copyText, make, toast } from "./dom.js";
@@ -8,6 +8,7 @@ import { may } from "./permissions.js";
 const FIELDS = {
   token: ["Description", "Policies", "Roles", "ServiceIdentities", "ExpirationTTL"],
   policy: ["Name", "Description", "Rules"],
+  template: ["Name", "Description", "Rules"],
   role: ["Name", "Description", "Policies", "ServiceIdentities"],
 };
 const LINKS = { Policies: "policies", Roles: "roles" };
@@ -16,7 +17,7 @@ let editing = null; // the `kind`, `id`, `fields` and loaded `item` of the dialo
 
 const control = (name) => $("acl-form").elements[name];
 const input = () => JSON.stringify([...new FormData($("acl-form"))]);
-const pathOf = (kind, id) => `../v1/acl/${kind}${id ? `/${encodeURIComponent(id)}` : ""}`;
+export const pathOf = (kind, id) => `../v1/acl/${kind === "template" ? "templated-policy/name" : kind}${id ? `/${encodeURIComponent(id)}` : ""}`;
 
 async function drawLinks(name, linked) {
   const all = (await getJson(`../v1/acl/${LINKS[name]}`)).sort((a, b) => a.Name.localeCompare(b.Name));
@@ -31,6 +32,7 @@ export async function editAcl(kind, id) {
   let item;
   try {
     item = id ? await getJson(pathOf(kind, id)) : {};
+    if (kind === "template") item = { ...item, Name: item.TemplateName, Rules: item.Template };
     await Promise.all(fields.filter((name) => LINKS[name]).map((name) => drawLinks(name, item[name] ?? [])));
   } catch (error) {
     toast(error.message, true);
@@ -44,6 +46,8 @@ export async function editAcl(kind, id) {
     }
   }
   for (const name of ["Name", "Description", "Rules", "ExpirationTTL"]) control(name).value = item[name] ?? "";
+  if (kind === "template" && id) control("Name").readOnly = true; // links refer to the name
+  control("Rules").placeholder = `key_prefix "${kind === "template" ? "teams/{{.Name}}" : "app"}/" { policy = "read" }`;
   control("ServiceIdentities").value = (item.ServiceIdentities ?? []).map(({ ServiceName }) => ServiceName).join(", ");
   $("acl-title").textContent = `${!id ? "New" : may.writeAcls ? "Edit" : "View"} ${kind}`;
   $("acl-problem").textContent = "";
@@ -70,21 +74,29 @@ async function save(event) {
   if (!may.writeAcls || $("acl-save").disabled) return;
   const mine = editing;
   const { kind, id, item } = mine;
-  const body = JSON.stringify(edited(mine));
+  const values = edited(mine);
+  const isTemplate = kind === "template";
+  const body = JSON.stringify(isTemplate ? { Description: values.Description, Template: values.Rules } : values);
   $("acl-save").disabled = true;
   try {
     // The ACL API has no compare-and-set, so this catches all but nearly simultaneous changes.
     if (id && (await getJson(pathOf(kind, id))).ModifyIndex !== item.ModifyIndex) {
       throw new Error(`Not saved: another client changed this ${kind}. Close it and open it again.`);
     }
-    const response = await apiRequest("PUT", pathOf(kind, id), { body });
+    if (isTemplate && !id && Object.hasOwn(await getJson("../v1/acl/templated-policies"), values.Name)) {
+      throw new Error("Not saved: a template with this name already exists.");
+    }
+    const response = await apiRequest("PUT", pathOf(kind, isTemplate ? values.Name : id), { body });
     if (!response.ok) throw new Error(`Not saved: this ${kind} no longer exists.`);
     const { SecretID } = await response.json();
     if (editing === mine) $("acl-box").close();
     if (kind === "token" && !id) {
       $("secret").value = SecretID;
       $("secret-box").showModal();
-    } else toast(`Saved the ${kind}.`);
+    } else {
+      const warning = response.headers.get("X-Kvnode-Warning");
+      toast(warning ? `Saved the ${kind}, but ${warning}.` : `Saved the ${kind}.`, Boolean(warning));
+    }
     changed();
   } catch (error) {
     if (editing === mine && $("acl-box").open) $("acl-problem").textContent = error.message;

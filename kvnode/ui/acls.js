@@ -1,6 +1,6 @@
-// The ACL view, which lists tokens, policies and roles. `acl-editor.js` creates and changes them.
+// The ACL view, which lists tokens, policies, templates and roles. `acl-editor.js` creates and changes them.
 
-import { editAcl } from "./acl-editor.js";
+import { editAcl, pathOf } from "./acl-editor.js";
 import { apiRequest, getJson } from "./api.js";
 import { button, make, perform } from "./dom.js";
 import { badge, code, filtered, hiddenBy, link, message, panel, quiet, table, tags } from "./page.js";
@@ -8,10 +8,10 @@ import { hasAcls, loadPermissions, may } from "./permissions.js";
 import { ownToken } from "./sign-in.js";
 import { dateOf, timeOf } from "./timestamps.js";
 
-const BUILT_IN = /^00000000-0000-0000-0000-00000000000\d$/; // built-in policies, and the anonymous and initial tokens
+const BUILT_IN = /^00000000-0000-0000-0000-00000000000\d$|^builtin\//; // also the anonymous and initial tokens
 
-const idOf = (item) => item.AccessorID ?? item.ID;
-const nameOf = (item) => item.Name || item.Person?.Name || item.Description || idOf(item);
+const idOf = (item) => item.AccessorID ?? item.ID ?? item.TemplateName;
+const nameOf = (item) => item.Name || item.TemplateName || item.Person?.Name || item.Description || idOf(item);
 const isOwn = (item) => idOf(item) === ownToken()?.AccessorID;
 
 const grantsOf = (item) => [
@@ -39,12 +39,19 @@ const KINDS = new Map([
     ],
   }],
   ["policies", { kind: "policy", label: "Policies", consequence: "Tokens and roles that link it lose its rules.", columns: [...NAMED, MODIFIED] }],
+  ["templates", {
+    kind: "template",
+    path: "templated-policies",
+    label: "Templates",
+    consequence: "Tokens that link it are denied until it exists again.",
+    columns: [...NAMED, ["Modified", ({ ModifyIndex }) => (ModifyIndex ? timeOf(ModifyIndex) : "")]],
+  }],
   ["roles", { kind: "role", label: "Roles", consequence: "Tokens that link it lose its permissions.", columns: [...NAMED, GRANTS, MODIFIED] }],
 ]);
 
 const remove = ({ kind, consequence }, item) => perform(
   `Delete the ${kind} ${nameOf(item)}? ${isOwn(item) ? "You are signed in with it. " : ""}${consequence}`,
-  () => apiRequest("DELETE", `../v1/acl/${kind}/${encodeURIComponent(idOf(item))}`),
+  () => apiRequest("DELETE", pathOf(kind, idOf(item))),
   `Deleted ${nameOf(item)}.`);
 
 function buttonsOf(list, item) {
@@ -71,7 +78,7 @@ export async function aclsView(name) {
   }
   const current = KINDS.has(name) ? name : "tokens";
   const list = KINDS.get(current);
-  const items = (await getJson(`../v1/acl/${current}`)).sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
+  const items = Object.values(await getJson(`../v1/acl/${list.path ?? current}`)).sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
   const textOf = (item) => [idOf(item), item.Name, item.Person?.Name, item.Description, ...grantsOf(item)];
   return {
     title,

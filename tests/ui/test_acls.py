@@ -164,6 +164,29 @@ async def test_policy_role_and_token_are_created_with_the_keyboard(site: Site) -
         assert response.status == 403
 
 
+async def test_template_is_created_edited_and_deleted(site: Site) -> None:
+    tab, path = site.tab, "acl/templated-policy/name/team"
+    await sign_in(site, MANAGEMENT, "#acls/templates")
+    await tab.wait_for_text("builtin/service")
+    await tab.click("[aria-label='New template']")
+    await tab.type("[name=Name]", "team")
+    await tab.type("[name=Rules]", 'key "teams/{{.Name}}/*" { policy = "write" }')
+    await tab.click("#acl-save")
+    await tab.wait_for_text("has no wildcard")
+
+    rules = 'key_prefix "teams/{{.Name}}/" { policy = "write" }'
+    await tab.click("[aria-label='Edit team']")
+    await tab.type("[name=Rules]", rules)
+    await tab.click("#acl-save")
+    await tab.wait_for_text("Saved the template.")
+    assert (await call(site, "GET", path))["Template"] == rules
+
+    tab.accepts_dialogs = True
+    await tab.click("[aria-label='Delete team']")
+    await tab.wait_for_text("Deleted team.")
+    assert "team" not in await call(site, "GET", "acl/templated-policies")
+
+
 async def test_editing_preserves_other_fields_and_detects_concurrent_changes(site: Site) -> None:
     tab = site.tab
     before = await call(site, "PUT", "acl/token", {
