@@ -27,9 +27,16 @@ tls:
 peerSecret:
   generate: true
 
-# Requests without a token are denied. Add your applications' `policies` and `roles` here.
+# Requests without a token are denied. Add your teams' and applications' permissions here (docs/operations/teams.md).
 acl:
   enabled: true
+  # For example, this gives the pods of each namespace the keys under teams/NAMESPACE/:
+  # templates:
+  #   - {TemplateName: team, Template: 'key_prefix "teams/{{.Name}}/" { policy = "write" }'}
+  # kubernetes:
+  #   enabled: true
+  #   bindingRules:
+  #     - {BindType: templated-policy, BindName: team, BindVars: {Name: '${serviceaccount.namespace}'}}
 
 # Nightly snapshots, each tested with a restore. Set `s3` to store them outside the Kubernetes cluster.
 backup:

@@ -147,8 +147,11 @@ acl:
   # -- Key of the management token in `existingSecret`.
   existingSecretKey: management
   # -- Policies to create, in the format of Consul's API: `[{Name: shop, Rules: 'key_prefix "shop/" { policy = "write"
-  # }'}]`. An upgrade or a restore deletes the chart's policies, roles and binding rules that the values no longer list.
+  # }'}]`. An upgrade or a restore deletes the chart's ACL objects that the values no longer list.
   policies: []
+  # -- Policy templates, which serve every team with one binding rule (docs/operations/teams.md): `[{TemplateName:
+  # team, Template: 'key_prefix "teams/{{.Name}}/" { policy = "write" }'}]`.
+  templates: []
   # -- Roles to create: `[{Name: shop, Policies: [{Name: shop}]}]`.
   roles: []
   # -- Give the queries to `dnsService` their own token, instead of the anonymous one. `null` means `true`, unless the
@@ -162,8 +165,8 @@ acl:
     enabled: false
     # -- Lifetime of the ACL tokens issued at login, at most 24h.
     maxTokenTTL: 1h
-    # -- Binding rules of the auth method: `[{Selector: 'serviceaccount.namespace=="shop"', BindType: role, BindName:
-    # shop}]`.
+    # -- Binding rules of the auth method: `[{BindType: templated-policy, BindName: team, BindVars: {Name:
+    # '${serviceaccount.namespace}'}}]`.
     bindingRules: []
   oidc:
     # -- Let people sign in with their company account, through the auth method `sso` (docs/operations/sign-in.md).

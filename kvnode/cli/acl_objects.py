@@ -12,12 +12,17 @@ import typer
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.cli.acl_text import Item, format_list, format_object
 from kvnode.cli.connection import Cluster
-from kvnode.cli.output import emit, emit_json, emit_text, fail
+from kvnode.cli.output import emit, emit_json, emit_text, fail, print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import KvnodeError
 
 _UUID_LENGTH: Final = 36
+_ID_FIELDS: Final = {
+    "token": "AccessorID",
+    "auth-method": "Name",
+    "templated-policy": "TemplateName",
+}
 _ALIASES: Final = {
     ("token", "anonymous"): ANONYMOUS_ID,
     ("policy", "global-management"): MANAGEMENT_ID,
@@ -64,7 +69,22 @@ class Display:
 
 def id_of(kind: AclKind, item: Item) -> str:
     """Return the value that identifies an object in the API's paths."""
-    return str(item[{"token": "AccessorID", "auth-method": "Name"}.get(kind, "ID")])
+    return str(item[_ID_FIELDS.get(kind, "ID")])
+
+
+def warn_about_rules(kind: AclKind, fields: Item) -> None:
+    """Print a warning if a rule of a policy or template has a pattern that is matched literally."""
+    from kvnode.acl.advice import warning_for  # slow to import
+    from kvnode.acl.rules import parse_stored_rules
+
+    is_template = kind == "templated-policy"
+    name, text = map(fields.get, ("TemplateName", "Template") if is_template else ("Name", "Rules"))
+    try:
+        rules = parse_stored_rules(text or "").rules
+    except ValueError:
+        return  # the server reports the syntax error
+    if warning := warning_for(rules, is_template=is_template):
+        print_message(f"warning: {kind.replace('-', ' ')} {name}: {warning}")
 
 
 def given(**fields: object) -> Item:
@@ -80,7 +100,8 @@ async def find(kv: KvnodeClient, kind: AclKind, object_id: str = "", name: str =
     """
     word = kind.replace("-", " ")
     if not object_id and not name:
-        options = {"token": "--accessor-id", "auth-method": "--name", "binding-rule": "--id"}
+        options = {"token": "--accessor-id", "binding-rule": "--id"}
+        options |= dict.fromkeys(("auth-method", "templated-policy"), "--name")
         fail(f"specify the {word} with {options.get(kind, '--id or --name')}", code=2)
     full_id = _ALIASES.get((kind, object_id), object_id.lower())
     if 0 < len(full_id) < _UUID_LENGTH:

@@ -2,7 +2,7 @@
 
 ACL objects have no labels, so the owner is recorded at the end of the description: ``[managed by NAME]``.
 A token's mark includes the start of its accessor ID, because a clone inherits the description but must not
-inherit the owner.
+inherit the owner. Quotas have no description, so they have no owner and are never pruned.
 """
 
 from __future__ import annotations
@@ -12,24 +12,17 @@ import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvnode.acl.builtin import ANONYMOUS_ID
-from kvnode.cli.acl_objects import id_of
+from kvnode.cli.acl_file import KINDS, AclFile
+from kvnode.cli.acl_objects import id_of, warn_about_rules
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster, expect_requests
+from kvnode.cli.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
-
-KINDS: Final[dict[str, AclKind]] = {
-    "Policies": "policy",
-    "Roles": "role",
-    "Tokens": "token",
-    "AuthMethods": "auth-method",
-    "BindingRules": "binding-rule",
-}
-"""The lists of a document, in dependency order."""
 
 is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
 _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
@@ -38,9 +31,9 @@ _NO_OWNER: Final = "acl apply"
 _TEXT_FIELDS: Final = {
     name.lower(): name
     for name in ("Name", "Description", "AccessorID", "SecretID", "AuthMethod", "BindType",
-                 "BindName", "Selector")
+                 "BindName", "Selector", "TemplateName", "Template", "Rules")
 }  # fmt: skip
-"""The fields that identify objects, by their lower-case names: the API ignores their case."""
+"""The fields that this module reads, by their lower-case names: the API ignores their case."""
 
 
 class Change(NamedTuple):
@@ -52,6 +45,8 @@ class Change(NamedTuple):
     """``created``, ``updated``, ``unchanged`` or ``deleted``."""
     secret: str = ""
     """The secret of a new token, if the server generated it."""
+    fields: tuple[str, ...] = ()
+    """In a dry run, the fields that an update would change."""
 
 
 class _Step(NamedTuple):
@@ -66,20 +61,22 @@ class Reconciler:
     def __init__(self, cluster: Cluster, kv: KvnodeClient, owner: str) -> None:
         self._cluster, self._kv, self._owner = cluster, kv, owner
 
-    async def apply(
-        self, document: Mapping[str, list[Item]], *, prune: bool
-    ) -> AsyncIterator[Change]:
-        """Write the document's objects, then delete obsolete ones. A failed write prevents all deletions.
+    async def apply(self, file: AclFile, *, prune: bool, dry_run: bool) -> AsyncIterator[Change]:
+        """Write the file's objects, then delete obsolete ones. A failed write prevents all deletions.
+
+        A dry run yields the same changes, but sends only reads.
 
         Raises:
-            BadRequest: The document is ambiguous, or an object has another owner. Nothing was changed.
+            BadRequest: The file is ambiguous, or an object has another owner. Nothing was changed.
         """
+        document = file.objects
         listed = {
             kind: await self._kv.acl_list(kind)
             for name, kind in KINDS.items()
             if prune
             or document.get(name)
             or (kind == "binding-rule" and document.get("AuthMethods"))
+            or (dry_run and kind != "token")
         }
         index = self._index(listed)
         steps = [
@@ -90,18 +87,71 @@ class Reconciler:
         self._validate(steps)
         obsolete = list(self._obsolete(steps, listed, prune=prune))
         self._protect_foreign_rules(obsolete, listed.get("binding-rule", ()))
+        _protect_linked_templates(steps, obsolete, listed)
         if self._cluster.token and any(kind == "token" for kind, _ in obsolete):
             caller = (await self._kv.acl_self())["AccessorID"]
             if any(id_of(kind, item) == caller for kind, item in obsolete):
                 raise BadRequest(
                     "--prune would delete the token that runs this command; use another token"
                 )
-        expect_requests(self._kv, len(steps) + len(obsolete))
-        for step in steps:
-            yield await self._write(step)
+        for kind, wanted, _ in steps:
+            if kind in ("policy", "templated-policy"):
+                warn_about_rules(kind, wanted)
+        expect_requests(self._kv, len(file.quotas) + len(steps) + len(obsolete))
+        async for change in self._apply_quotas(file.quotas, dry_run=dry_run):
+            yield change
+        if dry_run:
+            async for change in self._predict(steps, listed):
+                yield change
+        else:
+            for step in steps:
+                yield await self._write(step)
         for kind, item in obsolete:
-            await self._kv.acl_delete(kind, id_of(kind, item))
+            if not dry_run:
+                await self._kv.acl_delete(kind, id_of(kind, item))
             yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
+
+    async def _apply_quotas(
+        self, wanted: Mapping[str, Limits], *, dry_run: bool
+    ) -> AsyncIterator[Change]:
+        """Set the quotas. They come first, so that they limit the permissions that the file grants."""
+        existing = limits_by_prefix(await list_quotas(self._kv)) if wanted else {}
+        for prefix, limits in wanted.items():
+            former = existing.get(prefix, {})
+            fields = [
+                field for name, field in FIELDS.items() if former.get(name) != limits.get(name)
+            ]
+            if fields and not dry_run:
+                await write_quota(self._kv, prefix, limits)
+            action = "created" if not former else "updated" if fields else "unchanged"
+            yield Change(
+                "quota", prefix or '""', action, fields=tuple(fields) if dry_run and former else ()
+            )
+
+    async def _predict(
+        self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]]
+    ) -> AsyncIterator[Change]:
+        """Yield the change that ``_write`` would make for each step."""
+        from kvnode.cli.acl_dry_run import DryRun  # imports the server's validation, which is slow
+
+        async def in_full(kind: AclKind, item: Item) -> Item:
+            is_abridged = kind in ("policy", "auth-method")
+            return (is_abridged and await self._kv.acl_get(kind, id_of(kind, item))) or item
+
+        dry_run = DryRun(
+            listed, [await in_full("auth-method", each) for each in listed["auth-method"]]
+        )
+        for step in steps:
+            kind, wanted, existing = step
+            word, name = kind.replace("-", " "), _name(kind, wanted)
+            try:
+                fields = dry_run.write(
+                    kind, self._marked(step), existing and await in_full(kind, existing)
+                )
+            except ValueError as error:
+                raise BadRequest(f"{word} {name} would be rejected: {error}") from error
+            action = "created" if existing is None else "updated" if fields else "unchanged"
+            yield Change(word, name, action, fields=fields)
 
     def _index(self, listed: Mapping[AclKind, tuple[Item, ...]]) -> dict[tuple[str, ...], Item]:
         """Index the objects by each key that ``_find`` uses. The newest token with a description wins."""
@@ -139,6 +189,8 @@ class Reconciler:
         if any(counts[_description(token)] > 1 for token in described):
             raise BadRequest("tokens without a SecretID or AccessorID need distinct descriptions")
         for kind, wanted, existing in steps:
+            if kind == "templated-policy" and not wanted.get("TemplateName"):
+                raise BadRequest("a template needs the fields TemplateName and Template")
             if self._owner and existing and self._is_foreign(existing):
                 raise BadRequest(
                     f"{kind} {_name(kind, wanted)} is managed by {_owner_of(existing)}; remove it from "
@@ -186,8 +238,6 @@ class Reconciler:
             created = await self._kv.acl_create(kind, fields)
             is_generated = kind == "token" and not wanted.get("SecretID")
             return Change(word, name, "created", created["SecretID"] if is_generated else "")
-        if existing.get("ExpirationTime"):  # the TTL was applied when the token was created
-            fields = {key: value for key, value in fields.items() if key.lower() != "expirationttl"}
         if kind == "auth-method":  # the list omits the configuration
             existing = await self._kv.acl_get(kind, existing["Name"]) or existing
         updated = await self._kv.acl_update(kind, id_of(kind, existing), fields)
@@ -197,6 +247,10 @@ class Reconciler:
     def _marked(self, step: _Step) -> Item:
         """Return the fields to write, with the owner in the description."""
         kind, fields, existing = step
+        if existing and existing.get(
+            "ExpirationTime"
+        ):  # the TTL was applied when the token was created
+            fields = {key: value for key, value in fields.items() if key.lower() != "expirationttl"}
         mark = self._owner
         if kind == "token" and (mark or _is_matched_by_description(fields)):
             accessor = (existing or fields).get("AccessorID") or str(uuid.uuid4())
@@ -205,6 +259,48 @@ class Reconciler:
         if not mark:
             return fields
         return fields | {"Description": f"{_description(fields)} [managed by {mark}]".lstrip()}
+
+
+def _protect_linked_templates(
+    steps: list[_Step],
+    obsolete: list[tuple[AclKind, Item]],
+    listed: Mapping[AclKind, tuple[Item, ...]],
+) -> None:
+    """Reject the deletion of a template that a remaining object links, because its tokens would be denied.
+
+    Tokens from logins do not count, because their clients can log in again.
+    """
+    templates = {item["TemplateName"] for kind, item in obsolete if kind == "templated-policy"}
+    if not templates:
+        return
+    replaced = {(kind, id_of(kind, item)) for kind, _, item in steps if item}
+    replaced |= {(kind, id_of(kind, item)) for kind, item in obsolete}
+    remaining = [(kind, wanted) for kind, wanted, _ in steps] + [
+        (kind, item)
+        for kind, items in listed.items()
+        for item in items
+        if (kind, id_of(kind, item)) not in replaced
+        and not (kind == "token" and item.get("AuthMethod"))
+    ]
+    for kind, item in remaining:
+        if linked := templates.intersection(_linked_templates(item)):
+            raise BadRequest(
+                f"--prune would delete the template {min(linked)}, which the {kind.replace('-', ' ')} "
+                f"{_name(kind, item)} uses; remove that link first"
+            )
+
+
+def _linked_templates(item: Item) -> list[str]:
+    if item.get("BindType") == "templated-policy":
+        return [item.get("BindName") or ""]
+    links = _field(item, "templatedpolicies")
+    return [str(_field(link, "templatename")) for link in links] if isinstance(links, list) else []
+
+
+def _field(item: object, folded: str) -> Any:
+    """Return a field of a JSON value by its lower-case name, or None."""
+    fields = item.items() if isinstance(item, dict) else ()
+    return next((value for name, value in fields if name.lower() == folded), None)
 
 
 def _normalized(item: Item) -> Item:
@@ -231,6 +327,8 @@ def _description(item: Item) -> str:
 
 def _key(kind: AclKind, item: Item) -> tuple[str, ...]:
     """Return the values that identify an object other than a token."""
+    if kind == "templated-policy":
+        return (item.get("TemplateName") or "",)
     if kind != "binding-rule":
         return ((item.get("Name") or "").lower(),)
     variables = item.get("BindVars")
@@ -242,7 +340,10 @@ def _key(kind: AclKind, item: Item) -> tuple[str, ...]:
 def _name(kind: AclKind, item: Item) -> str:
     if kind == "token":
         return _description(item) or item.get("AccessorID") or "without a description"
-    return item.get("BindName" if kind == "binding-rule" else "Name") or ""
+    return (
+        item.get({"binding-rule": "BindName", "templated-policy": "TemplateName"}.get(kind, "Name"))
+        or ""
+    )
 
 
 def _content(item: Item) -> object:

@@ -16,6 +16,7 @@ Item = dict[str, Any]
 _INDEXES: Final = ("Hash", "CreateIndex", "ModifyIndex")
 _FIELDS: Final[dict[AclKind, tuple[str, ...]]] = {
     "policy": ("ID", "Name", "Description", "Datacenters", *_INDEXES),
+    "templated-policy": ("TemplateName", "Description", *_INDEXES),
     "role": ("ID", "Name", "Description", *_INDEXES),
     "token": ("AccessorID", "SecretID", "Description", "Local", "AuthMethod?", "Person?",
               "CreateTime", "ExpirationTime?", *_INDEXES),
@@ -35,6 +36,8 @@ def format_object(kind: AclKind, item: Item, *, meta: bool) -> str:
     lines = [*_fields(kind, item, _WIDTHS.get(kind, _WIDTH), meta=meta), *_grants(item)]
     if kind == "policy":
         lines += ["Rules:", item.get("Rules") or ""]
+    elif kind == "templated-policy":
+        lines += ["Template:", item["Template"]]
     elif kind == "auth-method":
         lines += ["Config:", json.dumps(item.get("Config"), indent=2, sort_keys=True)]
     else:
@@ -43,9 +46,11 @@ def format_object(kind: AclKind, item: Item, *, meta: bool) -> str:
 
 
 def format_list(kind: AclKind, items: Sequence[Item], *, meta: bool) -> str:
-    """Return a list of objects. Except for tokens, each is indented under its name or ID."""
+    """Return a list of objects. Except for tokens and templates, each is indented under its name or ID."""
     if kind == "token":
         return "".join(format_object(kind, item, meta=meta) for item in items)
+    if kind == "templated-policy":
+        return "".join(sorted([f"{one_line(item['TemplateName'])}\n" for item in items]))
     heading = "ID" if kind == "binding-rule" else "Name"
     lines = []
     for item in items:

@@ -49,6 +49,7 @@ _PARTS: Final = {
     "acl binding-rule": "acl_binding_rule:app",
     "acl policy": "acl_policy:app",
     "acl role": "acl_role:app",
+    "acl templated-policy": "acl_templated_policy:app",
     "acl token": "acl_token:app",
     "login": "login:login",
     "logout": "login:logout",

@@ -14,7 +14,7 @@ from kvnode.client.results import expecting
 from kvnode.client.routes import make_query, path_segment
 from kvnode.errors import BadRequest, PermissionDenied
 
-AclKind = Literal["policy", "role", "token", "auth-method", "binding-rule"]
+AclKind = Literal["policy", "role", "token", "auth-method", "binding-rule", "templated-policy"]
 
 _PLURALS: Final = {
     "policy": "policies",
@@ -22,6 +22,7 @@ _PLURALS: Final = {
     "token": "tokens",
     "auth-method": "auth-methods",
     "binding-rule": "binding-rules",
+    "templated-policy": "templated-policies",
 }
 
 
@@ -35,13 +36,18 @@ class Acl:
         return await self._object("PUT", "/v1/acl/bootstrap")
 
     async def acl_list(self, /, kind: AclKind, **filters: str) -> tuple[dict[str, Any], ...]:
-        """Return all policies, roles, tokens, auth methods or binding rules.
+        """Return all policies, roles, tokens, auth methods, binding rules or templated policies.
 
         ``filters`` are query parameters of the route, such as ``policy=ID`` or ``authmethod=NAME``.
         """
         path = f"/v1/acl/{_PLURALS[_checked(kind)]}"
-        reply = await self.requester.request("GET", path, make_query(**filters), safe=True)
+        is_map = kind == "templated-policy"  # Consul before 1.17 has none, and returns 404
+        reply = await self.requester.request(
+            "GET", path, make_query(**filters), safe=True, allow_missing=is_map
+        )
         with expecting("ACL objects", reply.body, is_shown=False):
+            if is_map:
+                return () if reply.status == 404 else tuple(map(dict, _parse(reply.body).values()))
             return tuple(map(dict, json.loads(reply.body) or ()))
 
     async def acl_get(
@@ -49,12 +55,17 @@ class Acl:
     ) -> dict[str, Any] | None:
         """Return an ACL object by its ID or its name, or None if it does not exist.
 
-        A token's ID is its ``AccessorID``, and an auth method's is its name.
+        A token's ID is its ``AccessorID``, and that of an auth method or a templated policy is its name.
         """
         if bool(object_id) == bool(name):
             raise BadRequest("pass either an ID or a name")
         if name and kind in ("token", "binding-rule"):
             raise BadRequest(f"a {kind} has no name; pass its ID")
+        if kind == "templated-policy":  # its route does not return 404
+            templates = await self.acl_list(kind)
+            return next(
+                (one for one in templates if one["TemplateName"] == (object_id or name)), None
+            )
         path = _path(kind, object_id or name, by_name=bool(name) and kind != "auth-method")
         try:
             reply = await self.requester.request("GET", path, safe=True, allow_missing=True)
@@ -71,13 +82,22 @@ class Acl:
 
         await client.acl_create("token", {"Policies": [{"Name": "shop"}]})
         """
+        if kind == "templated-policy":
+            return await self.acl_update(kind, fields.get("TemplateName", ""), fields)
         return await self._object("PUT", f"/v1/acl/{_checked(kind)}", fields)
 
     async def acl_update(
         self, kind: AclKind, object_id: str, fields: Mapping[str, Any]
     ) -> dict[str, Any]:
         """Replace an ACL object, and return it. Omitted fields are cleared."""
-        return await self._object("PUT", _path(kind, object_id), fields)
+        try:
+            return await self._object("PUT", _path(kind, object_id), fields)
+        except BadRequest as error:
+            if kind == "templated-policy" and "method PUT not allowed" in str(error):
+                raise BadRequest(
+                    "defining a template requires kvnode 0.5.0 or newer on the server"
+                ) from error
+            raise
 
     async def acl_delete(self, kind: AclKind, object_id: str) -> None:
         """Delete an ACL object."""
@@ -125,6 +145,7 @@ def _checked(kind: str) -> str:
 
 
 def _path(kind: str, object_id: str, *, by_name: bool = False) -> str:
+    by_name = by_name or kind == "templated-policy"
     return f"/v1/acl/{_checked(kind)}/{'name/' if by_name else ''}{path_segment(object_id, 'ID')}"
 
 

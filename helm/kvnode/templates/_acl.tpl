@@ -72,6 +72,8 @@ key: {{ .key }}
 {{- $tokens = append $tokens (dict "SecretID" (printf "@/etc/kvnode/acl/%s" $key) "Description" $name "Policies" (list (dict "Name" $name))) -}}
 {{- end -}}
 {{- $document := dict "Policies" (concat $policies $acl.policies) "Roles" $acl.roles "Tokens" $tokens -}}
+{{- /* Images before 0.5.0 reject this list, even if it is empty. */ -}}
+{{- with $acl.templates }}{{ $_ := set $document "Templates" . }}{{ end -}}
 {{- if $acl.kubernetes.enabled -}}
 {{- $config := dict "Host" "https://kubernetes.default.svc" "CACert" "@/etc/kvnode/reviewer/ca.crt" "ServiceAccountJWT" "@/etc/kvnode/reviewer/token" -}}
 {{- $_ := set $document "AuthMethods" (list (dict "Name" "kubernetes" "Type" "kubernetes" "MaxTokenTTL" $acl.kubernetes.maxTokenTTL "Config" $config)) -}}

@@ -47,7 +47,9 @@ def create(
 ) -> None:
     """Create a binding rule.
 
-    Examples: kvnode acl binding-rule create --method pods --bind-type role --bind-name '${value.team}'
+    Examples: kvnode acl binding-rule create --method pods --bind-type role --bind-name '${value.team}' ·
+    kvnode acl binding-rule create --method pods --bind-type templated-policy --bind-name team
+    --bind-vars 'name=${list.groups}'
     """
     fields = objects.given(
         AuthMethod=method, BindType=bind_type, BindName=bind_name, Selector=selector,

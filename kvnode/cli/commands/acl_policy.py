@@ -49,7 +49,9 @@ def create(cluster: Cluster, name: Name, options: _Options, display: Display) ->
     kvnode acl policy create --name shop --rules @shop.hcl
     """
     fields = options.fields(name)
-    display.show("policy", cluster.call(lambda kv: kv.acl_create("policy", fields)))
+    created = cluster.call(lambda kv: kv.acl_create("policy", fields))
+    objects.warn_about_rules("policy", created)
+    display.show("policy", created)
 
 
 @app.command("read")
@@ -73,6 +75,7 @@ def update(
     updated = objects.update(
         cluster, "policy", policy_id, name, lambda _, old: fields if no_merge else old | fields
     )
+    objects.warn_about_rules("policy", updated)
     display.show("policy", updated)
 
 

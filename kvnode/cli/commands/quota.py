@@ -2,18 +2,14 @@
 
 from __future__ import annotations
 
-import json
-import re
-from collections.abc import Sequence
-from typing import Annotated, Any, Final
-from urllib.parse import quote
+from typing import Annotated
 
 import typer
 
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish_effect
+from kvnode.cli.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest
 
 app = typer.Typer(
     help="Limit the number and size of the keys under a prefix.", no_args_is_help=True
@@ -22,7 +18,6 @@ app = typer.Typer(
 _Prefix = Annotated[
     str, typer.Argument(help="The prefix, such as app/. An empty one covers all keys.")
 ]
-_SIZE: Final = re.compile(r"([0-9]{1,19}) ?(?:([kmgt])(i?))?b?")
 
 
 @app.command("set")
@@ -44,14 +39,14 @@ def set_(
 
     Examples: kvnode quota set app/ --keys 10000 --bytes 50MiB
     """
-    query = [] if keys is None else [("keys", str(keys))]
+    limits = {} if keys is None else {"keys": keys}
     if size is not None:
-        query.append(("bytes", str(_parse_size(size))))
-    if not query:
+        limits["bytes"] = parse_size(size, "--bytes")
+    if not limits:
         fail("a quota needs a limit: add --keys, --bytes or both", code=2)
-    before, after = cluster.call(lambda kv: _change(kv, "PUT", prefix, query))
+    has_changed = cluster.call(lambda kv: _change(kv, prefix, limits))
     reason = f"{prefix!r} already has this quota"
-    finish_effect(output, before != after, f"set the quota of {prefix!r}", reason, prefix=prefix)
+    finish_effect(output, has_changed, f"set the quota of {prefix!r}", reason, prefix=prefix)
 
 
 @app.command("list")
@@ -60,7 +55,7 @@ def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
     Examples: kvnode quota list · kvnode quota list -o json
     """
-    quotas = cluster.call(lambda kv: _request(kv, "GET", "/quotas"))
+    quotas = cluster.call(list_quotas)
     if output is Output.json:
         emit_json(quotas)
         return
@@ -80,45 +75,13 @@ def delete(cluster: Cluster, prefix: _Prefix, output: OutputOption = Output.text
 
     Examples: kvnode quota delete app/
     """
-    before, after = cluster.call(lambda kv: _change(kv, "DELETE", prefix))
+    has_changed = cluster.call(lambda kv: _change(kv, prefix, {}))
     done, reason = f"removed the quota of {prefix!r}", f"{prefix!r} has no quota"
-    finish_effect(output, before != after, done, reason, prefix=prefix)
+    finish_effect(output, has_changed, done, reason, prefix=prefix)
 
 
-async def _change(
-    kv: KvnodeClient, method: str, prefix: str, query: Sequence[tuple[str, str]] = ()
-) -> tuple[dict[str, str], dict[str, str]]:
-    """Write or delete a quota. Return its limits before and afterwards, as query parameters."""
-    before = {
-        name: str(quota[field])
-        for quota in await _request(kv, "GET", "/quotas")
-        for name, field in (("keys", "MaxKeys"), ("bytes", "MaxBytes"))
-        if quota["Prefix"] == prefix.lstrip("/") and quota[field] is not None
-    }
-    await _request(kv, method, _path(prefix), query)
-    return before, dict(query)
-
-
-def _parse_size(text: str) -> int:
-    match = _SIZE.fullmatch(text.lower())
-    if match is None:
-        fail(f"--bytes: {text!r} is not a size, such as 4096, 500kB or 2GiB", code=2)
-    unit: int = (1024 if match[3] else 1000) ** " kmgt".index(match[2] or " ")
-    return int(match[1]) * unit
-
-
-def _path(prefix: str) -> str:
-    return "/quotas/" + quote(prefix.lstrip("/"), errors="surrogateescape")
-
-
-async def _request(
-    kv: KvnodeClient, method: str, path: str, query: Sequence[tuple[str, str]] = ()
-) -> Any:
-    try:
-        return json.loads((await kv.requester.request(method, path, query, safe=True)).body)
-    except BadRequest as error:
-        fail(
-            "quotas require a server with kvnode 0.4.0 or newer"
-            if "HTTP 404" in str(error)
-            else str(error)
-        )
+async def _change(kv: KvnodeClient, prefix: str, limits: Limits) -> bool:
+    """Write or delete a quota, and return whether that changed it."""
+    before = limits_by_prefix(await list_quotas(kv)).get(prefix.lstrip("/"), {})
+    await write_quota(kv, prefix, limits)
+    return before != limits

@@ -101,3 +101,25 @@ def test_templated_policy_takes_its_variables_from_options(admin: Run) -> None:
     admin("services register -name api", token=token["SecretID"])
     admin("services deregister -id api")
     admin(f"acl token delete -id {token['AccessorID']}")
+
+
+def test_template_is_created_changed_and_deleted(admin: Run) -> None:
+    rules = 'key_prefix "teams/{{.Name}}/" { policy = "write" }'
+    create = "acl templated-policy create -name team -rules -"
+    assert (
+        admin(create, stdin=rules).stdout
+        == f"TemplateName: team\nDescription:  \nTemplate:\n{rules}\n"
+    )
+    assert "already exists" in admin(create, 1, stdin=rules).stderr
+    assert admin("acl templated-policy list").stdout.endswith("builtin/service\nteam\n")
+    assert '"teams/a/"' in admin("acl templated-policy preview -name team -var name:a").stdout
+    secret = admin("acl token create -templated-policy team -var name:a").stdout.split()[3]
+    admin("kv put teams/a/b 1", token=secret)
+    assert rules in admin("acl templated-policy update -name team -description new").stdout
+    starred = admin(
+        "acl templated-policy update -name team -rules -", stdin=rules.replace('/"', '/*"')
+    )
+    assert "warning: templated policy team:" in starred.stderr
+    admin("acl templated-policy delete -name team")
+    admin("acl templated-policy read -name team", 1)
+    assert '"team" does not exist' in admin("kv put teams/a/b 1", 2, token=secret).stderr

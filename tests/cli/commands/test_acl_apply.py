@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import urllib.error
 import urllib.request
 import uuid
@@ -11,11 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
+from tests.acl.logins import CONFIG, signed
 from tests.cli.conftest import Node
 from tests.suites.deployment.charts import HERE, render, the
 from tests.support.waiting import HANG_S
@@ -23,6 +26,8 @@ from tests.support.waiting import HANG_S
 pytestmark = pytest.mark.slow
 
 Run = Callable[..., Result]
+ROOT = Path(__file__).parents[3]
+EXAMPLE = ROOT / "examples/access.yaml"
 MANAGEMENT = str(uuid.uuid4())
 TOKENS = {name: str(uuid.uuid4()) for name in ("metrics", "jobs")}
 
@@ -44,7 +49,7 @@ def run(url: str, token: str, *words: str) -> Result:
     return CliRunner().invoke(app, list(words), env=environ)
 
 
-def document(folder: Path) -> dict[str, Any]:
+def document(folder: Path, values: str = "") -> dict[str, Any]:
     """Return the chart's ACL file, and put the Secrets that its Job mounts into ``folder``."""
     for name, token in TOKENS.items():
         (folder / "acl").mkdir(exist_ok=True)
@@ -52,7 +57,9 @@ def document(folder: Path) -> dict[str, Any]:
     (folder / "reviewer").mkdir(exist_ok=True)
     (folder / "reviewer" / "ca.crt").write_bytes(authority.make_ca().cert)
     (folder / "reviewer" / "token").write_text("a.b.c")
-    objects = render("helm-4", (HERE / "values" / "acl.yaml").read_text())
+    (folder / "oidc").mkdir(exist_ok=True)
+    (folder / "oidc" / "client-secret").write_text("secret")
+    objects = render("helm-4", values or (HERE / "values" / "acl.yaml").read_text())
     text = the(objects, "ConfigMap", "kvnode-acl")["data"]["access.json"]
     found: dict[str, Any] = json.loads(text.replace("@/etc/kvnode", f"@{folder}"))
     return found
@@ -105,7 +112,7 @@ def test_a_narrower_binding_rule_replaces_the_wide_one(url: str, tmp_path: Path)
         file.write_text(json.dumps(access))
         assert run(url, MANAGEMENT, "acl", "apply", str(file)).exit_code == 0
     request = urllib.request.Request(
-        f"{url}/v1/acl/binding-rules", headers={"X-Consul-Token": MANAGEMENT}
+        f"{url}/v1/acl/binding-rules?authmethod=kubernetes", headers={"X-Consul-Token": MANAGEMENT}
     )
     with urllib.request.urlopen(request, timeout=HANG_S) as response:
         assert [rule["Selector"] for rule in json.load(response)] == ['serviceaccount.name=="shop"']
@@ -195,7 +202,8 @@ def test_prune_deletes_an_auth_method_with_its_rules(url: str, tmp_path: Path) -
     assert apply(url, tmp_path, access, "--owner=chart", "--prune").exit_code == 0
     del access["AuthMethods"], access["BindingRules"]
     done = apply(url, tmp_path, access, "--owner=chart", "--prune")
-    assert done.stderr.endswith("shop: deleted\nauth method kubernetes: deleted\n"), done.stderr
+    deleted = "shop: deleted\nauth method kubernetes: deleted\nauth method sso: deleted\n"
+    assert done.stderr.endswith(deleted), done.stderr
 
 
 @pytest.mark.integration
@@ -223,13 +231,22 @@ def test_binding_rules_of_another_owner_are_never_deleted(url: str, tmp_path: Pa
         '{"Tokens": null}',
         '{"Roles": ["a"]}',
         '{"Tokens": [{"SecretID": "@/no/such/file"}]}',
+        "",
+        "# only a comment",
+        "Policies: []\nPolicies: []",
+        "Policies: [{Name: !!binary YQ==}]",
+        "Quotas: [{MaxKeys: 1}]",
+        "Quotas: [{Prefix: a/}]",
+        "Quotas: [{Prefix: a/, MaxKeys: 1, MaxSize: 1}]",
+        "Quotas: [{Prefix: a/, MaxKeys: -1}]",
+        "Quotas: [{Prefix: a/, MaxBytes: much}]",
+        "Quotas: [{Prefix: a/, MaxKeys: 1}, {Prefix: /a/, MaxKeys: 2}]",
     ],
 )
 def test_invalid_file_is_a_usage_error(text: str, tmp_path: Path) -> None:
-    (tmp_path / "access.json").write_text(text)
-    assert (
-        run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / "access.json")).exit_code == 2
-    )
+    (tmp_path / "access").write_text(text)
+    done = run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / "access"))
+    assert (done.exit_code, "127.0.0.1" in done.stderr) == (2, False), done.stderr
 
 
 def test_bench_sends_the_token(url: str) -> None:
@@ -246,3 +263,120 @@ def test_large_document_is_applied_and_pruned(url: str, tmp_path: Path) -> None:
         file.write_text(json.dumps({"Tokens": [{"Description": f"t{n}"} for n in range(count)]}))
         done = run(url, MANAGEMENT, *words)
         assert (done.exit_code, done.output.count(f": {action}\n")) == (0, 60), done.output
+
+
+def acl_state(url: str) -> object:
+    with SyncKvnodeClient(url, token=MANAGEMENT) as kv:
+        index = kv.request("GET", "/v1/acl/tokens").headers["X-Consul-Index"]
+        return index, kv.request("GET", "/quotas").json()
+
+
+def predict_and_apply(url: str, file: Path, owner: str) -> list[str]:
+    """Check that a dry run changes nothing and agrees with the real run. Return the predicted changes."""
+    words = ("acl", "apply", f"--owner={owner}", "--prune", str(file))
+    before = acl_state(url)
+    predicted = run(url, MANAGEMENT, *words, "--dry-run")
+    assert (predicted.exit_code, predicted.stdout, acl_state(url)) == (0, "", before), (
+        predicted.output
+    )
+    done = run(url, MANAGEMENT, *words)
+    assert re.sub(r"would be | \(.*\)", "", predicted.stderr) == done.stderr
+    return [line for line in predicted.stderr.splitlines() if not line.endswith("unchanged")]
+
+
+def test_dry_run_predicts_each_change_of_the_example(url: str, tmp_path: Path) -> None:
+    assert len(predict_and_apply(url, EXAMPLE, "example")) == 8
+    assert predict_and_apply(url, EXAMPLE, "example") == []
+
+    access, file = yaml.safe_load(EXAMPLE.read_text()), tmp_path / "access.yml"
+    access["Policies"][0]["Rules"] = 'operator = "read"'
+    access["Templates"][0]["Description"] = "new"
+    access["Roles"][0]["policies"] = access["Roles"][0].pop("Policies")
+    access["Roles"][0]["ServiceIdentities"] = [{"ServiceName": "web"}]
+    access["AuthMethods"][0] |= {"MaxTokenTTL": "480m", "Config": CONFIG}
+    del access["BindingRules"][1], access["Quotas"][0]
+    access["Quotas"][0]["MaxKeys"] = 1
+    file.write_text(
+        yaml.dump(access) + "---\nTokens:\n- {Description: 007, Local: true, ExpirationTTL: 1h}"
+    )
+    assert predict_and_apply(url, file, "example") == [
+        "quota teams/shop/: would be updated (MaxKeys)",
+        "policy operators: would be updated (Rules)",
+        "templated policy team: would be updated (Description)",
+        "role operators: would be updated (ServiceIdentities)",
+        "token 007: would be created",
+        "auth method company: would be updated (Config)",
+        "binding rule operators: would be deleted",
+    ]
+    assert predict_and_apply(url, file, "example") == []
+
+    with SyncKvnodeClient(url) as kv:
+        secret = kv.login("company", signed(groups=["shop"]))["SecretID"]
+    keys = ("teams/shop/a", "teams/shop/over-the-quota", "teams/bank/a")
+    assert [run(url, secret, "kv", "put", key, "1").exit_code == 0 for key in keys] == [
+        True,
+        False,
+        False,
+    ]
+
+    file.write_text("Policies: []")
+    assert "templated policy team: would be deleted" in predict_and_apply(url, file, "example")
+    assert "teams/shop/" in run(url, MANAGEMENT, "quota", "list").stdout
+
+
+@pytest.mark.parametrize(
+    ("access", "problem"),
+    [
+        ({"Policies": [{"Name": "p", "Rule": ""}]}, 'unknown field "Rule"'),
+        ({"Policies": [{"Name": "p", "Rules": 'keys "a" {}'}]}, 'invalid key "keys"'),
+        ({"Templates": [{"TemplateName": "t", "Template": 'key_prefix "{{.Name}}" {policy="read"}'}]}, '"/"'),
+        ({"Roles": [{"Name": "r", "Policies": [{"Name": "none"}]}]}, "No such ACL policy"),
+        ({"Tokens": [{"AccessorID": "1"}]}, "not a valid UUID"),
+        ({"AuthMethods": [{"Name": "m", "Type": "jwt"}]}, "exactly one of"),
+        ({"BindingRules": [{"AuthMethod": "none"}]}, "cannot find auth method"),
+    ],
+)  # fmt: skip
+def test_dry_run_rejects_what_the_server_rejects(
+    url: str, tmp_path: Path, access: object, problem: str
+) -> None:
+    for flags in (["--dry-run"], []):
+        done = apply(url, tmp_path, access, *flags)
+        assert (done.exit_code, problem in done.stderr) == (2, True), done.stderr
+
+
+def test_dry_run_needs_only_read_access_and_warns_about_an_asterisk(
+    url: str, tmp_path: Path
+) -> None:
+    reader = {"Description": "reader", "Policies": [{"Name": "builtin/global-read-only"}]}
+    secret = apply(url, tmp_path, {"Tokens": [reader]}).stdout.split()[-1]
+    star = {"Name": "star", "Rules": 'key "app/*" { policy = "read" }'}
+    access = {"Policies": [star], "Tokens": [reader], "Quotas": [{"Prefix": "", "MaxKeys": 0}]}
+    done = apply(url, tmp_path, access, "--dry-run", "-o", "json", token=secret)
+    report = json.loads(done.stdout)
+    assert [item["action"] for item in report["items"]] == ["created", "created", "unchanged"]
+    assert report["dry_run"]
+    assert 'warning: policy star: key "app/*" has no wildcard' in done.stderr
+
+
+def test_prune_keeps_a_template_that_is_still_linked(url: str, tmp_path: Path) -> None:
+    template = {"TemplateName": "linked", "Template": 'key "{{.Name}}" { policy = "read" }'}
+    link = {"TemplateName": "linked", "TemplateVariables": {"Name": "a"}}
+    roles = {"Roles": [{"Name": "linking", "TemplatedPolicies": [link]}]}
+    assert apply(url, tmp_path, {"Templates": [template]}, "--owner=t").exit_code == 0
+    assert apply(url, tmp_path, roles, "--owner=r").exit_code == 0
+    rejected = apply(url, tmp_path, {"Templates": []}, "--owner=t", "--prune")
+    assert (rejected.exit_code, "the role linking uses" in rejected.stderr) == (2, True)
+    assert apply(url, tmp_path, {"Roles": []}, "--owner=r", "--prune").exit_code == 0
+    done = apply(url, tmp_path, {"Templates": []}, "--owner=t", "--prune")
+    assert done.stderr == "templated policy linked: deleted\n"
+
+
+@pytest.mark.integration
+def test_chart_values_of_the_manual_are_applied(url: str, tmp_path: Path) -> None:
+    text = (ROOT / "docs/operations/acls.md").read_text().partition("## On Kubernetes")[2]
+    access = document(tmp_path, re.findall(r"```yaml\n((?s:.*?))```", text)[0])
+    done = apply(url, tmp_path, access, "--owner=chart", "--prune")
+    assert "binding rule team: created" in done.stderr, done.stderr
+    preview = ("acl", "templated-policy", "preview", "--name=team", "--var=name:shop")
+    assert 'key_prefix "teams/shop/"' in run(url, MANAGEMENT, *preview).stdout
+    assert apply(url, tmp_path, {"Policies": []}, "--owner=chart", "--prune").exit_code == 0

@@ -120,7 +120,7 @@ def test_notes_exec_load_test_and_token_rotation(kv: Namespace) -> None:
 
 def test_acl_values_logins_and_dns(kv: Namespace) -> None:
     values = re.findall(r"```yaml\n((?s:.*?))```", section(ACLS, "On Kubernetes"))[0]
-    (kv.directory / "acl.yaml").write_text(values.replace('=="shop"', f'=="{kv.name}"'))
+    (kv.directory / "acl.yaml").write_text(values)
     flags = "--set replicas=1,ports.http=8080,dnsService.enabled=true,syncServices.enabled=true"
     kv.sh(f"helm install kv helm/kvnode -f acl.yaml {flags} --wait")
     run_notes(kv)
@@ -133,9 +133,9 @@ def test_acl_values_logins_and_dns(kv: Namespace) -> None:
 
     config = {"OIDCDiscoveryURL": "https://kubernetes.default.svc", "BoundAudiences": ["kvnode"]}
     by_hand = {
-        "Policies": [{"Name": "by-hand", "Rules": 'key "a" { policy = "read" }'}],
+        "Policies": [{"Name": "by-hand", "Rules": 'key_prefix "teams/" { policy = "write" }'}],
         "AuthMethods": [{"Name": "pods", "Type": "jwt", "Config": config}],
-        "BindingRules": [{"AuthMethod": "pods", "BindType": "role", "BindName": "shop"}],
+        "BindingRules": [{"AuthMethod": "pods", "BindType": "policy", "BindName": "by-hand"}],
     }
     kv.sh(f"kubectl exec -i {SET}-0 -- kvnode acl apply -", text=json.dumps(by_hand))
     token = {"serviceAccountToken": {"path": "token", "audience": "kvnode"}}
@@ -144,22 +144,23 @@ def test_acl_values_logins_and_dns(kv: Namespace) -> None:
         volumes=[{"name": "jwt", "projected": {"sources": [token]}}],
     )  # fmt: skip
 
-    def put(method: str, *, is_projected: bool) -> str:
+    def put(method: str, *, is_projected: bool, team: str = kv.name) -> str:
         env = f"KVNODE_HTTP_ADDR={SET}:8500 KVNODE_AUTH_METHOD={method}"
         env += " KVNODE_AUTH_TOKEN_FILE=/jwt/token" * is_projected
-        command = f"kubectl exec shop -- env {env} kvnode kv put shop/a b && echo stored"
+        command = f"kubectl exec shop -- env {env} kvnode kv put teams/{team}/a b && echo stored"
         return kv.sh(command, check=False)
 
     assert put("kubernetes", is_projected=False).endswith("stored\n")
     assert put("kubernetes", is_projected=True).endswith("stored\n")
+    assert not put("kubernetes", is_projected=True, team="other").endswith("stored\n")
     assert put("pods", is_projected=True).endswith("stored\n")
 
-    empty = "--set-json 'acl.policies=[],acl.roles=[]' --set acl.kubernetes.enabled=false"
+    empty = "--set-json 'acl.templates=[]' --set acl.kubernetes.enabled=false"
     kv.sh(f"{UPGRADE} {empty}")
     get = f"curl -sf -H 'X-Consul-Token: {kv.secret(f'{SET}-acl', 'management')}' {address}:8080"
     policies = kv.sh(f"{get}/v1/acl/policies")
     assert "by-hand" in policies
-    assert "shop" not in policies
+    assert '"team"' not in kv.sh(f"{get}/v1/acl/templated-policies")
     assert [each["Name"] for each in json.loads(kv.sh(f"{get}/v1/acl/auth-methods"))] == ["pods"]
     assert kv.sh(dig).strip() == address
 

@@ -1,0 +1,133 @@
+"""Predicts the writes of ``kvnode acl apply``, for ``--dry-run``.
+
+It runs the server's own validation on a copy of the ACL objects in memory, so a role can link a policy that
+the file has yet to create. A parameter on the write routes would be unsafe, because an older server would
+ignore it and write.
+"""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
+from typing import Final
+
+from kvnode.acl.models import AuthMethod, Document, Policy, Role, Template, Token, put
+from kvnode.auth.method_config import without_credentials
+from kvnode.cli.acl_objects import id_of
+from kvnode.cli.acl_text import Item
+from kvnode.client.acl import AclKind
+from kvnode.feature_levels import LEVEL
+from kvnode.gocompat.go_json import JsonFields
+from kvnode.http.routes import acl_requests, acl_serializers, login
+from kvnode.net.api_error import ApiError
+from kvnode.store.commands.acl import encode_acl_row
+from kvnode.store.engine import Rows
+
+_BODIES: Final[dict[AclKind, str]] = {
+    "policy": "Policy",
+    "templated-policy": "Template",
+    "role": "Role",
+    "token": "Token",
+    "auth-method": "AuthMethod",
+    "binding-rule": "BindingRule",
+}
+_WRITABLE_FIELDS: Final = (
+    "Name", "DisplayName", "Description", "Rules", "Template", "Datacenters", "Policies", "Roles",
+    "ServiceIdentities", "NodeIdentities", "TemplatedPolicies", "MaxTokenTTL", "TokenLocality", "Config",
+)  # fmt: skip
+
+
+class DryRun:
+    """The rows of the ACL objects that other objects can refer to. It is a ``RowSource``."""
+
+    def __init__(self, listed: Mapping[AclKind, Iterable[Item]], methods: Iterable[Item]) -> None:
+        """Start with the cluster's lists, and its auth methods with their configuration."""
+        self._rows: dict[bytes, bytes] = {}
+        self.get: Final = self._rows.get
+        for item in listed["policy"]:
+            self._store(Policy(item["ID"], item["Name"]))
+        for item in listed["templated-policy"]:
+            self._store(Template(item["TemplateName"], text=item["Template"]))
+        for item in listed["role"]:
+            self._store(Role(item["ID"], item["Name"]))
+        for item in methods:
+            self._store(
+                AuthMethod(item["Name"], item["Type"], config=json.dumps(item.get("Config")))
+            )
+
+    def scan(self, start: bytes, stop: bytes) -> Rows:
+        """Yield the rows with ``start <= key < stop``."""
+        yield from sorted([row for row in self._rows.items() if start <= row[0] < stop])
+
+    def write(self, kind: AclKind, fields: Item, existing: Item | None) -> tuple[str, ...]:
+        """Apply a write to the copy, and return the fields of ``existing`` that it changes.
+
+        Raises:
+            ValueError: The server would reject the write.
+        """
+        try:
+            body = acl_requests.decode_body(json.dumps(fields).encode(), _BODIES[kind])
+            written = json.loads(json.dumps(self._response(kind, body, existing)))
+        except ApiError as error:
+            raise ValueError(str(error)) from error
+        if existing is None:
+            return ()
+        # A token that may only read ACLs cannot see whether a credential changes.
+        if kind == "auth-method" and without_credentials(written["Config"]) == existing["Config"]:
+            written["Config"] = existing["Config"]
+        return tuple(
+            [
+                name
+                for name in _WRITABLE_FIELDS
+                if (written.get(name) or None) != (existing.get(name) or None)
+            ]
+        )
+
+    def _response(self, kind: AclKind, body: JsonFields, existing: Item | None) -> Item:
+        """Return the object as the server would show it after the write."""
+        row_id = id_of(kind, existing) if existing else str(uuid.uuid4())
+        if existing is None and body.text("ID"):
+            raise ValueError("a new object cannot have an ID; remove that field")
+        match kind:
+            case "policy":
+                policy = acl_requests.read_policy(body, self, row_id)
+                self._store(policy)
+                return acl_serializers.policy_json(policy)
+            case "templated-policy":
+                name = acl_requests.own_template_name(body.text("TemplateName"))
+                template = acl_requests.read_template(body, name)
+                self._store(template)
+                return acl_serializers.template_json(template)
+            case "role":
+                role = acl_requests.read_role(body, self, row_id)
+                self._store(role)
+                return acl_serializers.role_json(self, role)
+            case "token":
+                return acl_serializers.token_json(self, self._token(body, row_id, existing))
+            case "auth-method":
+                method = login.read_method(body, self, row_id if existing else "", LEVEL)
+                self._store(method)
+                return acl_serializers.method_json(method)
+            case "binding-rule":
+                return acl_serializers.binding_rule_json(login.read_rule(body, self, row_id, LEVEL))
+
+    def _token(self, body: JsonFields, accessor: str, existing: Item | None) -> Token:
+        if existing is None:
+            for name in ("AccessorID", "SecretID"):
+                acl_requests.chosen_id(body, name)
+            acl_requests.read_expiry(body, datetime.now(UTC))
+            return acl_requests.read_token(body, self, Token(accessor, ""))
+        former = Token(
+            accessor,
+            "",
+            local=bool(existing.get("Local")),
+            expires=existing.get("ExpirationTime") or "",
+            auth_method=existing.get("AuthMethod") or "",
+        )
+        return acl_requests.read_token_update(body, self, former)
+
+    def _store(self, value: Document) -> None:
+        raw, record = encode_acl_row(put(value), 1, 1)
+        self._rows[raw] = record

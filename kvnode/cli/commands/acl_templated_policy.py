@@ -1,0 +1,101 @@
+"""``kvnode acl templated-policy``: manages policy templates."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import typer
+
+from kvnode.cli import acl_objects as objects
+from kvnode.cli.acl_grants import Variables, templates
+from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Name
+from kvnode.cli.acl_text import Item
+from kvnode.cli.connection import Cluster
+from kvnode.cli.inputs import argument_text
+from kvnode.client import KvnodeClient
+from kvnode.client.routes import path_segment
+from kvnode.errors import KvnodeError
+
+app = typer.Typer(
+    help="Manage policy templates, whose rules contain the variable {{.Name}}.",
+    no_args_is_help=True,
+)
+
+_KIND: Final = "templated-policy"
+_RULES: Final = typer.Option(
+    "--rules", help="Rules in HCL or JSON; - reads stdin and @FILE reads a file."
+)
+
+
+@app.command("create")
+def create(
+    cluster: Cluster,
+    *,
+    name: Name,
+    rules: Annotated[str, _RULES],
+    description: Description = None,
+    display: Display,
+) -> None:
+    """Create a template. In a key prefix, a slash must follow the variable.
+
+    Examples: kvnode acl templated-policy create --name team --rules @team.hcl
+    """
+    fields = objects.given(
+        TemplateName=name, Template=argument_text(rules), Description=description
+    )
+
+    async def run(kv: KvnodeClient) -> Item:
+        if await kv.acl_get(_KIND, name=name):
+            raise KvnodeError(
+                f"the templated policy {name} already exists; use update to change it"
+            )
+        return await kv.acl_create(_KIND, fields)
+
+    created = cluster.call(run)
+    objects.warn_about_rules(_KIND, created)
+    display.show(_KIND, created)
+
+
+@app.command("read")
+def read(cluster: Cluster, name: Name, display: Display) -> None:
+    """Print a template with its rules."""
+    display.show(_KIND, cluster.call(lambda kv: objects.find(kv, _KIND, name=name)))
+
+
+@app.command("preview")
+def preview(cluster: Cluster, *, name: Name, variables: Variables = None, display: Display) -> None:
+    """Print the policy that a template gives for a name.
+
+    Examples: kvnode acl templated-policy preview --name team --var name:shop
+    """
+    path = f"/v1/acl/templated-policy/preview/{path_segment(name, 'name')}"
+    body = templates(name, "", variables)[0]["TemplateVariables"]
+    display.show("policy", cluster.call(lambda kv: kv.request("POST", path, json=body)).json())
+
+
+@app.command("update")
+def update(
+    cluster: Cluster,
+    *,
+    name: Name,
+    rules: Annotated[str | None, _RULES] = None,
+    description: Description = None,
+    display: Display,
+) -> None:
+    """Change a template. Tokens that link it get the new rules immediately."""
+    fields = objects.given(Template=rules and argument_text(rules), Description=description)
+    updated = objects.update(cluster, _KIND, "", name, lambda _, old: old | fields)
+    objects.warn_about_rules(_KIND, updated)
+    display.show(_KIND, updated)
+
+
+@app.command("delete")
+def delete(cluster: Cluster, name: Name, output: FormatOption = Format.text) -> None:
+    """Delete a template. Tokens that link it are denied until it exists again."""
+    objects.delete(cluster, _KIND, "", name, output)
+
+
+@app.command("list")
+def list_(cluster: Cluster, display: Display) -> None:
+    """List the names of the templates, including the built-in ones."""
+    objects.show_list(cluster, _KIND, display)
