@@ -37,6 +37,7 @@ acl:
   #   enabled: true
   #   bindingRules:
   #     - {BindType: templated-policy, BindName: team, BindVars: {Name: '${serviceaccount.namespace}'}}
+  # `oidc` lets people sign in with their company accounts (docs/operations/sign-in.md).
 
 # Nightly snapshots, each tested with a restore. Set `s3` to store them outside the Kubernetes cluster.
 backup:

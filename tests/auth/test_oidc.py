@@ -19,9 +19,11 @@ from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.acl.logins import CONFIG, login, prepare
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.auth.oidc_provider import CLIENT_ID, CLIENT_SECRET, Provider, provider
+from tests.suites.conformance.conftest import consul, consul_settings
 from tests.suites.conformance.wire import Wire
+from tests.support.replicas import ObservedReplica
 
-__all__ = ["provider"]
+__all__ = ["consul", "consul_settings", "provider"]
 
 REDIRECT = "https://kv.example/ui/oidc/callback"
 
@@ -371,3 +373,28 @@ async def test_backup_restores_the_method_and_the_person(site: Site, start) -> N
     own = await new.admin.request("GET", "/v1/acl/token/self", secret=token["SecretID"])
     assert own.json["Person"] == token["Person"]
     assert (await new.post("callback", **pending)).status == 200
+
+
+async def test_restore_before_finalization_leaves_oidc_and_names_unused(site: Site, start) -> None:
+    token = await site.sign_in()
+    archive = (await site.admin.request("GET", "/v1/snapshot")).body
+    old = Site(await start_with_acls(start, replica=ObservedReplica(level=3)), site.provider)
+    assert (await old.admin.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert b"finalized upgrade" in (await old.post("auth-url", RedirectURI=REDIRECT)).body
+    for value in (b"before", b"after"):
+        response = await old.admin.request("PUT", "/v1/kv/shop/a", value, token["SecretID"])
+        assert response.status == 200
+        await finalize_upgrade(old.admin)
+    history = (await old.admin.request("GET", "/v1/kv/shop/a?history")).json
+    assert [revision.get("AuthorName") for revision in history] == ["Alice Müller", None]
+
+
+@pytest.mark.integration
+async def test_consul_restores_a_backup_with_an_oidc_method(site: Site, consul: Wire) -> None:
+    await site.admin.request("PUT", "/v1/kv/shop/a", b"1", (await site.sign_in())["SecretID"])
+    archive = (await site.admin.request("GET", "/v1/snapshot")).body
+    try:
+        assert (await consul("PUT", "/v1/snapshot", archive)).status == 200
+        assert (await consul("GET", "/v1/kv/shop/a?raw")).body == b"1"
+    finally:
+        await consul.close()

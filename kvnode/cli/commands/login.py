@@ -50,8 +50,9 @@ def login(
 ) -> None:
     """Get an ACL token for a JWT or a person, and write its secret to a file that only you can read.
 
-    With --type oidc, the command opens the provider's sign-in page in a browser. On a machine without a
-    display, it prints the page's URL, and reads the address to which your browser was redirected.
+    For a person, pass --type oidc. The command opens the provider's sign-in page in a browser. On a
+    machine without a display, it prints the page's URL, and reads the address to which your browser was
+    redirected.
 
     Examples: kvnode login --method pods --bearer-token-file jwt --token-sink-file token ·
     kvnode login --type oidc --method sso --token-sink-file token
@@ -91,6 +92,8 @@ def login(
         emit_json({name: value for name, value in token.items() if name != "SecretID"})
     elif "Person" in token:
         print_message(f"signed in as {token['Person']['Name']}; to use the token, run")
+        if os.environ.get("KVNODE_HTTP_TOKEN"):  # it takes precedence over the file
+            print_message("  unset KVNODE_HTTP_TOKEN")
         print_message(
             f"  export KVNODE_HTTP_TOKEN_FILE={shlex.quote(str(token_sink_file.absolute()))}"
         )
