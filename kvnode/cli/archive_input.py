@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -28,6 +29,22 @@ def remote_archives(file: str, timeout: float, source: str) -> Archives | None:
     return Archives(file, timeout, source) if is_remote else None
 
 
+def require_temporary_directory(*, code: int = 1) -> None:
+    """Exit unless temporary files go where the user expects the plaintext of an encrypted archive.
+
+    Otherwise Python would silently use another directory, which may be unencrypted or hold the backups.
+    """
+    expected = next(filter(None, map(os.environ.get, ("TMPDIR", "TEMP", "TMP"))), "/tmp")
+    with suppress(FileNotFoundError):  # no directory is usable
+        if tempfile.gettempdir() == os.path.abspath(expected):
+            return
+    fail(
+        f"cannot create temporary files in {expected}; set TMPDIR to a writable directory that may hold "
+        "the unencrypted archive",
+        code=code,
+    )
+
+
 @contextmanager
 def open_archive(
     file: str, keys: IdentityFiles, timeout: float = TRANSFER_S, source: str = "", *, code: int = 1
@@ -52,6 +69,7 @@ def open_archive(
                 f"--identity or {IDENTITY_VARIABLE}",
                 code=code,
             )
+        require_temporary_directory(code=code)
         with tempfile.TemporaryFile() as plain:
             try:
                 encryption.decrypt(archive, plain, keys.identities)

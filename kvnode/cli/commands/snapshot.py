@@ -26,7 +26,12 @@ from kvnode.cli.age_keys import (
     RecipientsFileOption,
     read_recipients,
 )
-from kvnode.cli.archive_input import TRANSFER_S, open_archive, remote_archives
+from kvnode.cli.archive_input import (
+    TRANSFER_S,
+    open_archive,
+    remote_archives,
+    require_temporary_directory,
+)
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
@@ -470,6 +475,7 @@ def _temporary_file(directory: str | None) -> Iterator[IO[bytes]]:
 @contextmanager
 def _plaintext_file() -> Iterator[IO[bytes]]:
     """Create a file for an archive before its encryption. It has no name, so a crash leaves none behind."""
+    require_temporary_directory()
     try:
         with tempfile.TemporaryFile() as file:
             yield file

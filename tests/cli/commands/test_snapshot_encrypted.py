@@ -90,6 +90,22 @@ def test_destination_never_holds_plaintext(
     assert file.read_bytes().startswith(b"age-encryption.org/v1\n")
 
 
+def test_plaintext_is_not_written_elsewhere_if_tmpdir_is_unusable(
+    run: Run, file: Path, key: KeyFile, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Python would fall back to /tmp, and finally to the working directory."""
+    save = ("snapshot", "save", "--recipient", key.public, str(file))
+    inspect = ("snapshot", "inspect", "--identity", key.file, str(file))
+    for directory, code in ((f"{tmp_path}/", 0), (f"{tmp_path}/not-mounted", 1)):
+        monkeypatch.setenv("TMPDIR", directory)
+        monkeypatch.setattr(tempfile, "tempdir", None)
+        for words in (save, inspect):
+            done = run(*words)
+            assert (done.exit_code, "set TMPDIR" in done.stderr) == (code, code != 0), done.stderr
+    assert run("snapshot", "save", str(tmp_path / "plain.snap")).exit_code == 0
+    assert run("snapshot", "inspect", str(tmp_path / "plain.snap")).exit_code == 0
+
+
 def test_invalid_archive_is_not_encrypted(
     run: Run, file: Path, key: KeyFile, plain: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
