@@ -15,7 +15,7 @@ from kvnode.acl.models import Person
 from kvnode.auth.fetch import Form, scheme_of
 from kvnode.auth.identity import InvalidLoginRequest, LoginError
 from kvnode.auth.key_sets import KeySet
-from kvnode.auth.method_config import OidcClient
+from kvnode.auth.method_config import JwtConfig, OidcClient
 from kvnode.auth.oidc_state import PendingLogin
 from kvnode.gocompat.go_text import quote
 from kvnode.store.encoding.history import NAME_BYTES_MAX
@@ -138,6 +138,24 @@ def check_id_token(
     if not (isinstance(subject, str) and subject and subject.isprintable()):
         raise LoginError("error validating the ID token: Invalid claim: 'sub'")
     limits.OIDC_SUBJECT.check_text(subject)
+
+
+def check_claim_references(config: JwtConfig, claims: Mapping[str, Any]) -> None:
+    """Check that no mapped claim was replaced by a reference to it (OpenID Connect Core §5.6.2).
+
+    Raises:
+        LoginError: One was. Without the claim, a binding rule that restricts the person might not apply.
+    """
+    references = claims.get("_claim_names")
+    if not isinstance(references, dict):
+        return
+    for mapped in (*config.claim_mappings, *config.list_claim_mappings):
+        name = mapped.split("/")[1] if mapped.startswith("/") else mapped
+        if name in references and claims.get(name) is None:
+            raise LoginError(
+                f"the provider sent only a reference to the claim {quote(name)}, probably because it is "
+                "too long; configure the provider to send only the values that kvnode needs"
+            )
 
 
 def person_of(claims: Mapping[str, Any]) -> Person:

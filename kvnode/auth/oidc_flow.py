@@ -70,7 +70,9 @@ class OidcFlow:
         await self._compute(
             partial(oidc.check_id_token, client, login, claims, config.clock_skew_s)
         )
-        claims = await self._userinfo(config, source, provider, tokens, claims) | claims
+        userinfo = await self._userinfo(config, source, provider, tokens, claims)
+        claims = userinfo | {name: value for name, value in claims.items() if value is not None}
+        oidc.check_claim_references(config, claims)
         if client.logs_claims:
             _LOG.info("oidc_claims_received", auth_method=method.row_id, claims=str(claims)[:8192])
         identity = await self._compute(partial(jwts.identity_in, config, claims))

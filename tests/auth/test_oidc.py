@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from yarl import URL
 
 from kvnode.acl.models import AuthMethod
-from kvnode.auth import key_sets, oidc, oidc_state
+from kvnode.auth import jwts, key_sets, oidc, oidc_state
 from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
@@ -295,6 +295,31 @@ async def test_userinfo_supplies_only_the_claims_that_the_id_token_lacks(site: S
     await site.assert_fails(500, "another subject", **await site.begin())
     site.provider.userinfo = None
     await site.assert_fails(500, "userinfo endpoint failed", **await site.begin())
+
+
+async def test_null_in_the_id_token_does_not_hide_a_userinfo_claim(site: Site, monkeypatch) -> None:
+    verified_claims = jwts.verified_claims
+    monkeypatch.setattr(
+        jwts, "verified_claims", lambda *given: verified_claims(*given) | {"team": None}
+    )
+    site.provider.userinfo = {"sub": "u-17", "team": "red"}
+    assert [role["Name"] for role in (await site.sign_in())["Roles"]] == ["team-red"]
+
+
+@pytest.mark.parametrize("claim", ["groups", "/groups"])
+async def test_claim_that_the_provider_only_refers_to_fails_the_login(
+    site: Site, claim: str
+) -> None:
+    """Entra ID sends such a reference for a person who is in too many groups."""
+    site.provider.claims["_claim_names"] = {"groups": "src1"}
+    site.provider.userinfo = {"sub": "u-17"}
+    await site.sign_in()  # the method does not use that claim
+    await site.configure(ListClaimMappings={claim: "groups"})
+    await site.assert_fails(500, 'only a reference to the claim "groups"', **await site.begin())
+    site.provider.userinfo["groups"] = ["contractors"]
+    await site.sign_in()
+    del site.provider.claims["_claim_names"], site.provider.userinfo["groups"]
+    await site.sign_in()  # a person without groups
 
 
 async def test_person_without_a_binding_rule_is_denied_and_logged(site: Site) -> None:
