@@ -22,6 +22,7 @@ from kvnode.acl.models import (
     Template,
     Token,
     from_row,
+    public_id_of,
 )
 from kvnode.acl.rules import (
     INTENTION,
@@ -137,27 +138,32 @@ def rules_of(source: RowSource, token: Token, datacenter: str) -> Iterator[Rule]
                 yield from read_rules(policy.rules).rules
             except ValueError as error:
                 problem = f"the token's policy {quote(policy.name)} has a syntax error; update it"
-                raise _unusable_token(problem) from error
+                raise _unusable_token(token, problem) from error
     for grants in all_grants:
         yield from _identity_rules(grants, datacenter)
     for template, name, *datacenters in templates_of(all_grants):
         if _applies_in(datacenter, datacenters):
-            yield from _template_rules(source, template, name)
+            yield from _template_rules(source, token, template, name)
 
 
-def _unusable_token(problem: str) -> PermissionDenied:
+def _unusable_token(token: Token, problem: str) -> PermissionDenied:
+    """Name the token in the error, because it cannot read itself. ``kvnode acl apply`` relies on that."""
+    if accessor := public_id_of(token):
+        problem += f" (AccessorID {accessor})"
     return PermissionDenied(f"Permission denied: {problem}", lacks=problem)
 
 
-def _template_rules(source: RowSource, template: str, name: str) -> Iterator[Rule]:
+def _template_rules(source: RowSource, token: Token, template: str, name: str) -> Iterator[Rule]:
     """Yield the rules of a template for a name. Consul's templates that kvnode lacks have no denies."""
     found = find_template(source, template)
     subject = f"the token's templated policy {quote(template[:256])}"
     if not is_built_in(template):
         if found is None:
-            raise _unusable_token(f"{subject} does not exist; create it, or use another token")
+            raise _unusable_token(
+                token, f"{subject} does not exist; create it, or use another token"
+            )
         if not is_identity_name(name):  # an archive can contain any name
-            raise _unusable_token(f"{subject} has an invalid variable; use another token")
+            raise _unusable_token(token, f"{subject} has an invalid variable; use another token")
     if found is not None:
         yield from expand(read_rules(found.text).rules, name)
 

@@ -166,6 +166,11 @@ def hashed(secret: str) -> str:
     return sha256(secret.encode("utf-8", "surrogateescape")).hexdigest()
 
 
+def public_id_of(token: Token) -> str:
+    """Return the accessor ID for logs and the key history, or an empty string if it is also the secret."""
+    return "" if hashed(token.row_id) == token.secret else token.row_id
+
+
 def to_document(value: Document) -> bytes:
     """Encode an object as JSON, without its ID, indexes and empty fields."""
     fields = value._asdict()

@@ -132,14 +132,17 @@ def check_template_rules(rules: Iterable[Rule]) -> None:
             raise ValueError(f"{rule} has an unknown placeholder; the only one is {NAME}")
         for rest in parts[1:] if rule.is_prefix else ():
             if rule.resource == "key" and not rest.startswith("/"):
-                advice = f'write "/" directly after {NAME}'
-            elif not rest or _NAME_CHARACTER.match(rest):
-                advice = (
-                    f"use an exact rule, or follow {NAME} with a character that a name cannot contain, "
-                    'such as "."'
+                raise ValueError(
+                    f'{rule} needs a slash, so that "shop" cannot match the keys of "shop-eu"; '
+                    f'write "/" directly after {NAME}'
                 )
-            else:
-                continue
-            raise ValueError(f"{rule} would also match other names that begin the same; {advice}")
+            if not rest or _NAME_CHARACTER.match(rest):
+                exact = rule._replace(name=f"{parts[0]}{NAME}-api", is_prefix=False)
+                dotted = rule._replace(name=f"{parts[0]}{NAME}.")
+                raise ValueError(
+                    f'{rule} would let "shop" match the {rule.resource} names of "shop{rest[:1] or "-"}eu"; '
+                    f"write an exact rule for each {rule.resource}, such as {exact}, or follow the "
+                    f"variable with a character that it cannot contain, as in {dotted}"
+                )
     if not has_variable:
         raise ValueError(f"no rule contains {NAME}; use a policy for rules without a variable")

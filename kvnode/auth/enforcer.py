@@ -18,7 +18,7 @@ from kvnode.acl.authorizer import Authorizer, with_cluster_node
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
-from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed
+from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed, public_id_of
 from kvnode.acl.permissions import authorize_operations, result_if_absent, with_hidden_ranges
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
@@ -61,7 +61,7 @@ class _Resolved:
         self.token: Final = token
         self.authorizer: Final = authorizer
         self.store: Final = store
-        self.public_id: Final = _public_id(token)
+        self.public_id: Final = public_id_of(token)
         self.scope: Final = idempotency_scope(token)
         """The namespace of its idempotency keys."""
         self.author: Final = self.public_id.encode()[:AUTHOR_BYTES_MAX]
@@ -184,7 +184,7 @@ class AccessControl:
         authorizer = Authorizer(
             with_cluster_node(rules, self._front_nodes, default_allow=allows),
             default_allow=allows,
-            note=partial(self.audit.allowed_by_default, _public_id(token)) if warns else None,
+            note=partial(self.audit.allowed_by_default, public_id_of(token)) if warns else None,
             requires_list=self._requires_list,
         )
         # The ACL index is part of the cache key, so new rules invalidate cached responses.
@@ -321,11 +321,6 @@ class AccessControl:
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
         """Write a final denial to the audit log."""
         self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
-
-
-def _public_id(token: Token) -> str:
-    """Return the accessor ID for logs and the key history, or an empty string if it is also the secret."""
-    return "" if hashed(token.row_id) == token.secret else token.row_id
 
 
 def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:

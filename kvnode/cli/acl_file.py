@@ -43,7 +43,7 @@ def read_acl_file(file: str) -> AclFile:
     with open_seekable(file) as source:
         content = source.read()
     try:
-        documents = [_with_files(each) for each in _parse(decode_text(content), file)]
+        documents = [_with_files(each) for each in _parse(content, file)]
     except (ValueError, RecursionError) as error:
         fail(f"{file}: {error}", code=2)
     lists: dict[str, list[Item]] = {}
@@ -61,18 +61,19 @@ def read_acl_file(file: str) -> AclFile:
     return AclFile(lists, _quotas(lists.pop("Quotas", []), file))
 
 
-def _parse(text: str, file: str) -> list[Any]:
-    """Return the documents of a file. The extension selects the format, or else the first character."""
-    extension = Path(file).suffix.lower()
-    is_json = extension == ".json" or text.lstrip().startswith(("{", "["))
-    if extension in (".yaml", ".yml") or not is_json:
-        from kvnode.formats import yaml_format
-
-        return [_typed(document) for document in yaml_format.load(text)]
+def _parse(content: bytes, file: str) -> list[Any]:
+    """Return the documents of a file. Valid JSON is read as JSON, whatever the file's name."""
     try:
-        return [json.loads(text, object_pairs_hook=_last_values)]
-    except json.JSONDecodeError as error:
-        raise ValueError(f"it is not JSON: {error}") from None
+        return [json.loads(content, object_pairs_hook=_last_values)]
+    except ValueError as error:
+        problem = str(error)
+    text, extension = decode_text(content), Path(file).suffix.lower()
+    looks_like_json = extension == ".json" or text.lstrip().startswith(("{", "["))
+    if looks_like_json and extension not in (".yaml", ".yml"):
+        raise ValueError(f"it is not JSON: {problem}")
+    from kvnode.formats import yaml_format
+
+    return [_typed(document) for document in yaml_format.load(text)]
 
 
 def _last_values(pairs: list[tuple[str, Any]]) -> Item:

@@ -26,6 +26,8 @@ from kvnode.errors import BadRequest, PermissionDenied
 
 is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
 _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
+_UNUSABLE_TOKEN: Final = re.compile(r"\(AccessorID ([0-9A-Fa-f-]{36})\)")
+"""Matches the error for a token that exists but is denied, for example because its template is missing."""
 _NO_OWNER: Final = "acl apply"
 """Marks a token that is matched by its description, so that an unrelated token is never updated."""
 _TEXT_FIELDS: Final = {
@@ -175,8 +177,9 @@ class Reconciler:
             async with replace(self._cluster, token=item["SecretID"]).client(patient=False) as kv:
                 try:
                     return await kv.acl_self()
-                except PermissionDenied:
-                    return None
+                except PermissionDenied as denied:
+                    named = _UNUSABLE_TOKEN.search(str(denied))
+                    return index.get(("accessor", named[1])) if named else None
         if item.get("AccessorID"):
             return index.get(("accessor", item["AccessorID"]))
         return index.get(("description", _description(item)))
@@ -247,9 +250,8 @@ class Reconciler:
     def _marked(self, step: _Step) -> Item:
         """Return the fields to write, with the owner in the description."""
         kind, fields, existing = step
-        if existing and existing.get(
-            "ExpirationTime"
-        ):  # the TTL was applied when the token was created
+        # The TTL was applied when the token was created.
+        if existing and existing.get("ExpirationTime"):
             fields = {key: value for key, value in fields.items() if key.lower() != "expirationttl"}
         mark = self._owner
         if kind == "token" and (mark or _is_matched_by_description(fields)):

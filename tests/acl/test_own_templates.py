@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import json
+import uuid
 
 import pytest
 
 from kvnode import limits
+from kvnode.acl.models import BindingRule, Grants, Token, hashed, put, token_rows
 from kvnode.acl.rules import parse_rules
 from kvnode.acl.templates import check_template_rules
+from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.tls.authority import make_ca
 from tests.acl.conftest import AclClient
 from tests.acl.logins import CONFIG, login, signed
 from tests.acl.teams import PATH, TEAM, define, link, status_of, token_of
@@ -30,8 +34,9 @@ async def bind(client: AclClient, variable: str) -> None:
         ('key_prefix "teams/{{.Name}}-config/"', 'write "/"'),
         ('key_prefix "{{.Name}}/{{.Name}}"', 'write "/"'),
         ('KEY_PREFIX "{{.Name}}{{.Name}}/"', 'write "/"'),
-        ('service_prefix "{{.Name}}"', "use an exact rule"),
-        ('service_prefix "{{.Name}}-"', "use an exact rule"),
+        ('service_prefix "{{.Name}}"', 'such as service "{{.Name}}-api"'),
+        ('service_prefix "{{.Name}}-"', 'such as service "{{.Name}}-api"'),
+        ('event_prefix "on-{{.Name}}_"', 'as in event_prefix "on-{{.Name}}."'),
         ('key_prefix "teams/{{ .Name }}/"', "unknown placeholder"),
         ('key_prefix "{{.Name}}/{{.Team}}/"', "unknown placeholder"),
         ('key_prefix "teams/${value.team}/"', "unknown placeholder"),
@@ -128,6 +133,25 @@ async def test_list_claim_grants_each_team_with_a_valid_name(acl_client: AclClie
         assert "invalid BindName" in response.text
 
 
+async def test_namespace_selects_the_keys_of_one_team(acl_client: AclClient, serve) -> None:
+    def review(text: str) -> dict[str, object]:
+        namespace = json.loads(text)["spec"]["token"]
+        user = {"username": f"system:serviceaccount:{namespace}:web", "uid": "u"}
+        return {"status": {"authenticated": True, "user": user}}
+
+    url, _ = await serve({"/apis/authentication.k8s.io/v1/tokenreviews": review})
+    config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
+    await define(acl_client)
+    await acl_client.make("auth-method", Name="m", Type="kubernetes", Config=config)
+    await acl_client.make("binding-rule", **RULE, BindVars={"Name": "${serviceaccount.namespace}"})
+    for own, other in (("shop", "shop-eu"), ("shop-eu", "shop")):
+        token = (await login(acl_client, own)).json
+        assert token["TemplatedPolicies"] == [link(own)]
+        keys = (f"teams/{own}/a", f"teams/{own}/locked/a", f"teams/{other}/a")
+        statuses = [await status_of(acl_client, token["SecretID"], key) for key in keys]
+        assert statuses == [200, 403, 403]
+
+
 async def test_tokens_follow_their_template(acl_client: AclClient) -> None:
     await bind(acl_client, "${value.team}")
     everything = await acl_client.token('key_prefix "" { policy = "write" }')
@@ -149,6 +173,7 @@ async def test_tokens_follow_their_template(acl_client: AclClient) -> None:
     assert await statuses("teams/red/locked/a") == [403, 403], "the deny is not lost"
     denied = await acl_client.request("GET", "/v1/kv/other", secret=secrets[0])
     assert 'templated policy "team" does not exist' in denied.text
+    assert by_role["AccessorID"] in denied.text
     assert "no such ACL templated policy" in (await login(acl_client, signed())).text
     assert await status_of(acl_client, everything["SecretID"], "other") == 200
 
@@ -183,3 +208,23 @@ async def test_templates_and_list_claims_wait_for_the_upgrade(acl_client: AclCli
     acl_client.node.replica.apply(RaiseLevel(4))
     for path, fields in writes.items():
         assert (await acl_client.request("PUT", path, json.dumps(fields))).status == 200
+
+
+async def test_denial_does_not_show_an_accessor_that_is_the_secret(acl_client: AclClient) -> None:
+    secret = str(uuid.uuid4())
+    token = Token(secret, hashed(secret), grants=Grants(templates=(("missing", "red"),)))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(token))))
+    denied = await acl_client.request("GET", "/v1/kv/a", secret=secret)
+    assert ("does not exist" in denied.text, secret in denied.text) == (True, False)
+
+
+@pytest.mark.feature_level(3)
+async def test_restored_rule_with_a_list_claim_waits_for_the_upgrade(acl_client: AclClient) -> None:
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    rule = BindingRule(str(uuid.uuid4()), "m", "templated-policy", "builtin/service")
+    rule = rule._replace(bind_variable="${list.groups}")
+    acl_client.node.replica.apply(AclWrite(2**40, (put(rule),)))
+    early = await login(acl_client, signed(groups=["red"]))
+    assert (early.status, "0.5.0" in early.text) == (400, True)
+    acl_client.node.replica.apply(RaiseLevel(4))
+    assert (await login(acl_client, signed(groups=["red"]))).status == 200

@@ -26,6 +26,7 @@ from kvnode.auth.fetch import FetchError
 from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
 from kvnode.auth.selectors import parse_selector
 from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
 from kvnode.http.context import HttpSettings
@@ -87,7 +88,7 @@ class TokenIssuer:
                 attempt.person = identity.person
                 rules = binding_rule_rows(self._replica.store.engine, name)
                 found = await self.authenticator.compute(
-                    partial(_evaluate, method, rules, identity)
+                    partial(_evaluate, method, rules, identity, self._replica.store.level())
                 )
                 blank = new_token(secret, self._replica.wall_clock.now())._replace(
                     row_id=accessor, description=description, person=identity.person
@@ -162,7 +163,9 @@ def login_description(fields: JsonFields, start: str, limit: limits.Limit) -> st
     return f"{start}: {encoded}"
 
 
-def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> list[bindings.Binding]:
+def _evaluate(
+    method: AuthMethod, rows: list[AclRow], identity: Identity, level: int
+) -> list[bindings.Binding]:
     """Return the bindings of the rules that select an identity. Any thread may call this."""
     selected = []
     for row in rows:
@@ -172,4 +175,6 @@ def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> lis
                 selected.append(rule)
         except BadRequest as error:
             raise LoginError(f"error in the binding rule {rule.row_id}: {error}") from error
+    if any(map(bindings.list_variables, selected)):  # a restore can store such a rule at any level
+        acl_requests.require_feature(Feature.POLICY_TEMPLATES, "a list claim in BindVars", level)
     return bindings.bind(selected, identity)

@@ -15,6 +15,7 @@ import pytest
 import yaml
 from typer.testing import CliRunner, Result
 
+from kvnode.cli.acl_file import read_acl_file
 from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
@@ -380,3 +381,42 @@ def test_chart_values_of_the_manual_are_applied(url: str, tmp_path: Path) -> Non
     preview = ("acl", "templated-policy", "preview", "--name=team", "--var=name:shop")
     assert 'key_prefix "teams/shop/"' in run(url, MANAGEMENT, *preview).stdout
     assert apply(url, tmp_path, {"Policies": []}, "--owner=chart", "--prune").exit_code == 0
+
+
+@pytest.mark.parametrize("is_recreated", [True, False], ids=["recreated", "unlinked"])
+def test_token_whose_template_was_deleted_is_repaired_in_one_run(
+    url: str, tmp_path: Path, is_recreated: bool
+) -> None:
+    template = {"TemplateName": "lost", "Template": 'key "{{.Name}}" { policy = "write" }'}
+    links = [{"TemplateName": "lost", "TemplateVariables": {"Name": "a"}}]
+    token = {"SecretID": str(uuid.uuid4()), "Description": "app"}
+    access = {"Templates": [template], "Tokens": [token | {"TemplatedPolicies": links}]}
+    assert apply(url, tmp_path, access, "--owner=lost").exit_code == 0
+    with SyncKvnodeClient(url, token=MANAGEMENT) as kv:
+        kv.acl_delete("templated-policy", "lost")
+    file = tmp_path / "access.json"
+    expected = "templated policy lost: would be created"
+    if not is_recreated:
+        file.write_text(json.dumps({"Tokens": [token]}))
+        expected = "token app: would be updated (TemplatedPolicies)"
+    assert predict_and_apply(url, file, "lost") == [expected]
+    assert run(url, token["SecretID"], "acl", "token", "read", "--self").exit_code == 0
+    assert apply(url, tmp_path, {"Tokens": []}, "--owner=lost", "--prune").exit_code == 0
+
+
+@pytest.mark.parametrize("name", ["access.json", "access.yaml", "access"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32-le"])
+def test_json_is_read_as_json_under_any_name(name: str, encoding: str, tmp_path: Path) -> None:
+    """The YAML loader would turn the number into a string, and reject the surrogate pair."""
+    access = {"AuthMethods": [{"MaxTokenTTL": 3600 * 10**9, "Description": "\N{KEY}"}]}
+    (tmp_path / name).write_text(json.dumps(access, indent="\t"), encoding=encoding)
+    assert read_acl_file(str(tmp_path / name)).objects == access
+
+
+def test_only_a_yaml_file_may_be_in_flow_style(tmp_path: Path) -> None:
+    for name in ("access.yaml", "access.json", "access"):
+        (tmp_path / name).write_text("{Roles: [{Name: a}]}")
+    assert read_acl_file(str(tmp_path / "access.yaml")).objects == {"Roles": [{"Name": "a"}]}
+    for name in ("access.json", "access"):
+        done = run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / name))
+        assert (done.exit_code, "is not JSON" in done.stderr) == (2, True)
