@@ -35,6 +35,7 @@ SECTOR = 512
 
 _ZEROS = bytes(1 << 20)
 _FULL = frozenset({errno.ENOSPC, errno.EDQUOT})
+_UNSUPPORTED = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 
 class File(Protocol):
@@ -64,13 +65,17 @@ class File(Protocol):
         ...
 
     def preallocate(self, size: int) -> None:
-        """Extend the file to ``size`` bytes with allocated, zero-filled blocks. Never shrinks the file.
+        """Extend the file to ``size`` bytes with allocated blocks that read as zeros. Never shrinks it.
 
         After ``sync``, a ``pwrite`` below ``size`` cannot run out of space.
 
         Raises:
             DiskFull: The disk is full. The file may have been partly extended.
         """
+        ...
+
+    def prime(self, start: int, stop: int) -> None:
+        """Make later syncs of writes to a preallocated range cheaper. The range must hold only zeros."""
         ...
 
     def size(self) -> int:
@@ -190,16 +195,17 @@ class OsFile:
             os.ftruncate(self._fd, size)
 
     def preallocate(self, size: int) -> None:
-        """Extend the file to ``size`` bytes by writing zeros.
-
-        ``fallocate`` would be faster here, but it marks extents as unwritten, so each later sync would
-        also have to commit the file system's journal.
-        """
+        """Extend the file to ``size`` bytes, without writing them if the file system allows that."""
         at = self.size()
-        while at < size:
-            step = min(len(_ZEROS), size - at)
-            self.pwrite(_ZEROS if step == len(_ZEROS) else bytes(step), at)
-            at += step
+        with _TranslateErrors("extend", self.path):
+            if at >= size or _allocate(self._fd, at, size - at):
+                return
+        self.prime(at, size)
+
+    def prime(self, start: int, stop: int) -> None:
+        """Write zeros. The first sync of an allocated block must also commit the file system's journal."""
+        for at in range(start, stop, len(_ZEROS)):
+            self.pwrite(_ZEROS[: stop - at], at)
 
     def size(self) -> int:
         """Return the file's length in bytes."""
@@ -294,6 +300,20 @@ class OsFileSystem:
         with _TranslateErrors("read the free space of", path):
             found = os.statvfs(path)
         return found.f_bavail * found.f_frsize
+
+
+def _allocate(fd: int, offset: int, size: int) -> bool:
+    """Allocate blocks without writing them. Return False if that is not supported."""
+    allocate = getattr(os, "posix_fallocate", None)
+    if allocate is None:
+        return False
+    try:
+        allocate(fd, offset, size)
+    except OSError as error:
+        if error.errno not in _UNSUPPORTED:
+            raise
+        return False
+    return True
 
 
 if sys.platform == "darwin":

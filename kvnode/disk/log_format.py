@@ -12,7 +12,7 @@ frame of the log can be incomplete after a crash, and it was never reported as d
 
 - Frames start at multiples of 32, so a frame header lies within one 512-byte sector, which a disk writes
   completely or not at all.
-- A new segment is filled with zeros, and segments are not reused. So a sector that was not written before a
+- A new segment holds only zeros, and segments are not reused. So a sector that was not written before a
   crash reads as zeros.
 - No sector of a written frame is all zeros, or one bit away from that: a frame starts with a magic number and
   ends in at least 8 bytes of ones, and a payload with a long run of zeros is masked. So a sector of zeros
@@ -30,7 +30,8 @@ from enum import IntEnum
 from struct import Struct
 from struct import error as StructError
 from typing import Final, NamedTuple
-from zlib import crc32
+
+from isal.isal_zlib import crc32
 
 from kvnode.disk.files import SECTOR
 from kvnode.errors import CorruptLog

@@ -34,6 +34,10 @@ FREE_BYTES_MIN = 256 << 10
 """The free space that is required to create a new log."""
 FRAME_BYTES_TARGET = 4 << 20
 """Entries are split into frames of about this size. A longer entry gets its own frame."""
+PRIMED_BYTES = 256 << 10
+"""Short frames are written over zeros, which are written this far ahead (``File.prime``)."""
+_SHORT_FRAME_BYTES = 64 << 10
+"""If frames are longer on average, writing each byte twice would cost more than it saves."""
 
 _SUFFIX = ".seg"
 
@@ -71,6 +75,10 @@ class SegmentedLog:
         self._live = live
         self._file: File = fs.open(live[-1].path)
         self._offset = SECTOR
+        self._primed = 0
+        """The offset up to which the last segment is primed."""
+        self._frame_bytes = 0
+        """A moving average of the size of frames."""
         self._spare = SpareSegment(fs, directory)
         self.last_index: Index = record.base.last.index
         """The index of the newest entry, or of the base if the log is empty."""
@@ -258,11 +266,19 @@ class SegmentedLog:
         data = encode_frame(segment.seed, self._offset, entries)
         assert len(data) == size, "the size of a frame is known before it is built"
         self._file.pwrite(data, self._offset)
+        self._prime_from(self._offset + size)
         self._sync()
         self._offset += size
         segment.synced = self._offset
         self.last_index = entries[-1].index
         segment.max_index = max(segment.max_index, self.last_index)
+
+    def _prime_from(self, end: int) -> None:
+        """Prime the space after the frame that ends at ``end``, so that the frame's sync covers both."""
+        self._frame_bytes += (end - self._offset - self._frame_bytes) // 8
+        if end > self._primed and self._frame_bytes < _SHORT_FRAME_BYTES:
+            self._primed = min(end + PRIMED_BYTES, self._live[-1].size)
+            self._file.prime(end, self._primed)
 
     def _roll(self, first_index: Index, need: int) -> None:
         """Create a new segment, and only then seal the old one.
@@ -286,7 +302,7 @@ class SegmentedLog:
     def _use(self, segment: _Segment) -> None:
         self._file.close()
         self._file = self._fs.open(segment.path)
-        self._offset = SECTOR
+        self._offset, self._primed = SECTOR, 0
 
     def _set_base(self, record: BaseRecord) -> None:
         try:

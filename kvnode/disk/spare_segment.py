@@ -1,9 +1,9 @@
 """The preallocated file that becomes the next log segment.
 
-A segment is filled with zeros before its first frame is written. That takes 10 to 150 ms, which would
-be added to the latency of the write that reaches the end of a segment. The zeros are therefore written
-in advance, in small pieces, between writes. The spare segment also lets the log continue for a while on
-a full disk (RC-70).
+A segment is allocated before its first frame is written. On a file system that needs real zeros for that,
+it takes 10 to 150 ms, which would be added to the latency of the write that reaches the end of a segment.
+The file therefore grows in advance, in small pieces, between writes. The spare segment also lets the log
+continue for a while on a full disk (RC-70).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ SEGMENT_BYTES_MIN = 64 << 10
 SEGMENT_FREE_FRACTION = 16
 """A segment takes at most 1/N of the free space."""
 STEP_BYTES = 1 << 20
-"""The number of bytes that one step writes and syncs. This takes about 2 ms, or 10 ms on a slow disk."""
+"""The number of bytes that one step adds and syncs. This takes up to 2 ms, or 10 ms on a slow disk."""
 
 _PAGE = 4096
 

@@ -133,3 +133,22 @@ def test_an_unreadable_parent_is_an_error_and_not_an_absence(tmp_path: Path) -> 
     (tmp_path / "file").touch()
     with pytest.raises(DiskFailed):
         OsFileSystem().exists(f"{tmp_path}/file/below")
+
+
+@pytest.mark.parametrize("can_allocate", [True, False])
+def test_preallocated_file_has_blocks_of_zeros(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, can_allocate: bool
+) -> None:
+    def unsupported(*_: int) -> None:
+        raise OSError(errno.EOPNOTSUPP, "not supported")
+
+    if not can_allocate:
+        monkeypatch.setattr(os, "posix_fallocate", unsupported, raising=False)
+    path, size = tmp_path / "file", 1_500_000
+    file = OsFileSystem().create(str(path))
+    file.pwrite(b"head", 0)
+    file.preallocate(size)
+    file.prime(4, 5000)
+    file.close()
+    assert path.read_bytes() == b"head".ljust(size, b"\0")
+    assert path.stat().st_blocks * 512 >= size

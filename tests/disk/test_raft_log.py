@@ -110,6 +110,22 @@ def test_an_append_is_one_write_and_one_sync() -> None:
     assert sum(disk.syncs.values()) - syncs == log.syncs == 1
 
 
+@pytest.mark.parametrize(("size", "is_primed"), [(3000, True), (100_000, False)])
+def test_zeros_are_written_ahead_of_short_frames_only(
+    monkeypatch: pytest.MonkeyPatch, size: int, is_primed: bool
+) -> None:
+    disk, log = fresh(1 << 30)
+    for index in range(1, 20):
+        log.append([entry(index, 1, size)])
+    ranges: list[tuple[int, int]] = []
+    monkeypatch.setattr(log._file, "prime", lambda *span: ranges.append(span))
+    for index in range(20, 120):
+        log.append([entry(index, 1, size)])
+    assert len(ranges) == is_primed
+    assert all(start < log.end.offset < stop for start, stop in ranges)
+    assert len(read(disk)[1]) == 119
+
+
 def test_a_new_segment_is_synced_and_named_before_the_old_one_is_sealed() -> None:
     disk, log, entries = filled()
     disk.crash()

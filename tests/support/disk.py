@@ -388,6 +388,9 @@ class _SimFile:
                 raise DiskFull(f"cannot write {self.path}: No space left on device")
             self._inode.data.extend(bytes(more))
 
+    def prime(self, start: int, stop: int) -> None:
+        assert self._inode.data[start:stop] == bytes(stop - start), "priming would destroy data"
+
     def size(self) -> int:
         self._check()
         return len(self._inode.data)
