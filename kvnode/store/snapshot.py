@@ -11,11 +11,12 @@ meta record. An engine without that record cannot be opened as a store.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator, Iterable, Iterator
+from collections.abc import Collection, Generator, Iterable
 from contextlib import closing
 from struct import Struct
 from typing import Final
-from zlib import crc32
+
+from isal.isal_zlib import crc32
 
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.store.encoding.catalog import bound_keys
@@ -87,6 +88,9 @@ LOAD_BYTES_MAX: Final = 1024 * 1024
 
 _HEADER: Final = Struct("<4sBII")
 _ROW: Final = Struct("<II")
+_ROW_BYTES: Final[int] = _ROW.size
+_pack_row: Final = _ROW.pack
+_unpack_row: Final = _ROW.unpack_from
 _TOTAL: Final = Struct("<Q")
 _MAGIC: Final = b"kvs1"
 _ROWS: Final = 1
@@ -95,7 +99,7 @@ _END: Final = 2
 Row = tuple[bytes, bytes]
 
 
-class Dump(Iterator[bytes]):
+class Dump:
     """An iterator over the chunks of an engine snapshot. Any single thread may use it.
 
     It must be closed, even after it is exhausted. Reading a chunk takes a few milliseconds.
@@ -121,6 +125,9 @@ class Dump(Iterator[bytes]):
             raise
         self._chunks = _chunks(snapshot, found)
 
+    def __iter__(self) -> Dump:
+        return self
+
     def __next__(self) -> bytes:
         """Return the next chunk; the last one ends the stream."""
         return next(self._chunks)
@@ -144,7 +151,7 @@ def _chunks(snapshot: EngineSnapshot, meta: list[Row]) -> Generator[bytes, None,
                 yield encode_rows(rows)
                 rows, size = [], 0
             rows.append((key, value))
-            size += _ROW.size + len(key) + len(value)
+            size += _ROW_BYTES + len(key) + len(value)
             total += 1
     if rows:
         yield encode_rows(rows)
@@ -156,7 +163,7 @@ def encode_rows(rows: Collection[Row], kind: int = _ROWS) -> bytes:
     """Encode rows as one chunk, the inverse of ``read_chunk``."""
     parts: list[bytes] = []
     for key, value in rows:
-        parts += (_ROW.pack(len(key), len(value)), key, value)
+        parts += [_pack_row(len(key), len(value)), key, value]
     body = b"".join(parts)
     return _HEADER.pack(_MAGIC, kind, len(rows), crc32(body)) + body
 
@@ -177,10 +184,11 @@ def read_chunk(chunk: bytes) -> tuple[bool, list[Row]]:
     rows: list[Row] = []
     at, end = _HEADER.size, len(chunk)
     for _ in range(count):
-        if at + 8 > end:
+        if at + _ROW_BYTES > end:
             raise CorruptLog("a snapshot chunk is truncated")
-        key_size, value_size = _ROW.unpack_from(chunk, at)
-        at += 8
+        sizes: tuple[int, int] = _unpack_row(chunk, at)
+        key_size, value_size = sizes
+        at += _ROW_BYTES
         rows.append((chunk[at : at + key_size], chunk[at + key_size : at + key_size + value_size]))
         at += key_size + value_size
     if at != end:

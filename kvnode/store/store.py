@@ -474,7 +474,7 @@ class Store(ReadableStore):
             raise NotNow("the cluster is waiting for a snapshot to be restored (await_restore)")
 
     def is_restore_due(self, command: RestoreFinish) -> bool:
-        """Whether the command must be applied by ``restore.Rebuild`` and ``replace``, not
+        """Whether the command must be applied by ``rebuild.Rebuild`` and ``replace``, not
         ``apply_batch``.
         """
         return restore.is_due(self.engine.get, self.meta.count, command)

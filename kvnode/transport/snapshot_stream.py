@@ -23,9 +23,9 @@ import zlib
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
-from zlib import crc32
 
 from isal import isal_zlib
+from isal.isal_zlib import crc32
 
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
 from kvnode.features import Feature

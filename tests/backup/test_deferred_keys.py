@@ -14,14 +14,8 @@ from kvnode.disk.rocks.engine import RocksEngine
 from kvnode.disk.rocks.generations import RocksEngineFactory
 from kvnode.errors import CorruptLog
 from kvnode.replica.state.restored_state import RestoredState
-from kvnode.store.commands.restore import (
-    PIECES,
-    PIECES_END,
-    RestoreFinish,
-    has_deferred_keys,
-    header_row,
-    move_keys,
-)
+from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreFinish, header_row
+from kvnode.store.rebuild import has_deferred_keys, move_keys
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 from tests.store.restores import HOLDER, apply, key_row, pieces, session_row

@@ -14,8 +14,8 @@ from sortedcontainers import SortedDict
 from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.errors import InvariantBroken
 from kvnode.scheduling.steps import Steps
-from kvnode.store.commands.restore import has_deferred_keys, move_keys
 from kvnode.store.engine import Rows, StagedBatch, Write
+from kvnode.store.rebuild import has_deferred_keys, move_keys
 
 
 class MemoryDisk:
@@ -161,6 +161,9 @@ class MemoryEngine:
     def reclaim(self, after: bytes, free: int) -> bytes | None:
         """Complete the sweep, because deleted rows take no space."""
         return None
+
+    def review_bursts(self, *, is_allowed: bool) -> None:
+        """Do nothing, because all values are stored alike."""
 
     def scratch(self) -> ScratchFile:
         """Create temporary storage, which is in memory unless it grows large."""

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvnode.store.commands.acl import AclPut, encode_acl_row
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.restore import Rebuild, RestoreFinish, RestorePiece
+from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.encoding.catalog import (
     Check,
     Node,
@@ -29,6 +29,7 @@ from kvnode.store.encoding.records import (
     encode_session,
 )
 from kvnode.store.engine import Engine
+from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import Row, encode_rows
 from kvnode.store.store import Store
 

@@ -8,10 +8,11 @@ import pytest
 
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.catalog import Register
-from kvnode.store.commands.restore import Rebuild, RestoreFinish, header_row
+from kvnode.store.commands.restore import RestoreFinish, header_row
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.encoding.records import META_KEY, Meta, encode_meta
+from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.applying import precomputable

@@ -17,7 +17,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import IO, Any, Final, NamedTuple, cast
 
 import msgpack
-from isal import isal_zlib
+from isal import igzip, isal_zlib
 
 from kvnode.backup.encryption import START_BYTES, is_encrypted
 from kvnode.errors import BadArchive, InvariantBroken
@@ -277,8 +277,10 @@ def _check_gzip(archive: IO[bytes]) -> None:
 class _Stream:
     """Decompresses the archive in blocks of limited size."""
 
-    def __init__(self, archive: IO[bytes]) -> None:
-        self._file = gzip.GzipFile(fileobj=archive, mode="rb")
+    def __init__(self, archive: IO[bytes], *, is_verified: bool = False) -> None:
+        # ISA-L is three times as fast, but reads so far ahead that its errors would name the wrong part.
+        reader: type[gzip.GzipFile] = igzip.IGzipFile if is_verified else gzip.GzipFile
+        self._file = reader(fileobj=archive, mode="rb")
         self.stage = _READING
         """The part that is being read, for error messages."""
 
@@ -370,7 +372,7 @@ class _StateFile(io.BufferedIOBase):
 
     def _rewound(self) -> _Stream:
         self._archive.seek(0)
-        stream = _Stream(self._archive)
+        stream = _Stream(self._archive, is_verified=True)
         stream.take(self._start)
         return stream
 

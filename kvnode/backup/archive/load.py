@@ -15,6 +15,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from functools import partial
+from operator import attrgetter
 from typing import IO, Any, Final, NamedTuple
 
 import msgpack
@@ -129,12 +130,9 @@ def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
     positions = _sorted_positions(state) if first_pass.out_of_order else None
     acls, catalog = first_pass.acls.finish(), first_pass.catalog.finish()
     sessions, queries = first_pass.sessions, first_pass.queries.queries
-    tables: Iterable[Iterable[Any]] = itertools.chain(
-        (sessions, acls.records, queries),
-        (table for node in catalog for table in ([node.node], node.services, node.checks)),
-    )
-    newest = max((one.modify_index for table in tables for one in table), default=1)
-    highest = max(newest, index, first_pass.highest_index)
+    highest = max(_newest(sessions, acls.records, queries), index, first_pass.highest_index)
+    for node in catalog:
+        highest = max(highest, _newest([node.node], node.services, node.checks))
     ARCHIVE_INDEX.check(highest)
     return LoadedArchive(
         partial(_pieces, state, first_pass, positions),
@@ -150,6 +148,12 @@ def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
         queries,
         archived_quotas(reader.header, KEY_BYTES_MAX),
     )
+
+
+def _newest(*tables: Iterable[Any]) -> int:
+    """Return the highest modify index of some records, and at least 1."""
+    newest: int = max(map(attrgetter("modify_index"), itertools.chain(*tables)), default=1)
+    return newest
 
 
 def _name(kind: int) -> str:
@@ -298,7 +302,7 @@ def _row(fields: Fields, sessions: Container[bytes] | None, newest: int) -> Row:
     modify = min(max(1, number(fields, b"ModifyIndex")), newest)
     create = min(max(1, number(fields, b"CreateIndex")), modify)
     holder = text(fields, b"Session")
-    ttl_ns = number(records.extra(fields), b"TTL", 0, INT64_MAX)
+    ttl_ns = number(records.extra(fields), b"TTL", 0, INT64_MAX) if records.EXTRA in fields else 0
     raw = KV + key
     if sessions is None:
         return raw, b""
@@ -327,7 +331,7 @@ def _pieces(
     keys: Iterable[Row] = _keys(state, check.sessions, positions, newest)
     if name:
         fields = {b"Key": name, b"Value": value, b"CreateIndex": newest, b"ModifyIndex": newest}
-        others = (row for row in keys if row[0] != KV + name)
+        others = filter(lambda row: row[0] != KV + name, keys)
         keys = heapq.merge(others, [_row(fields, {}, newest)])
     for row in itertools.chain(before, _sessions(check), _delays(check), keys):
         length = len(row[0]) + len(row[1])
@@ -365,9 +369,9 @@ def _keys(
             yield _row(fields, sessions, newest)
         return
     state.seek(0)
-    for record in Reader(state, frozenset({records.KV})).records():
-        if record.fields is not None:
-            yield _row(record.fields, sessions, newest)
+    for _, found, _, _ in Reader(state, frozenset({records.KV})).records():
+        if found is not None:
+            yield _row(found, sessions, newest)
 
 
 def _sorted_positions(state: IO[bytes]) -> list[tuple[bytes, int, int]]:

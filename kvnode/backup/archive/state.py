@@ -16,6 +16,7 @@ import msgpack
 
 from kvnode.errors import BadArchive
 from kvnode.limits import ARCHIVE_RECORD, ARCHIVE_RECORD_VALUES, LimitError
+from kvnode.store.encoding.records import named
 
 REGISTER: Final = 0
 SESSION: Final = 3
@@ -64,6 +65,7 @@ NAMES: Final = {
 """The names that ``consul snapshot inspect`` shows."""
 
 _TYPE_MAX: Final = 127
+_UINT64_MAX: Final = (1 << 64) - 1
 _READ_BYTES: Final = 256 << 10
 _ARRAY_TAGS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAP_TAGS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
@@ -71,6 +73,9 @@ _MAP_TAGS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
 _UNREADABLE: Final = (ValueError, TypeError, msgpack.UnpackException, RecursionError)
 """The exceptions that msgpack raises for malformed input. A map used as a key raises ``TypeError``."""
+
+_THREAD: Final = threading.local()
+"""Holds one packer for each thread. Creating a packer costs more than encoding a record."""
 
 Fields = dict[Any, Any]
 
@@ -91,7 +96,12 @@ def pack(value: object) -> bytes:
 
     A lone surrogate is written as its three bytes, and an integer beyond 64 bits as a string.
     """
-    data: bytes = _PACKER.pack(value)
+    packer = getattr(_THREAD, "packer", None)
+    if packer is None:
+        packer = _THREAD.packer = msgpack.Packer(
+            use_bin_type=False, unicode_errors="surrogatepass", default=_large_integer
+        )
+    data: bytes = packer.pack(value)
     return data
 
 
@@ -99,18 +109,6 @@ def _large_integer(value: object) -> str:
     if not isinstance(value, int):
         raise TypeError(f"cannot encode {type(value).__name__} in an archive")
     return str(value)
-
-
-class _ThreadPacker(threading.local):
-    """One packer for each thread. Creating a packer costs more than encoding a record."""
-
-    def __init__(self) -> None:
-        self.pack = msgpack.Packer(
-            use_bin_type=False, unicode_errors="surrogatepass", default=_large_integer
-        ).pack
-
-
-_PACKER: Final = _ThreadPacker()
 
 
 def write_record(kind: int, fields: Fields) -> bytes:
@@ -156,6 +154,7 @@ class Reader:
             BadArchive: The header is missing or unreadable.
         """
         self._wanted = wanted
+        self._position = 0
         self._window = _Window(state)
         # This unpacker only finds the boundaries of values. Skipping a value allocates nothing.
         self._scanner = msgpack.Unpacker(
@@ -175,10 +174,11 @@ class Reader:
         Raises:
             BadArchive: A record is unreadable or exceeds a limit.
         """
-        scanner = self._scanner
+        read_bytes = self._scanner.read_bytes
         while True:
-            at = self._window.record_at = scanner.tell()
-            tag = scanner.read_bytes(1)
+            at = self._window.record_at = self._position
+            tag: bytes = read_bytes(1)
+            self._position += 1
             if not tag:
                 return
             kind = tag[0]
@@ -191,14 +191,15 @@ class Reader:
                 raise _unreadable(f"the record at {at}", error) from error
             if is_wanted and not isinstance(fields, dict):
                 raise BadArchive(f"the record at {at} of state.bin is not a map")
-            yield ArchiveRecord(kind, fields, at, scanner.tell() - at)
+            yield named(ArchiveRecord, (kind, fields, at, self._position - at))
 
     def _next_value(self, *, decode: bool) -> Any:
-        self._window.record_at = self._scanner.tell()
+        self._window.record_at = self._position
         self._scanner.skip()
+        self._position = self._scanner.tell()
         if not decode:
             return None
-        data = self._window.until(self._scanner.tell())
+        data = self._window.until(self._position)
         if len(data) > ARCHIVE_RECORD_VALUES.maximum:  # every value takes at least one byte
             _check_value_count(data)
         return msgpack.unpackb(data, raw=True, strict_map_key=False)
@@ -239,16 +240,18 @@ def read_indexes(fields: Fields) -> tuple[int, int]:
     return min(max(1, number(fields, b"CreateIndex")), modify), modify
 
 
-def number(fields: Fields, name: bytes, lo: int = 0, hi: int = (1 << 64) - 1) -> int:
+def number(fields: Fields, name: bytes, lo: int = 0, hi: int = _UINT64_MAX) -> int:
     """Return an integer field, or 0 if it is missing.
 
     Raises:
         BadArchive: The field is not an integer from ``lo`` to ``hi``.
     """
     value = fields.get(name, 0)
-    if type(value) is not int or not lo <= value <= hi:
-        raise BadArchive(f"{_display_name(name)} of a record is {value!r:.60}")
-    return value
+    if type(value) is int:
+        found: int = value
+        if lo <= found <= hi:
+            return found
+    raise BadArchive(f"{_display_name(name)} of a record is {value!r:.60}")
 
 
 def raw_bytes(fields: Fields, name: bytes) -> bytes:
@@ -267,7 +270,8 @@ def raw_bytes(fields: Fields, name: bytes) -> bytes:
 
 def text(fields: Fields, name: bytes) -> str:
     """Return a string field. Invalid UTF-8 is replaced, as in Consul's JSON."""
-    return raw_bytes(fields, name).decode("utf-8", "replace")
+    data = raw_bytes(fields, name)
+    return data.decode("utf-8", "replace") if data else ""
 
 
 def list_field(fields: Fields, name: bytes) -> list[Any]:

@@ -13,7 +13,7 @@ from kvnode.disk.rocks.engine import RocksEngine
 from kvnode.disk.rocks.errors import OnCorrupt, ignore_corruption
 from kvnode.disk.rocks.table import sync_path
 from kvnode.errors import CorruptLog, DiskFailed
-from kvnode.store.commands.restore import has_deferred_keys, move_keys
+from kvnode.store.rebuild import has_deferred_keys, move_keys
 
 _CURRENT: Final = "CURRENT"
 _CURRENT_NEW: Final = "CURRENT.new"

@@ -1,7 +1,7 @@
 """The disk operations of a restore: build the new engine, switch to it, and move its deferred keys.
 
 They block. A running node calls them on its worker thread (``restoring``), and disaster recovery calls them
-directly. ``kvnode.store.commands.restore`` explains pieces and deferred keys.
+directly. ``kvnode.store.commands.restore`` explains pieces, and ``kvnode.store.rebuild`` deferred keys.
 """
 
 from __future__ import annotations
@@ -9,13 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.features import Feature
-from kvnode.store.commands.restore import (
-    Rebuild,
-    RestoreFinish,
-    has_deferred_keys,
-    move_keys,
-)
+from kvnode.store.commands.restore import RestoreFinish
 from kvnode.store.engine import Engine, EngineFactory, EngineSnapshot
+from kvnode.store.rebuild import Rebuild, has_deferred_keys, move_keys
 from kvnode.store.store import Store
 
 Rebuilt = tuple[Engine | None, str]
@@ -49,13 +45,12 @@ class RestoredState:
         return self._incomplete is not None
 
     def prepare(self, source: EngineSnapshot, since: int, *, can_defer: bool) -> int:
-        """Write and sync the pieces that are staged in ``source``, and return how many are prepared.
+        """Write the pieces that are staged in ``source``, and return how many are prepared.
 
         ``since`` is the data index of ``source``.
         """
         try:
             rebuild = self._prepare_pieces(source, since, can_defer=can_defer)
-            rebuild.engine.flush()  # otherwise the final entry would have to sync all of it
         except BaseException:
             self.close()  # the engine is half written, and the next call must not reuse it
             raise
@@ -129,7 +124,7 @@ class RestoredState:
         """Close an unfinished engine, which deletes it unless it is current."""
         rebuild, self._rebuild = self._rebuild, None
         if rebuild is not None:
-            rebuild.engine.close()
+            rebuild.abandon()
         incomplete, self._incomplete = self._incomplete, None
         if incomplete is not None:
             incomplete.close()

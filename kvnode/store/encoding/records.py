@@ -288,6 +288,8 @@ def find(
     return None if record is None else decode(raw, record)
 
 
+_COPIED_BYTES_MAX: Final = 2048
+"""Copying a shorter body costs less than another call of the hash."""
 _EMPTY_HASH: Final = blake2b(digest_size=MARK_BYTES)
 """Copying a hash object is faster than creating one."""
 
@@ -295,7 +297,11 @@ _EMPTY_HASH: Final = blake2b(digest_size=MARK_BYTES)
 def mark_of(raw: bytes, body: bytes) -> bytes:
     """Return the 16-byte hash of a record. A length prefix separates the raw key from the body."""
     hasher = _EMPTY_HASH.copy()
-    hasher.update(b"".join((_LENGTH.pack(len(raw)), raw, body)))
+    if len(body) < _COPIED_BYTES_MAX:
+        hasher.update(b"".join((_LENGTH.pack(len(raw)), raw, body)))
+    else:
+        hasher.update(_LENGTH.pack(len(raw)) + raw)
+        hasher.update(body)
     return hasher.digest()
 
 

@@ -19,6 +19,7 @@ from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
 from tests.store.checks import check
+from tests.store.memory import MemoryBulkWriter
 from tests.store.reads import list_keys
 from tests.store.restores import HOLDER, OTHER, RESTORE, key_row, pieces, session_row
 from tests.support.cluster import Cluster, Completion, Machine
@@ -289,6 +290,9 @@ class FullOnce:
             self._is_full = False
             raise DiskFull("no space")
         self._engine.write(batch)
+
+    def bulk_writer(self) -> MemoryBulkWriter:
+        return MemoryBulkWriter(self)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._engine, name)

@@ -15,10 +15,11 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import EventFire
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvDelete, KvSet, ReapTombstones
-from kvnode.store.commands.restore import PIECES, Rebuild, RestoreDrop, RestoreFinish, RestorePiece
+from kvnode.store.commands.restore import PIECES, RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELAYS, KV, META_KEY, RELEASE, TOMBSTONES
 from kvnode.store.engine import Engine
+from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import Row, encode_rows, load
 from kvnode.store.store import Store
 from tests.store.checks import check

@@ -22,8 +22,9 @@ from kvnode.replica.codec import decode
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.replica import Replica
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.restore import Rebuild, RestoreDrop, RestoreFinish
+from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import KvLock
+from kvnode.store.rebuild import Rebuild
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
