@@ -97,6 +97,8 @@ class Feature(Enum):
     OIDC = 4, "auth methods of type `oidc`, and people's names in the history"
     POLICY_TEMPLATES = 4, "your own [policy templates](teams.md); list claims in `BindVars`"
     """Earlier releases ignore a link to such a template, and with it the template's denies."""
+    BURSTS = 4, "cheaper writes of large values"
+    """Earlier releases read blob files, but would neither purge them nor reclaim their space."""
 
 
 def with_table(page: str) -> str:

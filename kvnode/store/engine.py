@@ -11,7 +11,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Any, Final, Protocol
 
-from kvnode.scheduling.steps import Steps
+from kvnode.scheduling.steps import Job, Steps
 
 Write = tuple[bytes, bytes | None]
 """A key and its new value; None deletes the key."""
@@ -172,7 +172,8 @@ class Engine(ReadableEngine, Protocol):
         """Whether the next batch may be written, without calling ``settle`` first.
 
         It may not while ``writing`` has left some keys as patches of their previous rows, which reads do not
-        notice and which survive a restart, or if recent batches have used the space that compactions need.
+        notice and which survive a restart, if recent batches have used the space that compactions need, or
+        right after a burst.
         """
         ...
 
@@ -209,6 +210,14 @@ class Engine(ReadableEngine, Protocol):
         meanwhile.
 
         Each step consumes a few rows, and staged rows use little memory.
+        """
+        ...
+
+    def review_bursts(self, *, is_allowed: bool) -> Job | None:
+        """Set whether a high rate of large values may be stored in a cheaper way. Call this once a second.
+
+        Returns:
+            A slow job for another thread if such a burst is over, and otherwise None.
         """
         ...
 
@@ -297,7 +306,7 @@ class EngineFactory(Protocol):
     def retain_previous(self, is_retained: bool) -> None:
         """Set whether the generation before the current one survives the closing of its engine.
 
-        A restore retains it while it moves keys out of it (``restore.move_keys``). If the node stops during
+        A restore retains it while it moves keys out of it (``rebuild.move_keys``). If the node stops during
         that time, ``open_current`` completes the move.
         """
         ...

@@ -405,8 +405,10 @@ class Writers:
         *,
         paced: bool = False,
         timeout_s: float = 4.0,
+        value_bytes: int = 0,
     ) -> None:
         self._timeout_s = timeout_s
+        self._value_bytes = value_bytes
         self._paced = paced
         self._cluster = cluster
         self._count = count
@@ -436,6 +438,7 @@ class Writers:
                 continue
             node = running[at % len(running)]
             key, value = f"{self._prefix}/{number}/{sequence}", f"{number}-{sequence}"
+            value = value.ljust(self._value_bytes)
             sequence += 1
             outcome = False
             try:

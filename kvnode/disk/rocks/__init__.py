@@ -14,6 +14,7 @@ The other modules:
 - ``options`` configures RocksDB, ``iterators`` scans it, and ``errors`` translates its exceptions.
 - ``lock`` opens an engine on a file system without locks.
 - ``batches`` builds large batches in steps. Very large ones become an SST file (``table``, ``sorting``).
+- ``bursts`` writes large values only once while many of them arrive.
 - ``scratch`` holds the writes of a batch that outgrows memory, and ``patches`` limits its disk space.
 - ``bulk`` loads a snapshot, and ``reclaim`` frees the space of deleted and overwritten rows.
 - ``row_cache`` caches individual keys in the spare memory that ``memory`` finds.

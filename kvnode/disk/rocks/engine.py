@@ -1,8 +1,9 @@
 """The state engine on disk: RocksDB, through ``rocksdict`` in raw mode.
 
 Writes go to RocksDB's write-ahead log without a sync. A process crash loses nothing. A machine crash
-loses the most recent batches, which are replayed from the Raft log (RC-10). RocksDB verifies its
-checksums on every block read. No ``rocksdict`` exception leaves this package (``errors``).
+loses the most recent batches, which are replayed from the Raft log (RC-10). During ``bursts``, so does a
+process crash. RocksDB verifies its checksums on every block read. No ``rocksdict`` exception leaves this
+package (``errors``).
 
 A live iterator keeps RocksDB open, and its directory locked, even after ``close``. Iterators therefore
 live inside generators that end with the call that needs them, and ``close`` releases all open
@@ -36,6 +37,7 @@ from rocksdict import DbClosedError, IngestExternalFileOptions, ReadOptions, Wri
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
 from kvnode.disk.rocks.bulk import SstBulkWriter
+from kvnode.disk.rocks.bursts import BLOB_BYTES_MIN, Bursts, blob_bytes, check_background
 from kvnode.disk.rocks.deleted_ranges import DeletedRanges
 from kvnode.disk.rocks.errors import OnCorrupt, ignore_corruption, translate, translating
 from kvnode.disk.rocks.file_check import check_records
@@ -68,8 +70,8 @@ from kvnode.disk.rocks.reclaim import (
 from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.disk.rocks.table import SstFile
-from kvnode.errors import CorruptLog, DiskFailed, InvariantBroken, MustStop
-from kvnode.scheduling.steps import Steps
+from kvnode.errors import CorruptLog, InvariantBroken, MustStop
+from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.engine import Rows, SortedWrites, StagedBatch, Write
 
 _MEMORY: Final = {
@@ -219,6 +221,7 @@ class RocksEngine:
         self._gaps = DeletedRanges()
         self._recent = RowCache(spare_bytes(config.recent_keys_bytes))
         self._db: Any = _CLOSED
+        self._bursts = Bursts(path, self._buffer_bytes)
         try:
             if not create:
                 check_records(path)
@@ -234,6 +237,7 @@ class RocksEngine:
                 raise
             raise translate(error, f"the state engine in {path} could not be opened") from error
         lower_compaction()
+        self._bursts.database = self._db
         self._milestones = Milestones(self._buffer_bytes, newest)
         self._milestones.suffix = suffix
         self.has_patches = suffix == HAS_PATCHES
@@ -352,7 +356,9 @@ class RocksEngine:
     def _commit(self, writes: Any, size: int) -> None:
         self._milestones.mark(writes, size)
         self.writes += 1
-        self._db.write(writes)
+        if size >= BLOB_BYTES_MIN:
+            self._bursts.count(size, len(writes))
+        self._db.write(writes, self._bursts.unlogged)
         self._unchecked_bytes += size
         if self._unchecked_bytes >= self._buffer_bytes // 2:
             self._check_space()
@@ -474,16 +480,19 @@ class RocksEngine:
     @property
     def is_settled(self) -> bool:
         """See ``Engine``."""
-        return not self.has_patches and self._sweep is None
+        return not (self.has_patches or self._bursts.must_resume_log) and self._sweep is None
 
     def settle(self) -> None:
-        """Run one step of a sweep, or of merging the patches into their rows; see ``Engine``.
+        """Finish a burst, or run one step of a sweep or of merging the patches; see ``Engine``.
 
         A merge alternates between rewriting one write buffer of rows and, if space is short, a sweep that
         frees the replaced rows. The patches are removed at the end, so a restart begins again.
         """
         with translating(self.failed, "written"):
-            self._settle(shutil.disk_usage(self.path).free)
+            if self._bursts.must_resume_log:
+                self._bursts.resume_log()
+            else:
+                self._settle(shutil.disk_usage(self.path).free)
 
     def _settle(self, free: int) -> None:
         buffer = self._buffer_bytes
@@ -524,6 +533,14 @@ class RocksEngine:
         self._commit(writes, size + WRITE_OVERHEAD)
         self.has_patches, self._merge_from = False, PATCHES
 
+    def review_bursts(self, *, is_allowed: bool) -> Job | None:
+        """Return the job that ends a burst, if one is over; see ``Engine``."""
+        return self._end_burst if self._bursts.review(is_allowed=is_allowed) else None
+
+    def _end_burst(self) -> None:
+        with translating(self.failed, "written"):
+            self._bursts.end()
+
     def scratch(self) -> ScratchFile:
         """Create temporary storage for a large entry; see ``Engine``."""
         return ScratchFile(str(self.path), self._stored, self.failed)
@@ -549,13 +566,14 @@ class RocksEngine:
 
         This is one ``fdatasync`` per unsynced log file, plus an ``fsync`` of the directory for new
         files. The GIL is released meanwhile. Flushing the write buffers to SST files would be no more
-        durable, and a hundred times slower.
+        durable, and a hundred times slower, so that is done only for writes that skipped the log.
         """
         with translating(self.failed, "synced"):
-            self._db.flush_wal(True)
-            failed = self._db.property_int_value("rocksdb.background-errors")
-        if failed:
-            raise DiskFailed(f"the state engine reports {failed} failed background writes")
+            if self._bursts.unlogged is None:
+                self._db.flush_wal(True)
+            else:
+                self._db.flush()
+            check_background(self._db)
 
     def reclaim(self, after: bytes, free: int) -> bytes | None:
         """Run one step of a sweep (``kvnode.disk.rocks.reclaim``). May run on any thread.
@@ -580,8 +598,7 @@ class RocksEngine:
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in a range; see ``Engine``."""
-        with translating(self.failed, "compacted"):
-            self._db.flush()
+        with translating(self.failed, "compacted"), self._bursts.drained():
             self._db.compact_range(start, stop)
 
     def purge(self, start: bytes, stop: bytes) -> None:
@@ -592,10 +609,11 @@ class RocksEngine:
         self.compact(start, stop)
 
     def size_bytes(self) -> int:
-        """Return the size of the table files and write buffers, or 0 if the engine is closed."""
+        """Return the size of the data files and write buffers, or 0 if the engine is closed."""
         with suppress(DbClosedError):
             names = ("rocksdb.total-sst-files-size", "rocksdb.cur-size-all-mem-tables")
-            return sum([self._db.property_int_value(name) or 0 for name in names])
+            sizes: list[int] = [self._db.property_int_value(name) or 0 for name in names]
+            return sum(sizes) + blob_bytes(self._db)
         return 0
 
     def backlog_bytes(self) -> int:
@@ -634,7 +652,7 @@ class RocksEngine:
         for snapshot in list(self.snapshots):
             snapshot.close()
         self._recent.close()
-        database, self._db = self._db, _CLOSED
+        database, self._db, self._bursts.database = self._db, _CLOSED, _CLOSED
         with suppress(Exception):
             database.close()
         # If the flush failed, the database is still open. Dropping the last reference closes it.

@@ -7,6 +7,7 @@ from typing import Final
 from rocksdict import BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, Options
 
 from kvnode.config import Config
+from kvnode.disk.rocks.bursts import BLOB_BYTES_MIN
 from kvnode.disk.rocks.reclaim import COMPACTION_FILES
 
 WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
@@ -37,6 +38,9 @@ def engine_options(config: Config, *, create: bool) -> Options:
     options.set_paranoid_checks(True)
     options.set_write_buffer_size(buffer)
     options.set_max_write_buffer_number(3)
+    # A new key is looked up before it is written, and the filter saves searching the buffers for it.
+    options.set_memtable_prefix_bloom_ratio(0.02)
+    options.set_memtable_whole_key_filtering(True)
     options.set_max_total_wal_size(2 * buffer)
     # Stop the replay at the first corrupt record, because continuing would leave a gap. The replica
     # checks whether the resulting state is older than the Raft log's base (RC-10).
@@ -56,6 +60,11 @@ def engine_options(config: Config, *, create: bool) -> Options:
     options.set_avoid_unnecessary_blocking_io(True)
     options.set_bytes_per_sync(1024 * 1024)
     options.set_compression_type(DBCompressionType.lz4())
+    # Blob files are written only in bursts. At other times, RocksDB drains all of them.
+    options.set_min_blob_size(BLOB_BYTES_MIN)
+    options.set_enable_blob_gc(True)
+    options.set_blob_gc_age_cutoff(1.0)
+    options.set_blob_gc_force_threshold(0.0)
     # RocksDB's own log files and preallocations would fill a tiny volume.
     options.set_manifest_preallocation_size(min(buffer // 4, 4 * 1024 * 1024))
     options.set_max_log_file_size(min(max(buffer // 4, 32 * 1024), 1024 * 1024))

@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError, MustStop
+from kvnode.features import Feature
 from kvnode.ports import LogBase
 from kvnode.raft.types import Index, Role
 from kvnode.replica.node import NodeContext
@@ -94,6 +95,7 @@ class Housekeeper:
     def run(self, now: float) -> None:
         """Run one round of cleanup. Called about once a second."""
         self.compact_log(now)
+        self._review_bursts()
         if self._node.raft.role is Role.LEADER:
             store = self._node.store
             applied = store.data_index
@@ -108,6 +110,17 @@ class Housekeeper:
             self._tombstones.clear()
             self._idempotency_keys.clear()
             self._staging = None
+
+    def _review_bursts(self) -> None:
+        node = self._node
+
+        def ended(_value: None, error: KvnodeError | None) -> None:
+            if error is not None:
+                node.fail_job(error, "the state could not be flushed")
+
+        is_allowed = node.store.level() >= Feature.BURSTS.level
+        if job := node.store.engine.review_bursts(is_allowed=is_allowed):
+            node.worker.submit(job, ended)
 
     def is_overloaded(self) -> bool:
         """Whether the apply backlog is too large for further proposals."""

@@ -58,6 +58,38 @@ async def test_a_power_cut_of_all_nodes_loses_nothing_acknowledged(
         check_logs(cluster)
 
 
+@sized("rounds", 2, 12)
+async def test_crashes_during_a_burst_of_large_values_lose_nothing_acknowledged(
+    tmp_path: Path, rounds: int
+) -> None:
+    """The storage engine then skips its write-ahead log, so a killed process loses writes too."""
+    rng = random.Random(BASE_SEED)
+    flags = ["--log-entries-max=20", "--write-buffer-bytes=65536"]
+    async with sandbox_cluster(tmp_path, volume_mib=256, flags=flags) as cluster:
+
+        def is_in_burst() -> bool:
+            return all(any(node.seen_data.glob("state/*/*.blob")) for node in cluster.nodes)
+
+        for iteration in range(rounds):
+            await healthy(cluster)
+            async with Writers(cluster, 4, f"turn{iteration}", value_bytes=20_000) as writers:
+                await cluster.until(is_in_burst, "blob files on all nodes")
+                await writers.progress(rng.randrange(100))
+                if iteration % 2:
+                    await asyncio.to_thread(cut_power, cluster.nodes)
+                else:
+                    for node in cluster.nodes:
+                        node.kill()
+            for node in cluster.nodes:
+                node.start()
+            await healthy(cluster)
+            for node in cluster.nodes:
+                check_no_write_lost(writers, await cluster.dump(node, f"turn{iteration}/"))
+            await cluster.until(lambda: not is_in_burst(), "the end of the burst")
+        await digests_equal(cluster)
+        check_logs(cluster)
+
+
 async def test_power_cut_of_the_leader_loses_nothing_acknowledged(tmp_path: Path) -> None:
     async with sandbox_cluster(tmp_path, volume_mib=64) as cluster:
         await healthy(cluster)
