@@ -131,14 +131,21 @@ def measure_catalog(cluster: Kvnode, hosts: int) -> None:
     for size, first in zip(_SERVICE_SIZES, (_SERVICE_SIZES[1], 0), strict=True):
         path = f"/v1/health/service/{service(first)}?passing"
         watch(cluster, f"{size} instances", path, failing_checks(first, hosts))
-    for path in ("catalog/services", "catalog/nodes", "health/state/critical"):
-        began = time.monotonic()
-        call("GET", f"{cluster.url(0)}/v1/{path}", timeout_s=_TIMEOUT_S)
-        report(cluster, f"{path}: {(time.monotonic() - began) * 1000:.0f} ms")
+    measure_first_reads(cluster, 0)
     watch(cluster, "the service names", "/v1/catalog/services?", new_tags())
 
 
-def measure_restart(cluster: Kvnode) -> None:
+def measure_first_reads(cluster: Kvnode, node: int) -> None:
+    process = cluster.processes[node]
+    for path in ("catalog/services", "catalog/nodes", "health/state/critical"):
+        began, cpu_s = time.monotonic(), process.cpu_s()
+        call("GET", f"{cluster.url(node)}/v1/{path}", timeout_s=_TIMEOUT_S)
+        took_s, cpu_s = time.monotonic() - began, process.cpu_s() - cpu_s
+        report(cluster, f"{path}: {took_s:.2f} s, {cpu_s:.2f} s of CPU time")
+
+
+def measure_restart(cluster: Kvnode) -> int:
+    """Restart a node after SIGKILL, and return its number."""
     node = (cluster.leader() + 1) % cluster.nodes
     cluster.processes[node].stop(grace_s=0)
     began = time.monotonic()
@@ -151,7 +158,7 @@ def measure_restart(cluster: Kvnode) -> None:
             time.sleep(0.05)
         else:
             report(cluster, f"restart: {time.monotonic() - began:.1f} s")
-            return
+            return node
     raise HarnessError("the restarted node does not serve reads")
 
 
@@ -175,7 +182,9 @@ def main(argv: Sequence[str]) -> None:
             measure_keys(cluster, options.keys)
         if options.hosts:
             measure_catalog(cluster, options.hosts)
-        measure_restart(cluster)
+        restarted = measure_restart(cluster)
+        if options.hosts:
+            measure_first_reads(cluster, restarted)
 
 
 if __name__ == "__main__":

@@ -232,10 +232,18 @@ class _FilteredView(View):
 
     def each_row(self, start: bytes, stop: bytes) -> Iterator[Row | None]:
         """Yield the rows of a range, or None for each hidden row, so that the caller can still pause."""
-        snapshot = cast("_Snapshot", self._snapshot)
-        for row in self.unfiltered().each_row(start, stop):
-            is_visible = row is not None and _if_visible(snapshot.authorizer, *row) is not None
-            yield row if is_visible else None
+        return self._hiding(self.unfiltered().each_row(start, stop))
+
+    def each_candidate(
+        self, start: bytes, stop: bytes, is_candidate: Callable[[bytes], bool]
+    ) -> Iterator[Row | None]:
+        """Test the rows before the ACLs are applied, because that decodes them."""
+        return self._hiding(self.unfiltered().each_candidate(start, stop, is_candidate))
+
+    def _hiding(self, rows: Iterator[Row | None]) -> Iterator[Row | None]:
+        authorizer = self.authorizer
+        for row in rows:
+            yield row if row is not None and _if_visible(authorizer, *row) is not None else None
 
     @property
     def authorizer(self) -> Authorizer:

@@ -7,8 +7,9 @@ event loop every few rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
+from typing import Final
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
@@ -30,6 +31,9 @@ from kvnode.store.paging import PageRequest, PageWalk
 from kvnode.store.past import Past
 from kvnode.store.prefix_scan import Visitor, scan_prefix
 from kvnode.store.results import TxnOutcome
+
+_SKIPPED_PER_STEP: Final = 32
+"""Skipping this many rows takes about as long as decoding one."""
 
 
 class View:
@@ -108,6 +112,20 @@ class View:
         Between two rows, the caller may yield to the event loop and read other rows.
         """
         return scan_in_chunks(self._snapshot.scan, start, stop)
+
+    def each_candidate(
+        self, start: bytes, stop: bytes, is_candidate: Callable[[bytes], bool]
+    ) -> Iterator[Row | None]:
+        """Like ``each_row``, but skip the rows whose encoded record fails a quick test.
+
+        The test sees hidden rows too. Several skipped rows yield one None.
+        """
+        skipped = 0
+        for row in self.scan(start, stop):
+            if is_candidate(row[1]):
+                yield row
+            elif not (skipped := skipped + 1) % _SKIPPED_PER_STEP:
+                yield None
 
     def each_session(self) -> Iterator[Session | None]:
         """Yield the sessions in ID order, or None for each hidden one."""

@@ -20,9 +20,11 @@ from kvnode.errors import KvnodeError
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps, Stopwatch
-from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.encoding.catalog import fold
+from kvnode.store.encoding.catalog import packed_status
+from kvnode.store.encoding.records import BY_NAME, CHECKS, NODES, key_range
+from kvnode.store.encoding.results import pack
 from kvnode.store.store import Store
+from kvnode.store.view import View
 
 POLL_S: Final = 2.0
 PAUSE_FACTOR: Final = 100
@@ -63,8 +65,8 @@ class CatalogCounter(Collector):
         if index == self._counted_index:
             return 0.0
         stopwatch = Stopwatch(time.thread_time)
-        with closing(store.view()) as view, closing(_count(view.catalog())) as steps:
-            self._counts = await WorkQueue(budget_table.METRICS_S).run(stopwatch.timed(steps, 8))
+        with closing(store.view()) as view, closing(_count(view)) as steps:
+            self._counts = await WorkQueue(budget_table.METRICS_S).run(stopwatch.timed(steps, 64))
         self._counted_index = index
         return stopwatch.seconds
 
@@ -85,18 +87,21 @@ class CatalogCounter(Collector):
         yield checks
 
 
-def _count(catalog: CatalogReader) -> Steps[_Counts]:
+def _count(view: View) -> Steps[_Counts]:
+    """Count the rows without decoding them, which would take ten times as long."""
     counts = _Counts()
-    names: set[bytes] = set()
-    for _ in filter(None, catalog.each_node()):
+    for _ in view.scan(*key_range(NODES, b"")):
         counts.nodes += 1
         yield
-    for service in filter(None, catalog.each_service()):
+    previous = b""
+    for raw, _ in view.scan(*key_range(BY_NAME, b"")):
+        name = raw.partition(b"\0")[0]
         counts.instances += 1
-        names.add(fold(service.name))
+        counts.services += name != previous
+        previous = name
         yield
-    counts.services = len(names)
-    for check in filter(None, catalog.each_check()):
-        counts.checks[check.status if check.status in counts.checks else "critical"] += 1
+    statuses = {pack(status): status for status in counts.checks}
+    for _, record in view.scan(*key_range(CHECKS, b"")):
+        counts.checks[statuses.get(packed_status(record), "critical")] += 1
         yield
     return counts

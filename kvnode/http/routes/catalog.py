@@ -49,10 +49,13 @@ from kvnode.replica.facade import Consistency, ReadView
 from kvnode.store.catalog_reads import CatalogReader, Instance
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
+    CRITICAL,
     EXTINCTION_INDEX,
+    MEMBER_LOST,
     NODE_INDEX,
     PASSING,
     SERVICE_INDEX,
+    WARNING,
     Check,
     Node,
     decode_check,
@@ -222,7 +225,9 @@ def _health_checks(catalog: CatalogReader, wanted: CatalogQuery) -> Items:
 def _health_state(wanted: CatalogQuery) -> Selection:
     if wanted.node_meta:
         return _health_state_by_meta
-    return Records(CHECKS, decode_check, encode_item, wanted.encoding(_check_document))
+    # The check of a lost member is reported as critical, whatever its status; see ``as_reported``.
+    strings = {CRITICAL: (CRITICAL, MEMBER_LOST), WARNING: (WARNING,)}.get(wanted.name, ())
+    return Records(CHECKS, decode_check, encode_item, wanted.encoding(_check_document), strings)
 
 
 def _health_state_by_meta(catalog: CatalogReader, wanted: CatalogQuery) -> Items:

@@ -26,7 +26,7 @@ from kvnode.store.encoding.records import (
     marked,
     named,
 )
-from kvnode.store.encoding.results import pack, unpack
+from kvnode.store.encoding.results import pack, packed_items, unpack
 from kvnode.store.encoding.validation import Int63, Name, NonEmptyName, Signed, constructor
 
 NODE_INDEX: Final = "nodes"
@@ -223,6 +223,11 @@ _INDEXES_AT: Final[dict[type, int]] = {
 }
 
 
+_FIELDS_AT: Final = MARK_BYTES + 1
+_NAME: Final = Service._fields.index("name")
+_STATUS: Final = Check._fields.index("status")
+
+
 def with_indexes(record: R, create_index: int, modify_index: int) -> R:
     """Return a record with other indexes. ``_replace`` takes three times as long."""
     kind = type(record)
@@ -290,6 +295,16 @@ def folded_id(record: bytes) -> bytes:
     """Return the lowercased ID from a node record without decoding the other fields."""
     begin = _ID_HEAD.size
     return record[begin : begin + _ID_HEAD.unpack_from(record)[0]].lower()
+
+
+def packed_name_and_tags(record: bytes) -> bytes:
+    """Return the name and the tags from a service record, without decoding anything."""
+    return packed_items(record, _FIELDS_AT, _NAME, 2)
+
+
+def packed_status(record: bytes) -> bytes:
+    """Return the status from a check record, without decoding anything."""
+    return packed_items(record, _FIELDS_AT, _STATUS, 1)
 
 
 def _decode(kind: Any, record: bytes) -> Any:

@@ -97,6 +97,36 @@ def unpack(data: bytes) -> Any:
     return value
 
 
+def packed_items(data: bytes, at: int, first: int, count: int) -> bytes:
+    """Return ``count`` items of the tuple at offset ``at``, starting with item ``first``, still encoded.
+
+    Raises:
+        CorruptLog: The data is malformed.
+    """
+    try:
+        start = _skip(data, at + 5, first)
+        return data[start : _skip(data, start, count)]
+    except IndexError as error:
+        raise CorruptLog("a stored result is corrupt") from error
+
+
+def _skip(data: bytes, at: int, count: int) -> int:
+    """Return the offset after ``count`` values."""
+    while count:
+        count -= 1
+        tag = data[at]
+        if tag in (0x4E, 0x54, 0x46):  # N, T, F
+            at += 1
+            continue
+        size = data[at + 1] | data[at + 2] << 8 | data[at + 3] << 16 | data[at + 4] << 24
+        at += 5
+        if tag == 0x4C:  # L
+            count += size
+        else:
+            at += size
+    return at
+
+
 def _read(data: bytes, at: int) -> tuple[Any, int]:
     tag = data[at]
     if tag in _VALUES:

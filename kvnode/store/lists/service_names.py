@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.watches import SERVICE_NAMES
-from kvnode.store.encoding.catalog import Node, Service, fold
+from kvnode.store.encoding.catalog import Node, Service, decode_service, fold, packed_name_and_tags
+from kvnode.store.encoding.records import SERVICES, key_range
 from kvnode.store.lists.sources import Add, Reread, Sized
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
@@ -18,6 +19,33 @@ Spellings = dict[str, dict[str, None]]
 _SPELLING_BYTES: Final = 450
 _TAG_BYTES: Final = 90
 """The memory of a spelling and of a tag, in addition to their characters."""
+_SEEN_BYTES_MAX: Final = 4 * 1024 * 1024
+_SEEN_BYTES: Final = 100
+"""The memory limit of ``_Distinct``, and the memory of an item in addition to its bytes."""
+
+
+class _Distinct:
+    """Recognizes the instances that repeat the name and the tags of an earlier one, as most do."""
+
+    def __init__(self) -> None:
+        self._seen: set[bytes] = set()
+        self._bytes = 0
+
+    def is_new(self, record: bytes) -> bool:
+        packed = packed_name_and_tags(record)
+        if packed in self._seen:
+            return False
+        if self._bytes < _SEEN_BYTES_MAX:
+            self._seen.add(packed)
+            self._bytes += _SEEN_BYTES + len(packed)
+        return True
+
+
+def _distinct_services(view: View) -> Iterator[Service | None]:
+    """Yield an instance for each combination of name and tags. The ACLs of an instance depend on its name."""
+    start, stop = key_range(SERVICES, b"")
+    for row in view.each_candidate(start, stop, _Distinct().is_new):
+        yield None if row is None else decode_service(row[0], row[1])
 
 
 class ServiceNames(NamedTuple):
@@ -36,7 +64,8 @@ class ServiceNames(NamedTuple):
 
     def load(self, view: View, add: Add) -> Steps[int]:
         """See ``Source``."""
-        items = yield from self._collecting(view, view.catalog().each_service())
+        services = _distinct_services(view) if self.takes is None else view.catalog().each_service()
+        items = yield from self._collecting(view, services)
         for key in sorted(items):
             add(key, _sized(items[key]))
             yield

@@ -19,6 +19,7 @@ from kvnode.store.encoding.records import (
     decode_tombstone,
     key_range,
 )
+from kvnode.store.encoding.results import pack
 from kvnode.store.paging import subtree_of
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
@@ -160,6 +161,16 @@ class Instances(NamedTuple):
         return view.catalog().own_service_index(self.name)
 
 
+class _Strings:
+    """Searches encoded records for strings."""
+
+    def __init__(self, strings: tuple[str, ...]) -> None:
+        self._packed = [pack(string) for string in strings]
+
+    def occur_in(self, record: bytes) -> bool:
+        return any(packed in record for packed in self._packed)
+
+
 class Records(NamedTuple):
     """The nodes or the checks under a raw key prefix."""
 
@@ -168,6 +179,8 @@ class Records(NamedTuple):
     convert: Callable[[Any, Any], Sized | None]
     """Returns the item of a decoded record, given ``options``, or None to omit it."""
     options: Hashable = None
+    strings: tuple[str, ...] = ()
+    """If not empty, every listed record has one of these in a field. Other records need not be decoded."""
 
     def watched(self) -> bytes:
         """See ``Source``."""
@@ -179,7 +192,12 @@ class Records(NamedTuple):
 
     def load(self, view: View, add: Add) -> Steps[int]:
         """See ``Source``."""
-        for row in view.each_row(*key_range(self.prefix[:1], self.prefix[1:])):
+        start, stop = key_range(self.prefix[:1], self.prefix[1:])
+        if self.strings:
+            rows = view.each_candidate(start, stop, _Strings(self.strings).occur_in)
+        else:
+            rows = view.each_row(start, stop)
+        for row in rows:
             if (
                 row is not None
                 and (item := self.convert(self.decode(*row), self.options)) is not None

@@ -23,6 +23,7 @@ from kvnode.scheduling.steps import finish
 from kvnode.store.cache.watches import RowWatches
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.commands.kv import KvDelete
+from kvnode.store.encoding import catalog as encoding
 from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.store import Store
 from tests.store.applying import apply
@@ -214,8 +215,8 @@ def test_service_names_are_read_again_only_for_the_changed_service(option):
         job = _Job(store, catalog_query(f"catalog/services/?{option}"), SETTINGS, [])
         return len(list(job.steps())), list(json.loads(job.result()[0].body).items())
 
-    apply(store, *[Register("n1", node, Service("n1", str(n), "api")) for n in range(200)])
-    assert read()[0] > 200
+    apply(store, *[Register("n1", node, Service("n1", str(n), "api")) for n in range(1000)])
+    assert read()[0] > 30
     apply(
         store,
         Register("n1", node, Service("n1", "x", "web", ("b", "a"))),
@@ -225,3 +226,26 @@ def test_service_names_are_read_again_only_for_the_changed_service(option):
     steps, names = read()
     assert names == [("Web", []), ("api", []), ("web", ["b", "a"])]
     assert steps < 20
+
+
+@pytest.mark.parametrize("token", [None, (Authorizer([], default_allow=True), "token")])
+def test_first_read_decodes_only_the_rows_that_it_lists(token, monkeypatch):
+    store = Store(MemoryEngine())
+    for number in range(200):
+        name = f"n{number}"
+        service = Service(name, name, "web", ("a", "b") if number == 150 else ("a",))
+        status = {7: "critical", 8: "warning"}.get(number, "passing")
+        # The output makes a passing check a candidate.
+        check = Check(name, "up", "up", status, output="critical" if number == 9 else "")
+        apply(store, Register(name, Node("", name, "10.0.0.1"), service, (check,)))
+    decoded, decode = [], encoding._decode
+    monkeypatch.setattr(encoding._DECODED, "_rows", {})
+    monkeypatch.setattr(encoding, "_decode", lambda *row: decoded.append(row) or decode(*row))
+
+    def read(text):
+        return json.loads(finish(reading(seen_by(store, token), catalog_query(text))).body)
+
+    assert read("catalog/services/") == {"web": ["a", "b"]}
+    assert [check["Node"] for check in read("health/state/critical")] == ["n7"]
+    assert [check["Node"] for check in read("health/state/warning")] == ["n8"]
+    assert len(decoded) == 5
