@@ -89,7 +89,7 @@ def run_tests(compiled: Path, tmp_path: Path, markers: str, *tests: str) -> None
 
 def test_package_tests_pass_on_the_compiled_build(compiled: Path, tmp_path: Path) -> None:
     packages = ("raft", "disk", "transport", "replica", "store", "http", "acl", "auth", "tls")
-    folders = [f"tests/{package}" for package in (*packages, "backup/archive")]
+    folders = [f"tests/{package}" for package in (*packages, "dns", "backup/archive")]
     run_tests(compiled, tmp_path, "not (slow or integration or soak)", *folders)
 
 

@@ -101,6 +101,11 @@ class CatalogCache:
         self._store: ReadableStore | None = None
         self._version: DataVersion | None = None
         self._catalog: CatalogReader | None = None
+        self._shortcuts: dict[object, Any] = {}
+        """Results that were derived from ``_catalog_version`` alone."""
+        self._catalog_version: object = None
+        self._is_current = False
+        """Whether the results since ``use_store`` were current, and depended only on the catalog."""
 
     def use_store(self, store: ReadableStore) -> None:
         """Use ``store`` for subsequent lookups. Call this before every query."""
@@ -110,10 +115,27 @@ class CatalogCache:
         version = store.data_version
         if version != self._version:
             self._version, self._catalog = version, store.catalog()
+            catalog_version = (store.catalog_version, store.restored_index)
+            if catalog_version != self._catalog_version:
+                self._catalog_version = catalog_version
+                self._shortcuts.clear()
+        self._is_current = True
+
+    def shortcut(self, key: object) -> Any:
+        """Return the result that ``add_shortcut`` got, or None if the catalog has changed since."""
+        return self._shortcuts.get(key)
+
+    def add_shortcut(self, key: object, result: object) -> None:
+        """Cache a result that was derived from the lookups since ``use_store``, unless one was outdated."""
+        if self._is_current:
+            if len(self._shortcuts) >= _CACHE_ENTRIES_MAX:
+                self._shortcuts.clear()
+            self._shortcuts[key] = result
 
     def forget(self) -> None:
         """Clear the cache and cancel all unfinished lookups."""
         self._cache.clear()
+        self._shortcuts.clear()
         while self._pending:
             _, lookup = self._pending.popitem()
             lookup.steps.close()
@@ -137,6 +159,7 @@ class CatalogCache:
             age_s < _FRESH_FACTOR * cached.took_s
             or (cached.version == version and age_s < _CACHE_TTL_S)
         ):
+            self._is_current &= cached.version == version
             return cast("T", cached.value)
         lookup = self._pending.get(question)
         if lookup is None:
@@ -148,6 +171,7 @@ class CatalogCache:
             lookup = self._pending[question] = _Lookup(self._continuing(question, steps), end)
             self._later.add(lookup.steps)
         if cached is not None and age_s < _STALE_FACTOR * cached.took_s:
+            self._is_current = False
             return cast("T", cached.value)
         raise Unfinished(lookup.end)
 
@@ -189,6 +213,7 @@ class CatalogCache:
 
     def selected(self, selection: Selection) -> HealthyInstances:
         """Return the instances that a prepared query selects. May raise ``Unfinished``."""
+        self._is_current = False  # the query is not part of the catalog's version
         return self._choose(selection, selection.service, selection.takes)
 
     def _choose(

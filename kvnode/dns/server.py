@@ -249,9 +249,12 @@ class DnsServer:
         return query.question.udp_limit(self._settings.dns_udp_bytes_max)
 
     def _encode(self, query: _Query, reply: DnsReply, flags: int = wire.AUTHORITATIVE) -> bytes:
+        flags |= self._flags
+        out = wire.write_reply(query.message[:2], query.question, reply, flags)
+        if len(out) <= wire.UDP_BYTES:
+            return out
         write = partial(wire.write_reply, query.message[:2], query.question)
-        flags, bytes_max = flags | self._flags, self._size_limit(query)
-        out = write(reply, flags)
+        bytes_max = self._size_limit(query)
         # additional records may be omitted without setting TC (RFC 2181 §9)
         if len(out) > bytes_max and reply.additional:
             out = write(reply._replace(additional=()), flags)

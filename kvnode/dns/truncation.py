@@ -90,7 +90,7 @@ def choose(
     count_max = min(total, count_max)
     # A CNAME must stay first, because many clients read the records in order.
     is_alias = bool(items) and items[0].answer.kind == CNAME
-    chosen = list(items[:count_max]) if is_alias else random.sample(items, count_max)
+    chosen = list(items[:count_max]) if is_alias else _sample(items, count_max)
     if near and (own := [item for item in items if item.node == near]):
         first = random.choice(own)
         chosen = [first, *[item for item in chosen if item is not first]][:count_max]
@@ -100,7 +100,20 @@ def choose(
         additional = [record for item in chosen for record in item.additional]
         return DnsReply(answer=[item.answer for item in chosen], additional=additional)
     reply = _trimmed(chosen, question, free, is_plain=is_plain)
-    return reply._replace(is_truncated=limits.sets_truncated_flag and len(reply.answer) < total)
+    if limits.sets_truncated_flag and len(reply.answer) < total:
+        return reply._replace(is_truncated=True)
+    return reply
+
+
+def _sample(items: Sequence[AnswerItem], count: int) -> list[AnswerItem]:
+    """Choose items with a partial Fisher-Yates shuffle. ``random.sample`` takes several times as long."""
+    chosen: list[AnswerItem] = []
+    moved: dict[int, int] = {}
+    for at in range(count):
+        pick = at + int(random.random() * (len(items) - at))
+        chosen.append(items[moved.get(pick, pick)])
+        moved[pick] = moved.get(at, at)
+    return chosen
 
 
 def _total_length(items: list[AnswerItem], begin: int) -> int:

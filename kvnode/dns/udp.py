@@ -11,7 +11,6 @@ import asyncio
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -66,8 +65,10 @@ class UdpListener:
 
     def _send(self, client: Any, received: list[_Control], response: bytes) -> None:
         # A response is dropped instead of queued if the send buffer is full, and the client retries.
-        with suppress(OSError):
+        try:  # noqa: SIM105  # ``suppress`` costs a microsecond
             self._socket.sendmsg([response], [_source(*item) for item in received], 0, client)
+        except OSError:
+            pass
 
 
 def _source(level: int, kind: int, data: bytes) -> _Control:

@@ -75,6 +75,8 @@ class _ServiceRecords(NamedTuple):
     """The first aliases that a response may refer to. They are resolved before the records are chosen."""
     near: str = ""
     """The node whose instance comes first."""
+    has_aliases: bool = False
+    """Whether one of ``items`` has an alias."""
 
 
 class Zone:
@@ -131,6 +133,9 @@ class Zone:
             Unfinished: The catalog lookup continues in later event-loop iterations.
         """
         self._catalog.use_store(store)
+        key = (question.text, question.kind)
+        if (items := self._catalog.shortcut(key)) is not None:
+            return choose(items, question, self._limits, _no_records, is_tcp=is_tcp)
         domain = self._domain_of(question.text)
         if question.text == domain and question.kind in (wire.SOA, wire.NS):
             servers, glue = self._name_servers(domain)
@@ -148,6 +153,8 @@ class Zone:
 
         found = self._find(question.text, question.kind, resolve_external, _ALIAS_DEPTH_MAX)
         if isinstance(found, _ServiceRecords):
+            if found.items and not found.has_aliases:
+                self._catalog.add_shortcut(key, found.items)
             resolve = self._resolver(question.kind, resolve_external, _ALIAS_DEPTH_MAX)
             found = self._choose(found, question, resolve, is_tcp=is_tcp)
         if missing:
@@ -340,6 +347,7 @@ class Zone:
         """Build an SRV record for each instance, with the additional records for its target."""
         items: dict[tuple[str, str, int], AnswerItem] = {}
         domain = self._domain_of(text)
+        has_aliases = False
         for instance in instances:
             yield
             node, service = instance.node, instance.service
@@ -350,6 +358,7 @@ class Zone:
                 continue
             if isinstance(host, str):
                 target, alias = try_encode_name(host), fqdn(host)
+                has_aliases = True
             else:
                 label = f"{node.name}.node" if is_node_address else f"{host.packed.hex()}.addr"
                 target = try_encode_name(f"{label}.{self._datacenter}.{domain}")
@@ -362,7 +371,7 @@ class Zone:
                 answer = ResourceRecord(b"", wire.SRV, ttl, data + target, target)
                 key = (node.name, service.address, service.port)
                 items.setdefault(key, AnswerItem(answer, tuple(more), node.name, alias))
-        return _ServiceRecords(tuple(items.values()))
+        return _ServiceRecords(tuple(items.values()), has_aliases=has_aliases)
 
     # -- nodes and addresses --------------------------------------------------------------------------
 
@@ -429,6 +438,10 @@ class Zone:
 def _negative(*, has_children: bool) -> DnsReply:
     """Return the reply for a name without records. It exists if there are names below it."""
     return _NO_DATA if has_children else _NO_SUCH_NAME
+
+
+def _no_records(_item: AnswerItem) -> tuple[ResourceRecord, ...]:
+    return ()
 
 
 def _has_tag(instance: Instance, tag: str) -> bool:

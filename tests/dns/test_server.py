@@ -22,6 +22,7 @@ from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpSettings
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from kvnode.store.store import Store
 from kvnode.transport import resolve
@@ -158,6 +159,32 @@ async def test_expensive_result_is_served_while_it_is_refreshed() -> None:
     now += 3
     with pytest.raises(Unfinished):
         catalog.find("q", 3, begin("three"))
+    store = ObservedReplica().store
+    catalog.use_store(store)
+    with pytest.raises(Unfinished) as unfinished:
+        catalog.find("q", 1, begin("one"))
+    await unfinished.value.end
+    for version, later_s, shortcut in ((2, 0.0, None), (2, 1.5, None), (1, 0.0, "one")):
+        now += later_s
+        catalog.use_store(store)
+        catalog.add_shortcut("s", catalog.find("q", version, begin("two")))
+        assert catalog.shortcut("s") == shortcut, "an outdated result must not outlast its refresh"
+    catalog.forget()
+
+
+async def test_repeated_query_is_looked_up_again_only_after_a_catalog_change(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    replica, lookups, healthy = ObservedReplica(), [], CatalogCache.healthy
+    monkeypatch.setattr(CatalogCache, "healthy", lambda *of: lookups.append(of) or healthy(*of))
+    async with running(replica) as server:
+        for count in (1, 2):
+            register(replica, Service(f"n{count}", "web", "web", address=f"10.0.0.{count}"))
+            assert len((await look_up(server, "web.service.consul")).rr) == count
+            lookups.clear()
+            replica.apply(KvSet(b"unrelated", b"%d" % count))
+            assert len((await look_up(server, "WEB.service.consul")).rr) == count
+            assert not lookups
 
 
 async def test_acl_change_clears_the_cache() -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import Counter
+from itertools import permutations
 from typing import Any
 
 import pytest
@@ -62,3 +64,14 @@ async def test_tcp_clients_share_one_time_budget(
         for _, writer in clients:
             writer.close()
     assert (counted.most, counted.all) == (1, len(clients))
+
+
+def test_every_order_of_instances_is_equally_likely() -> None:
+    items = [AnswerItem(wire.ResourceRecord(b"", wire.A, 0, bytes([n] * 4))) for n in range(5)]
+    question, limits = wire.read_question(QUESTION), ResponseLimits.of(DnsSettings())
+    counts = Counter(
+        tuple(choose(items, question, limits, lambda _: (), is_tcp=False).answer)
+        for _ in range(12_000)
+    )
+    assert counts.keys() == set(permutations([item.answer for item in items], 3))
+    assert all(100 < count < 300 for count in counts.values()), "seven standard deviations"
