@@ -12,6 +12,10 @@ from kvnode.net.addresses import listen_hosts
 
 ACCEPTS_PER_ITERATION = 64
 """Limit on additional accepts per event-loop iteration. Each takes about 50 µs."""
+SERVERS_PER_SOCKET = 8
+"""This many servers share a busy socket, so that the loop accepts as many connections per iteration."""
+BURST_ITERATIONS = 2
+"""The additional accepts begin when the servers have fallen behind for more than this many iterations."""
 
 
 class PlainListener:
@@ -21,16 +25,19 @@ class PlainListener:
         """Create the listener. It does not listen until ``start`` is called.
 
         uvloop accepts only one connection per event-loop iteration, so on a busy node a health probe
-        could wait a second behind a burst of new clients. If ``waiting_max`` is set, each accept
-        therefore triggers further ones. At most that many accepted connections wait for their protocol
-        at a time.
+        could wait a second behind a burst of new clients. If ``waiting_max`` is set, several servers
+        therefore share each socket, and a burst triggers additional accepts, which cost several times as
+        much. At most ``waiting_max`` of those connections wait for their protocol at a time.
         """
         self._make_protocol = make_protocol
         self._waiting_max = waiting_max
         self._waiting: set[asyncio.Task[None]] = set()
         self._sockets: list[socket.socket] = []
         """Duplicates of the servers' listening sockets, for the additional accepts."""
-        self._is_due = False
+        self._accepts = 0
+        """The connections that the servers have accepted in this iteration."""
+        self._full_iterations = 0
+        """The consecutive iterations in which every server accepted a connection."""
         self._servers: list[asyncio.Server] = []
         self.port = 0
         """The bound port, set by ``start``."""
@@ -44,29 +51,36 @@ class PlainListener:
         """
         loop = asyncio.get_running_loop()
         self.port = port
+        accepted = partial(self._accepted, loop)
         try:
             for host in listen_hosts(hosts):
-                server = await loop.create_server(
-                    partial(self._accepted, loop), host, self.port, backlog=backlog
-                )
+                server = await loop.create_server(accepted, host, self.port, backlog=backlog)
                 self._servers.append(server)
                 if self._waiting_max:
                     for each in server.sockets:
                         self._sockets.append(each.dup())
                         self._sockets[-1].setblocking(False)
+                        for _ in range(SERVERS_PER_SOCKET - 1):
+                            self._servers.append(
+                                await loop.create_server(accepted, sock=each.dup(), backlog=backlog)
+                            )
                 self.port = server.sockets[0].getsockname()[1]
         except OSError:
             self.close()
             raise
 
     def _accepted(self, loop: asyncio.AbstractEventLoop) -> asyncio.Protocol:
-        if self._sockets and not self._is_due:
-            self._is_due = True
-            loop.call_soon(self._accept_more)
+        if self._sockets:
+            if not self._accepts:
+                loop.call_soon(self._accept_more)
+            self._accepts += 1
         return self._make_protocol()
 
     def _accept_more(self) -> None:
-        self._is_due = False
+        is_full, self._accepts = self._accepts >= SERVERS_PER_SOCKET, 0
+        self._full_iterations = self._full_iterations + 1 if is_full else 0
+        if self._full_iterations <= BURST_ITERATIONS:
+            return
         for listening in self._sockets:
             with suppress(OSError):  # backlog is empty; the loop's server handles other errors
                 for _ in range(min(ACCEPTS_PER_ITERATION, self._waiting_max - len(self._waiting))):
