@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from kvnode.errors import (
     KvnodeError,
@@ -45,6 +45,9 @@ from kvnode.transport.resolve import Resolve, Sources, ThreadResolver
 from kvnode.transport.secret import PeerSecrets
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import SnapshotStreamReceiver
+
+_IDLE_SWEEPS: Final = 5
+"""An idle transport sweeps this many times less often. Timeouts are longer than that interval."""
 
 
 class TcpTransport:
@@ -540,10 +543,10 @@ class TcpTransport:
         timer.
         """
         now = self.loop.time()
-        self._timer = self.loop.call_later(self.settings.sweep_s, self._sweep)
         pinging = now >= self._next_ping_at
         if pinging:
             self._next_ping_at = now + self.settings.ping_s
+        self._timer = self.loop.call_later(self._sweep_delay_s(now), self._sweep)
         for connection in list(self._connections):
             if connection.outgoing_requests:
                 self.metrics.requests_timed_out += connection.outgoing_requests.expire(now)
@@ -551,6 +554,14 @@ class TcpTransport:
                 self._drop_stranger(connection, "the handshake or close timed out")
             elif pinging and connection.is_greeted:
                 self._watch(connection)
+
+    def _sweep_delay_s(self, now: float) -> float:
+        """Return the time until the next sweep, which is longer while no deadline is pending."""
+        sweep_s = self.settings.sweep_s
+        for connection in self._connections:
+            if connection.outgoing_requests or connection.deadline != float("inf"):
+                return sweep_s
+        return max(sweep_s, min(_IDLE_SWEEPS * sweep_s, self._next_ping_at - now))
 
     def _watch(self, connection: PeerConnection) -> None:
         peer = connection.peer

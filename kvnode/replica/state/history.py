@@ -43,12 +43,18 @@ class HistoryTrimmer:
         self._policy = RetentionPolicy()
         self._is_busy = False
         """Whether a trim is being planned or is in flight."""
+        self._checked: object = None
+        """The state that last needed no trim. An idle leader does not examine it on every tick."""
 
     def trim_if_needed(self) -> None:
         """On the leader, propose a trim if one is needed. Called on every tick."""
-        if not self._is_busy and self._may_trim():
+        if not self._is_busy and self._may_trim() and self._state() != self._checked:
             self._is_busy = True
             self._continue(self._needed(), self._node.store.engine)
+
+    def _state(self) -> object:
+        node = self._node
+        return node.store.meta, node.write_refusal, node.settings
 
     def _may_trim(self) -> bool:
         node = self._node
@@ -96,6 +102,7 @@ class HistoryTrimmer:
         bound = store.trim_bound(rows, size, TRIM_AT_MOST) if is_over else 0
         is_changed = meta.recording != recording or meta.history_limit != settings.history_bytes_max
         if not (bound or is_changed or (state and needs_eviction(state, share))):
+            self._checked = self._state()
             return None
         plan = None
         if state is not None:
