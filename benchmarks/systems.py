@@ -109,11 +109,11 @@ class Cluster(ABC):
         self._tls: ssl.SSLContext | None = None
         self._token = self._session = ""
         self.processes: list[Process] = []
-        ports = free_ports(3 * NODES)
+        ports = free_ports(3 * self.nodes)
         self.http_ports, self.peer_ports, self.gossip_ports = (
-            ports[:NODES],
-            ports[NODES : 2 * NODES],
-            ports[2 * NODES :],
+            ports[0::3],
+            ports[1::3],
+            ports[2::3],
         )
 
     @classmethod
@@ -264,7 +264,7 @@ class Cluster(ABC):
     def prepare(self, name: str, leader: int, serial: int) -> LoadGenerator:
         """Build the requests of a load for round ``serial``. The cluster must have been seeded."""
         chosen = loads.LOADS[name]
-        url = self.url((leader + chosen.to_follower) % NODES)
+        url = self.url((leader + chosen.to_follower) % self.nodes)
         if name == "watchers":
             return partial(run_watchers, url, chosen.request(0, serial))
         requests = [

@@ -99,6 +99,8 @@ class Feature(Enum):
     """Earlier releases ignore a link to such a template, and with it the template's denies."""
     BURSTS = 4, "cheaper writes of large values"
     """Earlier releases read blob files, but would neither purge them nor reclaim their space."""
+    REQUESTS_IN_TERM = 4
+    """A follower's reads and renewals carry its term, which confirms the leader (RC-33)."""
 
 
 def with_table(page: str) -> str:

@@ -322,6 +322,15 @@ class RawNode:
             raise NotLeader(self.leader_id)
         self._core.waiting_reads.append(read)
 
+    def is_confirmed_by(self, follower: NodeId, term: Term) -> bool:
+        """Whether a follower's request needs no read round; see ``read_index.is_confirmed_by``."""
+        return read_index.is_confirmed_by(self._core, follower, term)
+
+    def report_committed(self, entry: LogId) -> None:
+        """Follower: commit up to an entry that a leader has committed, if the log contains it (RC-25)."""
+        if self.role is Role.FOLLOWER and self.log.matches(entry):
+            self.log.commit_to(entry.index)
+
     def request_lease(self, now_us: int, promise_ms: int) -> None:
         """Leader: request a lease once per heartbeat interval; see ``lease``. Call this after each
         ``tick``.

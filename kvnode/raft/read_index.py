@@ -9,6 +9,9 @@ A round goes only to the quorum that confirmed the previous one, because those v
 Each regular heartbeat goes to all voters and carries the open round's number, so other voters can
 confirm the round if that quorum is silent. The round after a regular heartbeat goes to all voters, to
 find the fastest ones again.
+
+A follower's request states the follower's term, which proves as much as its response to a round would. A
+leader that forms a majority with that follower therefore needs no round (RC-33).
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from __future__ import annotations
 from kvnode.raft import replication
 from kvnode.raft.core import Core
 from kvnode.raft.quorum import has_majority
-from kvnode.raft.types import Role
+from kvnode.raft.types import NodeId, Role, Term
 
 
 def start_round(core: Core) -> None:
@@ -49,6 +52,20 @@ def confirm_rounds(core: Core) -> None:
         core.read_quorum = quorum
         core.open_rounds.popleft()
         core.confirmed_reads.append((index, reads))
+
+
+def is_confirmed_by(core: Core, follower: NodeId, term: Term) -> bool:
+    """Whether the commit index is a read index for the reads of ``follower``, without a round.
+
+    ``term`` is the follower's term at a moment after those reads arrived. A newer leader needs the vote of
+    one of the two nodes, so none had been elected by then.
+    """
+    return (
+        core.role is Role.LEADER
+        and term == core.term
+        and core.log.commit_index >= core.term_start
+        and has_majority(core.membership.voters, frozenset((core.id, follower)))
+    )
 
 
 def broadcast_heartbeat(core: Core) -> None:

@@ -37,6 +37,7 @@ from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.requests.precomputer import Precomputer
+from kvnode.replica.requests.waves import Wave
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
@@ -55,6 +56,7 @@ class Driver:
         dispatcher: Dispatcher,
         forwarder: Forwarder,
         deletions: LargeCommands,
+        wave: Wave,
         applier: Applier,
         precomputer: Precomputer,
         restorer: Restorer,
@@ -72,6 +74,7 @@ class Driver:
         self._dispatcher = dispatcher
         self._forwarder = forwarder
         self._deletions = deletions
+        self._wave = wave
         self._applier = applier
         self._precomputer = precomputer
         self._restorer = restorer
@@ -122,11 +125,14 @@ class Driver:
             return
         try:
             self._leader_clock.follow()
-            self._renewals.flush()
+            self._wave.before_dispatch(self._pending.count + self._renewals.count)
+            if not self._wave.is_gathering:
+                self._renewals.flush()
             self._dispatcher.flush()
             self._drain()
             self._dispatcher.complete_reads()
             self._renewals.complete_ready()
+            self._wave.after_responses(self._pending.count + self._renewals.count)
             self._send_outbox()
             self._notice_changes()
             self._save()

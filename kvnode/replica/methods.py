@@ -8,6 +8,7 @@ To add a method, declare a ``PeerMethod`` beside its handler, and pass both to `
 | ``str``, ``bytes``, ``int``, ``bool`` | a value of exactly that type |
 | a named tuple | an array. Missing fields take their defaults, and appended ones are ignored |
 | ``array_of(X, 1, 64)`` | an array with so many items, as a tuple |
+| ``tuple_of(X, Y)`` | an array with exactly these items, as a tuple |
 | ``Annotated[X, predicate]`` | an ``X`` that satisfies the predicate |
 | ``X | Y`` | the first alternative that fits |
 | ``None`` | anything, which it replaces with None. ``X | None`` thus tolerates a malformed payload |
@@ -79,6 +80,15 @@ def array_of(item: Any, count_min: int, count_max: int = sys.maxsize) -> Any:
     return _Array(item, count_min, count_max)
 
 
+class _Tuple(NamedTuple):
+    items: tuple[Any, ...]
+
+
+def tuple_of(*items: Any) -> Any:
+    """Return the payload type of a fixed array. Compiled modules use it, because their classes lack hints."""
+    return _Tuple(items)
+
+
 def _parser(hint: Any) -> Parser:
     hint = getattr(hint, "__supertype__", hint)
     origin, inside = get_origin(hint), get_args(hint)
@@ -96,6 +106,8 @@ def _parser(hint: Any) -> Parser:
         )
     if isinstance(hint, _Array):
         return _array_parser(hint)
+    if isinstance(hint, _Tuple):
+        return _tuple_parser(hint)
     if hasattr(hint, "_fields"):
         return _record_parser(hint)
     return lambda value: value if type(value) is hint else MALFORMED
@@ -111,6 +123,17 @@ def _array_parser(array: _Array) -> Parser:
         ):
             return MALFORMED
         return tuple(value) if array.item is object else _whole(tuple(map(item, value)))
+
+    return parse
+
+
+def _tuple_parser(kind: _Tuple) -> Parser:
+    items = [_parser(hint) for hint in kind.items]
+
+    def parse(value: Any) -> Any:
+        if not isinstance(value, list | tuple) or len(value) != len(items):
+            return MALFORMED
+        return _whole(tuple([item(each) for item, each in zip(items, value, strict=True)]))
 
     return parse
 

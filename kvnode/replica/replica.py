@@ -111,10 +111,14 @@ class Replica:
             fail_requests=self._fail_requests,
         )
         self.watchers = Watchers(node)
-        self.requests = Requests(
-            node, lease_clock or scheduler.time, lambda: self.storage.applier.apply_soon()
+        self.requests: Requests = Requests(
+            node,
+            lease_clock or scheduler.time,
+            apply_soon=lambda: self.storage.applier.apply_soon(),
+            hello_of=lambda peer: self.members.book.hello_of(peer),
+            is_verified=lambda peer: self.storage.forks.is_verified(peer),
         )
-        self.members = Members(
+        self.members: Members = Members(
             node,
             self.requests,
             discover=discover,
@@ -197,7 +201,10 @@ class Replica:
             self._run_jobs(node.scheduler.time())
         except MustStop as error:
             node.fail(error)
-        node.wake()
+        if node.has_requests() or self._ticks % SWEEP_TICKS == 0:
+            node.wake()  # requeued requests wait for this cycle
+        else:
+            self.dispatch.driver.wake_if_needed()
 
     def _run_jobs(self, now: float) -> None:
         self.dispatch.tick(now)

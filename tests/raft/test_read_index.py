@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.errors import NotLeader
 from kvnode.raft.messages import Heartbeat, HeartbeatReply
-from kvnode.raft.types import Index, NodeId, Role, Term
+from kvnode.raft.types import Index, LogId, NodeId, Role, Term
 from tests.raft.cluster import Cluster, Node, nid
 
 
@@ -81,6 +81,7 @@ def test_no_read_before_the_terms_first_commit() -> None:
         confirm(leader, 2, 0, term=2)
         confirm(leader, 3, 0, term=2)
     assert not leader.raw.has_term_commit
+    assert not leader.raw.is_confirmed_by(nid(2), leader.raw.term)
     assert not served(leader)
     cluster.settle()
     assert [state.index for state in leader.reads] == [2]
@@ -216,3 +217,20 @@ def test_all_members_get_heartbeats_while_a_quorum_confirms_reads() -> None:
         assert all(node.core.elapsed <= 2 for node in cluster.nodes.values() if node is not leader)
     assert len(served(leader)) == 180
     assert leader.raw.term == 1
+
+
+def test_request_of_a_voter_in_the_same_term_confirms_the_leader() -> None:
+    """RC-33."""
+    cluster = Cluster(3, learners=[4])
+    raw = cluster.elect(1).raw
+    confirming = [number for number in range(1, 6) if raw.is_confirmed_by(nid(number), raw.term)]
+    assert confirming == [2, 3]
+    assert not cluster[2].raw.is_confirmed_by(nid(3), raw.term)
+
+
+def test_follower_commits_a_reported_entry_only_if_its_log_has_it() -> None:
+    """RC-25."""
+    raw = Cluster(3, logs={1: [1, 1, 1], 2: [1], 3: [1]})[1].raw
+    for index, term, committed in ((4, 1, 0), (3, 2, 0), (2, 1, 2), (1, 1, 2)):
+        raw.report_committed(LogId(Index(index), Term(term)))
+        assert raw.log.commit_index == committed

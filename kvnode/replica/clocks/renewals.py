@@ -1,7 +1,7 @@
 """Forwards session renewals to the leader, and serves them there.
 
 A renewal writes no log entry, because only the leader tracks session TTLs. It succeeds only after a
-quorum has confirmed the leader in a round that began after the renewal arrived (RC-61). Otherwise a
+quorum has confirmed the leader since the renewal arrived (RC-61). Otherwise a
 deposed leader could grant time that its successor does not know of. A renewal is safe to retry with the
 successor, which has restarted every TTL.
 
@@ -34,13 +34,15 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
-from kvnode.raft.types import Index
+from kvnode.raft.types import Index, NodeId, Term
 from kvnode.replica.clocks.ending_sessions import EndingSessions
 from kvnode.replica.clocks.leader_clock import LeaderClock
-from kvnode.replica.methods import Audience, PeerMethod, array_of
+from kvnode.replica.methods import Audience, PeerMethod, array_of, tuple_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import Arrivals
+from kvnode.replica.requests.confirmations import Confirmations
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import Session
@@ -79,8 +81,10 @@ class _Confirmed(NamedTuple):
     deadline: float
 
 
-RENEW: Final = PeerMethod(
-    "renew", Audience.MEMBERS, array_of(SessionId, 1, RENEWALS_PER_REQUEST_MAX)
+_IDS: Final = array_of(SessionId, 1, RENEWALS_PER_REQUEST_MAX)
+RENEW: Final = PeerMethod("renew", Audience.MEMBERS, _IDS)
+RENEW_IN_TERM: Final = PeerMethod(
+    "renew_in_term", Audience.MEMBERS, tuple_of(Term, _IDS), feature=Feature.REQUESTS_IN_TERM
 )
 
 
@@ -93,7 +97,7 @@ class Renewals:
         clock: LeaderClock,
         *,
         renew: Callable[[str], Session | None],
-        confirm_leader: Callable[[Done[Index]], None],
+        confirmations: Confirmations,
     ) -> None:
         """Create an empty queue.
 
@@ -101,12 +105,12 @@ class Renewals:
             node: This node.
             clock: The clock that measures TTLs while this node is the leader.
             renew: Restarts a session's TTL on the leader.
-            confirm_leader: Calls back with the commit index once a quorum has confirmed this leader.
+            confirmations: Confirms that this node is the leader.
         """
         self._node = node
         self._clock = clock
         self._renew_session = renew
-        self._confirm_leader = confirm_leader
+        self._confirmations = confirmations
         self._waiting: deque[_Renewal] = deque()
         self._confirmed: deque[_Confirmed] = deque()
         """Batches that are waiting for this leader's store to catch up."""
@@ -117,6 +121,7 @@ class Renewals:
         self._sent = 0
         """The number of renewals in those batches."""
         node.serve(RENEW, self.serve_renew)
+        node.serve(RENEW_IN_TERM, self.serve_renew_in_term)
 
     @property
     def count(self) -> int:
@@ -159,24 +164,37 @@ class Renewals:
             self._sent += len(batch)
             ids = [renewal.session_id for renewal in batch]
             done = partial(self._on_response, batch)
+            timeout_s = node.settings.read_index_timeout_s
             if node.is_leader:
-                self._renew_confirmed(ids, done)
-            else:
-                timeout_s = node.settings.read_index_timeout_s
+                self._renew_confirmed(leader, None, ids, done)
+            elif (term := self._confirmations.term_for(leader)) is None:
                 node.transport.request(leader, RENEW.name, ids, timeout_s, done)
+            else:
+                node.transport.request(leader, RENEW_IN_TERM.name, (term, ids), timeout_s, done)
 
-    def serve_renew(self, _sender: Hello, ids: tuple[str, ...], done: Done[Any]) -> None:
-        """Serve renewals that a peer has forwarded. They are never forwarded again (RC-59)."""
+    def serve_renew(self, sender: Hello, ids: tuple[str, ...], done: Done[Any]) -> None:
+        """Serve renewals that a peer has forwarded without its term."""
+        self._serve(sender.node_id, None, list(ids), done)
+
+    def serve_renew_in_term(self, sender: Hello, batch: tuple[Any, ...], done: Done[Any]) -> None:
+        """Serve renewals that a peer has forwarded with its term."""
+        self._serve(sender.node_id, batch[0], list(batch[1]), done)
+
+    def _serve(self, peer: NodeId, term: Term | None, ids: list[str], done: Done[Any]) -> None:
+        """Serve a peer's renewals, which are never forwarded again (RC-59)."""
         if not self._node.is_leader:
             done(None, NotLeader(self._node.raft.leader_id))
-        else:
-            self._renew_confirmed(
-                list(ids), lambda found, error: done(_encode_for_peer(found), error)
-            )
+            return
+        self._renew_confirmed(
+            peer, term, ids, lambda found, error: done(_encode_for_peer(found), error)
+        )
+        self.complete_ready()
 
-    def _renew_confirmed(self, ids: list[str], done: Done[Any]) -> None:
+    def _renew_confirmed(
+        self, requester: NodeId, term: Term | None, ids: list[str], done: Done[Any]
+    ) -> None:
         """Renew the sessions once this leader is confirmed and its store has caught up."""
-        self._confirm_leader(partial(self._on_confirmed, ids, done))
+        self._confirmations.confirm(requester, term, partial(self._on_confirmed, ids, done))
 
     def _on_confirmed(
         self, ids: list[str], done: Done[Any], index: Index | None, error: KvnodeError | None

@@ -27,6 +27,7 @@ from kvnode.replica.requests.pending import (
     WriteRequest,
     weight_of,
 )
+from kvnode.replica.requests.waves import Wave
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import WRAPPERS, Command
@@ -58,6 +59,7 @@ class Dispatcher:
         pending: PendingRequests,
         forwarder: Forwarder,
         deletions: LargeCommands,
+        wave: Wave,
         *,
         check_level: Callable[[Command], KvnodeError | None],
         check_lock: Callable[[Command], Result | Command],
@@ -74,6 +76,7 @@ class Dispatcher:
             pending: The request queues.
             forwarder: Sends requests to the leader.
             deletions: Defers large deletes while they are precomputed.
+            wave: Delays reads and forwarding while clients are expected to send more requests.
             check_level: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
             check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
@@ -86,6 +89,7 @@ class Dispatcher:
         self._pending = pending
         self._forwarder = forwarder
         self._deletions = deletions
+        self._wave = wave
         self._check_level = check_level
         self._check_lock = check_lock
         self._is_overloaded = is_overloaded
@@ -121,6 +125,8 @@ class Dispatcher:
             deletions.requeue()
         leader = raft.leader_id if not node.is_leader else None
         pending.fail_local_only(lambda: NotLeader(leader))
+        if self._wave.is_gathering and not pending.long_writes:
+            return
         if leader is not None and node.transport.connected().get(leader):
             # Expire overdue requests first. No deadline applies to a write in flight, so it could
             # otherwise be resent indefinitely.
@@ -170,13 +176,14 @@ class Dispatcher:
 
     @property
     def _can_read(self) -> bool:
-        """Whether there are queued reads that need not wait for the current read round to end.
+        """Whether there are queued reads that need not wait for a wave, or for the current read round to end.
 
         Under load they wait. Otherwise the core would start the next round with a few reads while many
         more are arriving.
         """
         waiting, in_flight = len(self._pending.reads), self._node.raft.read_load
-        return bool(waiting) and (waiting + in_flight <= FEW or not in_flight or self._has_lease())
+        is_due = not self._wave.is_gathering and (waiting + in_flight <= FEW or not in_flight)
+        return bool(waiting) and (is_due or self._has_lease())
 
     @property
     def _writes_wait(self) -> bool:
@@ -332,8 +339,6 @@ class Dispatcher:
             assert isinstance(read, ReadRequest)
             if read.local_only:
                 self._pending.finish(read, index)
-                # The requesting peer waits for this commit index, but the round may have skipped it.
-                self._node.raft.spread_commit()
             else:
                 own.append(read)
         self._pending.await_store(index, own)

@@ -39,7 +39,7 @@ from kvnode.replica.codec import (
     is_long,
 )
 from kvnode.replica.methods import Audience, PeerMethod, array_of
-from kvnode.replica.requests.intake import READ_INDEX, Intake
+from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_commands import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.settings import ReplicaSettings
@@ -110,6 +110,7 @@ class Forwarder:
         settings: ReplicaSettings,
         pending: PendingRequests,
         transport: Transport,
+        request_read_index: Callable[[NodeId, Done[Any]], None],
         on_progress: Callable[[], None],
         check_level: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: (
             None
@@ -119,6 +120,7 @@ class Forwarder:
     ) -> None:
         """Create a forwarder for the queues of ``pending``.
 
+        ``request_read_index`` is that of ``Confirmations``.
         ``check_level`` returns an error if a ``MAY_BE_NEW`` command is too new for a leader.
         ``is_large_deletion`` identifies writes that the leader may defer. ``run_sliced`` runs the sliced
         decoding of results. ``on_progress`` is called when the window has capacity again.
@@ -129,6 +131,7 @@ class Forwarder:
         self._settings = settings
         self._pending = pending
         self._transport = transport
+        self._request_read_index = request_read_index
         self._on_progress = on_progress
         self._check_level = check_level
         self._is_large_deletion = is_large_deletion
@@ -314,8 +317,7 @@ class Forwarder:
             self._pending.await_store(Index(index), reads)
             self._on_progress()
 
-        timeout = self._settings.read_index_timeout_s
-        self._transport.request(leader, READ_INDEX.name, None, timeout, on_response)
+        self._request_read_index(leader, on_response)
 
 
 def _weight(request: WriteRequest) -> int:

@@ -16,6 +16,7 @@ from kvnode.errors import (
 )
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
+from kvnode.raft.types import Index
 from kvnode.replica.codec import encode
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
 from kvnode.replica.last_contact import LeaderContact
@@ -150,8 +151,14 @@ class Intake:
         return ReadView(node.raft.leader_id is not None, age_ms)
 
     def serve_read_index(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
-        """Respond to a follower's request for a read index."""
-        self.confirm_leader(done)
+        """Respond to a request for a read index that has no term; see ``confirmations``."""
+
+        def confirmed(index: Index | None, error: KvnodeError | None) -> None:
+            done(index, error)
+            # The peer waits for this commit index, but the round may have skipped it.
+            self._node.raft.spread_commit()
+
+        self.confirm_leader(confirmed)
 
     def confirm_leader(self, done: Done[Any]) -> None:
         """Call ``done`` with the current commit index once a quorum has confirmed this leader."""

@@ -16,6 +16,7 @@ from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import PeerService
+from kvnode.replica.requests.waves import Wave
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.storage import Storage
@@ -56,16 +57,19 @@ class Dispatch:
             node.settings,
             pending,
             node.transport,
+            requests.confirmations.request_read_index,
             node.wake,
             level_error,
             self.deletions.is_large,
             run_sliced,
         )
+        wave = Wave(node)
         self.dispatcher = Dispatcher(
             node,
             pending,
             forwarder,
             self.deletions,
+            wave,
             check_level=level_error,
             check_lock=timers.sessions.delays.check,
             is_overloaded=storage.housekeeper.is_overloaded,
@@ -80,6 +84,7 @@ class Dispatch:
             dispatcher=self.dispatcher,
             forwarder=forwarder,
             deletions=self.deletions,
+            wave=wave,
             applier=storage.applier,
             precomputer=self.precomputer,
             restorer=storage.restorer,

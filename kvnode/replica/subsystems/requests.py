@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
+from kvnode.ports import Hello
+from kvnode.raft.types import NodeId
 from kvnode.replica import pods
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.node import NodeContext
+from kvnode.replica.requests.confirmations import Confirmations
 from kvnode.replica.requests.forwarding import WRITE, serve_writes
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.pending import PendingRequests
@@ -18,7 +21,13 @@ class Requests:
     """The entry point for requests, and the requests that are pending."""
 
     def __init__(
-        self, node: NodeContext, lease_clock: Callable[[], float], apply_soon: Callable[[], None]
+        self,
+        node: NodeContext,
+        lease_clock: Callable[[], float],
+        *,
+        apply_soon: Callable[[], None],
+        hello_of: Callable[[NodeId], Hello | None],
+        is_verified: Callable[[NodeId], bool],
     ) -> None:
         self._node = node
         settings = node.settings
@@ -31,6 +40,7 @@ class Requests:
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)
         self.intake = Intake(node, self.pending, self.contact, apply_soon, self.lease)
+        self.confirmations = Confirmations(node, self.intake.confirm_leader, hello_of, is_verified)
         node.serve(WRITE, partial(serve_writes, self.intake, settings.command_bytes_max))
         pods.serve_peers(node, self.intake.read)
 

@@ -42,7 +42,7 @@ class Timers:
             node,
             clock,
             renew=self.sessions.timers.renew,
-            confirm_leader=requests.intake.confirm_leader,
+            confirmations=requests.confirmations,
         )
         self.check_timers = CheckTimers(
             node.store,

@@ -262,7 +262,7 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
         *ids,
         None,
     ]
-    assert requested.count("renew") == 2
+    assert requested.count("renew_in_term") == 2
     assert follower.replica.timers.renewals.count == 0
 
 

@@ -61,7 +61,13 @@ class Setup:
         self.wire = Wire()
         self.progress = 0
         settings = ReplicaSettings(forward_batch_bytes_max=100)
-        self.forwarder = Forwarder(settings, self.pending, self.wire, self._on_progress)  # type: ignore[arg-type]
+        self.forwarder = Forwarder(
+            settings,
+            self.pending,
+            self.wire,  # type: ignore[arg-type]
+            lambda leader, done: self.wire.request(leader, "read_index", None, 2.0, done),
+            self._on_progress,
+        )
 
     def _on_progress(self) -> None:
         self.progress += 1

@@ -51,7 +51,7 @@ def _goes_on(timers: SessionTimers) -> None:
     faults=("cut_isolate", "cut_one_way", "pause", "clog"),
     workloads=("sessions",),
 )
-def _renews_alone(self: Renewals, ids: list[str], done: Any) -> None:
+def _renews_alone(self: Renewals, _requester: Any, _term: Any, ids: list[str], done: Any) -> None:
     """Renew a session without confirming leadership (RC-61)."""
     self._clock.follow()
     done(self._renew(ids), None)

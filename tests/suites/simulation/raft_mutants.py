@@ -155,6 +155,19 @@ def _counts_the_last_quorum(real: Any, core: Core) -> None:
     real(core)
 
 
+@replaces(
+    read_index,
+    "is_confirmed_by",
+    "any follower confirms the leader",
+    "RC-33",
+    faults=("cut_halves", "pause", "clog"),
+    workloads=("keys",),
+)
+def _trusts_any_follower(core: Core, _follower: Any, _term: Any) -> bool:
+    """Give a follower a read index without a quorum (RC-33)."""
+    return core.role is Role.LEADER and core.log.commit_index >= core.term_start
+
+
 @replaces(read_index, "start_round", "read before the term's no-op", "RC-22", core=True)
 def _reads_before_noop(real: Any, core: Core) -> None:
     """Serve reads before the term's no-op is committed (RC-22)."""
