@@ -121,6 +121,11 @@ class CoreFuzz:
         assert log.last_index >= self.log_ends.get(term, 0), "leader append-only"
         self.log_ends[term] = log.last_index
         assert node.core.uncommitted_bytes == log.bytes_after(log.commit_index)
+        if log.commit_index < self.invariants.frontier:
+            for peer in self.nodes.values():
+                assert not (peer.up and node.raw.is_confirmed_by(peer.id, peer.raw.term)), (
+                    f"a read on {peer.id} would miss {self.invariants.frontier}"
+                )
         for other, progress in node.core.progress.items():
             match, disk = progress.match_index, self.invariants.disk(other)
             assert match < progress.next_index <= log.last_index + 1

@@ -155,17 +155,17 @@ def _counts_the_last_quorum(real: Any, core: Core) -> None:
     real(core)
 
 
-@replaces(
-    read_index,
-    "is_confirmed_by",
-    "any follower confirms the leader",
-    "RC-33",
-    faults=("cut_halves", "pause", "clog"),
-    workloads=("keys",),
-)
-def _trusts_any_follower(core: Core, _follower: Any, _term: Any) -> bool:
-    """Give a follower a read index without a quorum (RC-33)."""
-    return core.role is Role.LEADER and core.log.commit_index >= core.term_start
+@replaces(read_index, "is_confirmed_by", "a follower of any term confirms", "RC-33", core=True)
+def _ignores_the_term(real: Any, core: Core, follower: NodeId, _term: Any) -> Any:
+    """Count a follower's request although it has moved on to a later term (RC-33)."""
+    return real(core, follower, core.term)
+
+
+@replaces(read_index, "is_confirmed_by", "one follower is always a quorum", "RC-33", core=True)
+def _ignores_the_quorum(core: Core, follower: NodeId, term: Any) -> bool:
+    """Give a follower a read index without a round, however many voters there are (RC-33)."""
+    is_current = core.role is Role.LEADER and core.log.commit_index >= core.term_start
+    return is_current and term == core.term and follower != core.id
 
 
 @replaces(read_index, "start_round", "read before the term's no-op", "RC-22", core=True)
