@@ -18,6 +18,8 @@ from kvnode.store.commands.restore import (
     DONE_KEY,
     HEADER,
     HEADER_KEY,
+    MOVE,
+    MOVE_KEY,
     PIECES,
     PIECES_END,
     RestoreFinish,
@@ -58,7 +60,6 @@ from kvnode.store.encoding.records import (
     SESSIONS,
     TTLS,
     Meta,
-    NumbersRecord,
     Session,
     decode_delay,
     decode_key,
@@ -82,10 +83,6 @@ from kvnode.store.quotas import (
 )
 from kvnode.store.snapshot import BatchedWriter, check_empty, read_chunk
 
-MOVE_KEY: Final = RESTORE + b"\4"
-"""Marks a new engine that still lacks deferred keys. It counts the moved pieces and all pieces."""
-_MOVE_VERSION: Final = 1
-_MOVE: Final = NumbersRecord("QQ", _MOVE_VERSION, "the progress of a restore")
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
 _NEED_HEADER: Final = (RESTORE, QUOTAS, *_MERGED)
@@ -256,7 +253,7 @@ class Rebuild:
             if next(rows_left, None) is not None:
                 raise CorruptLog(f"a restore has more than the expected {command.pieces} pieces")
         if self.defers_keys:
-            self._batches.put(MOVE_KEY, _MOVE.encode(MOVE_KEY, 0, command.pieces))
+            self._batches.put(MOVE_KEY, MOVE.encode(MOVE_KEY, 0, command.pieces))
         if read_level(source.get) >= Feature.RETENTION.level:
             self._batches.put(STATE_KEY, first_state(self._index))
         self._write_final_rows(command.restore_id, index)
@@ -440,7 +437,7 @@ def move_keys(old: Engine, new: Engine, step_bytes: int) -> None:
     record, last_restore = new.get(MOVE_KEY), read_restore_record(new.get, DONE_KEY)
     assert record is not None, "keys are deferred"
     assert last_restore is not None, "both records were flushed before the switch"
-    number, pieces = _MOVE.decode(MOVE_KEY, record)
+    number, pieces = MOVE.decode(MOVE_KEY, record)
     batches = BatchedWriter(new)
     size = 0
     while number < pieces and size < step_bytes:
@@ -453,7 +450,7 @@ def move_keys(old: Engine, new: Engine, step_bytes: int) -> None:
         size += len(data)
         number += 1
     batches.write()
-    new.write([(MOVE_KEY, _MOVE.encode(MOVE_KEY, number, pieces) if number < pieces else None)])
+    new.write([(MOVE_KEY, MOVE.encode(MOVE_KEY, number, pieces) if number < pieces else None)])
     new.flush()
     if number < pieces:  # after the last step, the whole old engine is deleted
         old.purge(PIECES, piece_key(number))

@@ -67,6 +67,10 @@ HEADER_KEY: Final = RESTORE + b"\3"
 """Raw key of the first staged row of a complete restore. The row exists only inside the first piece."""
 _HEADER_VERSION: Final = 1
 HEADER: Final = NumbersRecord("Q", _HEADER_VERSION, "the header of a restore")
+MOVE_KEY: Final = RESTORE + b"\4"
+"""Marks a new engine that still lacks deferred keys. It counts the moved pieces and all pieces."""
+_MOVE_VERSION: Final = 1
+MOVE: Final = NumbersRecord("QQ", _MOVE_VERSION, "the progress of a restore")
 
 
 def piece_key(number: int) -> bytes:
