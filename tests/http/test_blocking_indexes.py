@@ -55,6 +55,9 @@ NAMES: dict[str, tuple[str, ...]] = {
     "/v1/acl/role/": ("{role}",),
     "/v1/acl/auth-methods": ("",),
     "/v1/acl/auth-method/": ("m",),
+    "/v1/internal/ui/oidc-auth-methods": ("",),
+    "/v1/acl/templated-policies": ("",),
+    "/v1/acl/templated-policy/name/": ("t",),
     "/v1/acl/binding-rules": ("",),
     "/v1/acl/binding-rule/": ("{binding-rule}",),
 }
@@ -193,6 +196,13 @@ class Operations:
         linked = text | self._pick([{}, {"Policies": [{"ID": self.ids["policy"]}]}])
         token = linked | self._pick([{}, {"Roles": [{"ID": self.ids["role"]}]}])
         method = {"Name": "m", "Type": "jwt", "Config": {"JWKSURL": "https://127.0.0.1:1/"}} | text
+        provider = {
+            "OIDCDiscoveryURL": "https://127.0.0.1:1/",
+            "OIDCClientID": "kvnode",
+            "AllowedRedirectURIs": ["http://localhost:8550/oidc/callback"],
+        }
+        sign_in = {"Name": "o", "Type": "oidc", "Config": provider}
+        template = text | {"Template": 'key_prefix "{{.Name}}/" { policy = "read" }'}
         rule = {"AuthMethod": "m", "BindType": "role", "BindName": "r"} | text
         return self._pick(
             [
@@ -203,6 +213,11 @@ class Operations:
                 Operation(self._pick(["PUT", "DELETE"]), f"/v1/acl/token/{TOKEN}", token),
                 Operation("PUT", "/v1/acl/auth-method", method),
                 Operation(self._pick(["PUT", "DELETE"]), "/v1/acl/auth-method/m", method),
+                Operation("PUT", "/v1/acl/auth-method", sign_in),
+                Operation("DELETE", "/v1/acl/auth-method/o"),
+                Operation(
+                    self._pick(["PUT", "DELETE"]), "/v1/acl/templated-policy/name/t", template
+                ),
             ]
         )
 
