@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import IO, Any
 
 import pytest
+from typer.main import get_command
 
 from kvnode.cli.app import app
 from kvnode.client import KvnodeClient
@@ -203,10 +204,14 @@ def test_export_does_not_hold_the_keys_in_memory(file: Path, key: KeyFile, tmp_p
     state = archives.state([archives.key(item.key.encode(), item.value) for item in items])
     file.write_bytes(key.encrypt(archives.archive(state)))
     words = ["kv", "export", "--snapshot", str(file), "--identity", key.file]
+    # Building the commands and importing their modules takes several MiB, whatever the archive holds.
+    command = get_command(app)
+    with (tmp_path / "export.json").open("w") as output, redirect_stdout(output):
+        command(words, standalone_mode=False)
     with (tmp_path / "export.json").open("w") as output, redirect_stdout(output):
         tracemalloc.start()
         try:
-            app(words, standalone_mode=False)
+            command(words, standalone_mode=False)
             _, peak = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
