@@ -1,7 +1,7 @@
 """Logs in through an auth method, typically with the service account token that Kubernetes mounts in a
 pod.
 
-The cluster exchanges that bearer token for an ACL token (docs/operations/acls.md). The client logs in
+The cluster exchanges that bearer token for an ACL token (docs/operations/acls/login.md). The client logs in
 again when half of the ACL token's lifetime has passed, or when the cluster no longer knows the token.
 """
 

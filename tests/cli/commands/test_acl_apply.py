@@ -374,7 +374,7 @@ def test_prune_keeps_a_template_that_is_still_linked(url: str, tmp_path: Path) -
 
 @pytest.mark.integration
 def test_chart_values_of_the_manual_are_applied(url: str, tmp_path: Path) -> None:
-    text = (ROOT / "docs/operations/acls.md").read_text().partition("## On Kubernetes")[2]
+    text = (ROOT / "docs/operations/kubernetes/acls.md").read_text()
     access = document(tmp_path, re.findall(r"```yaml\n((?s:.*?))```", text)[0])
     done = apply(url, tmp_path, access, "--owner=chart", "--prune")
     assert "binding rule team: created" in done.stderr, done.stderr

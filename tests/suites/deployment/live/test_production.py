@@ -29,7 +29,7 @@ from tests.suites.deployment.live.cluster import (
 from tests.suites.upgrades import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
-ACLS = "operations/acls.md"
+ACLS = "operations/kubernetes/acls.md"
 VALUES = "helm/kvnode/values-production.yaml"
 
 
@@ -119,7 +119,7 @@ def test_notes_exec_load_test_and_token_rotation(kv: Namespace) -> None:
 
 
 def test_acl_values_logins_and_dns(kv: Namespace) -> None:
-    values = re.findall(r"```yaml\n((?s:.*?))```", section(ACLS, "On Kubernetes"))[0]
+    values = re.findall(r"```yaml\n((?s:.*?))```", section(ACLS, "Define policies and logins"))[0]
     (kv.directory / "acl.yaml").write_text(values)
     flags = "--set replicas=1,ports.http=8080,dnsService.enabled=true,syncServices.enabled=true"
     kv.sh(f"helm install kv helm/kvnode -f acl.yaml {flags} --wait")
