@@ -55,6 +55,8 @@ class Bursts:
         self._bytes = 0
         """The size of the large batches since the last review."""
         self._unchecked_bytes = 0
+        self._flushed = 0
+        """The sequence number of the last write that ``end`` has flushed."""
         self.unlogged: Any = None
         self.must_resume_log = False
 
@@ -93,6 +95,9 @@ class Bursts:
         self._is_allowed, self._bytes = is_allowed, 0
         if not self._is_on:
             self._unchecked_bytes = 0
+        if self.must_resume_log and self.database.latest_sequence_number() == self._flushed:
+            # Otherwise a much later write would need ``resume_log``, and might wait for a busy thread.
+            self.unlogged, self.must_resume_log = None, False
         if self.unlogged is None or self.must_resume_log or self._is_ending:
             return False
         self._is_ending = not (self._is_on and is_busy and is_allowed)
@@ -102,6 +107,7 @@ class Bursts:
         """End a burst and flush its writes, which leaves little for ``resume_log``. Writes may continue."""
         with self._lock:
             self._switch(False)
+        self._flushed = self.database.latest_sequence_number()
         self.database.flush()
         with self._lock:
             self.must_resume_log, self._is_ending = not self._is_on, False

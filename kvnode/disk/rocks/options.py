@@ -62,6 +62,8 @@ def engine_options(config: Config, *, create: bool) -> Options:
     options.set_compression_type(DBCompressionType.lz4())
     # Blob files are written only in bursts. At other times, RocksDB drains all of them.
     options.set_min_blob_size(BLOB_BYTES_MIN)
+    # Compactions also move older values into them, which must not expand.
+    options.set_blob_compression_type(DBCompressionType.lz4())
     options.set_enable_blob_gc(True)
     options.set_blob_gc_age_cutoff(1.0)
     options.set_blob_gc_force_threshold(0.0)

@@ -97,6 +97,34 @@ def test_crash_loses_only_the_latest_writes_at_every_stage(engine: RocksEngine) 
     block_until(lambda: not blobs(engine), "no blob files")
 
 
+@pytest.mark.parametrize("is_idle", [True, False])
+def test_review_resumes_the_log_only_if_every_write_is_flushed(
+    engine: RocksEngine, is_idle: bool
+) -> None:
+    write(engine, range(30))
+    end_burst(engine)
+    if not is_idle:
+        engine.write([(b"k00030", value(30, 10))])
+    assert engine.review_bursts(is_allowed=True) is None
+    assert engine.is_settled == is_idle
+    write(engine, range(31, 32), 10)
+    with closing(after_crash(engine)) as restarted:
+        assert numbers_in(restarted) == numbers_in(engine)
+
+
+def test_compressible_values_do_not_expand_in_blob_files(engine: RocksEngine) -> None:
+    """A compaction during a burst moves older values there too."""
+    engine.review_bursts(is_allowed=False)
+    for number in range(300):
+        engine.write([(b"k%05d" % number, b"a" * 100_000)])
+    engine.flush()
+    engine.review_bursts(is_allowed=True)
+    engine.write([(b"k00100", value(1, BUFFER)), (b"k00200", b"")])
+    engine._db.compact_range(None, None)
+    assert blobs(engine)
+    assert engine.size_bytes() < 8 * BUFFER
+
+
 def test_next_burst_may_begin_before_the_log_is_resumed(engine: RocksEngine) -> None:
     write(engine, range(30))
     end_burst(engine)
