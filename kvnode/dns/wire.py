@@ -47,7 +47,7 @@ _ESCAPED: Final = frozenset(b".\\\"'@;() ")
 """The printable characters that are escaped with a backslash in the text form of a name."""
 
 
-class Malformed(ValueError):
+class Malformed(Exception):
     """The data is not a valid DNS query."""
 
 
