@@ -100,7 +100,7 @@ def observe(plain: Server, secured: Server, *, singly: bool) -> Iterator[tuple[s
     known, interface = parameters(), set(_INTERFACE.read_text().splitlines())
     effective: list[str] = []
     for route in routes():
-        server = secured if re.search(r"/acl/|/agent/token/|POST /$", route) else plain
+        server = secured if re.search(r"/acl/|/oidc-|/agent/token/|POST /$", route) else plain
         server.disconnect()
         send = (
             partial(_send, server, route, b"")
