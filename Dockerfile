@@ -31,8 +31,12 @@ RUN python3 -m venv /opt/build \
     && python3 -m venv --without-pip /opt/kvnode \
     && /opt/build/bin/pip --python /opt/kvnode/bin/python install \
         --require-hashes --only-binary=:all: -r docker/requirements.txt \
-    # rich depends on Pygments, but kvnode highlights no source code.
-    && rm -r /opt/kvnode/lib/python*/site-packages/pygments/lexers/__pycache__
+    # rich depends on Pygments, but highlights only the Python code of tracebacks.
+    && find /opt/kvnode/lib/python*/site-packages/pygments/lexers -type f \
+        ! -name '__init__.*' ! -name '_mapping.*' ! -name 'python.*' ! -name 'special.*' -delete \
+    # Nothing imports Authlib's adapters for web frameworks, type stubs or Cython sources.
+    && rm -r /opt/kvnode/lib/python*/site-packages/authlib/integrations \
+    && find /opt/kvnode/lib -type f \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' \) -delete
 
 COPY pyproject.toml README.md ./
 COPY kvnode kvnode

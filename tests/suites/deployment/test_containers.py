@@ -121,6 +121,15 @@ def test_image_is_small_and_does_not_run_as_root() -> None:
         assert found.returncode != 0, f"{word} is in the image"
 
 
+def test_libraries_work_without_the_files_that_the_image_omits() -> None:
+    script = (
+        "import authlib.oauth2.auth, authlib.oauth2.rfc7636, authlib.oidc.core, rich.syntax, rich;"
+        "code = rich.syntax.Syntax('x = 1', 'python'); assert code.lexer; rich.print(code)"
+    )
+    done = podman("run", "--rm", "--network", "none", "--entrypoint", "python", IMAGE, "-c", script)
+    assert "x = 1" in done.stdout
+
+
 def test_image_runs_a_development_node_without_arguments() -> None:
     """``docker run IMAGE`` behaves like Consul's image."""
     with network() as net:
