@@ -262,6 +262,7 @@ def test_invalid_state_is_rejected_before_any_piece_is_built(content: bytes) -> 
         loaded(content)
 
 
+@pytest.mark.interpreted
 def test_memory_for_unsorted_keys_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """RC-67. The number of sorted keys is not limited."""
     module = importlib.import_module(

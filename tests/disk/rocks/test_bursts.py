@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
@@ -138,7 +137,8 @@ def test_next_burst_may_begin_before_the_log_is_resumed(engine: RocksEngine) -> 
 @pytest.mark.parametrize("case", ["not allowed", "short values", "low rate", "little space"])
 def test_no_burst_begins(engine: RocksEngine, monkeypatch: pytest.MonkeyPatch, case: str) -> None:
     if case == "little space":
-        monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=90 * BUFFER))
+        usage = shutil.disk_usage(engine.path)._replace(free=90 * BUFFER)
+        monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     engine.review_bursts(is_allowed=case != "not allowed")
     for number in range(30):
         if case == "short values":
