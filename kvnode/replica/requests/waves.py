@@ -1,4 +1,4 @@
-"""Lets the requests of concurrent clients share one message to the leader, or one read round."""
+"""Lets the requests of concurrent clients share one message from a follower to the leader."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class Wave:
     Clients that receive their responses together send their next requests together, but those arrive over
     several event-loop iterations. Each part would cost the leader as much as the whole wave. The wait ends
     ``WAIT_MS_MAX`` after the burst at the latest. An idle node or a few sequential clients cause no burst, so
-    their requests never wait.
+    their requests never wait. Neither do those on the leader, where waiting lowers the rate of mixed loads.
     """
 
     def __init__(self, node: NodeContext) -> None:
@@ -47,7 +47,7 @@ class Wave:
         """
         if self._timer is not None:
             return
-        if self._wait_s and self._expected - pending > FEW:
+        if self._wait_s and self._expected - pending > FEW and not self._node.is_leader:
             self._timer = self._node.scheduler.call_later(self._wait_s, self._expire)
         else:
             self._expected = pending
