@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import subprocess
 from collections.abc import Iterator
@@ -37,8 +38,14 @@ def free_bytes(node: Node) -> int:
 def fill(node: Node, leave: int = 0) -> None:
     """Fill the volume in one step, as another process would."""
     with (node.data / "ballast").open("ab") as file:
-        size = free_bytes(node) - leave
-        os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
+        while (size := free_bytes(node) - leave) > 0:
+            try:
+                os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
+            except OSError as error:
+                if error.errno == errno.ENOSPC:  # the node has just taken some of that space
+                    continue
+                raise
+            return
 
 
 def relieve(node: Node) -> None:
