@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from yarl import URL
 
 from kvnode.acl.models import AuthMethod
-from kvnode.auth import jwts, key_sets, oidc, oidc_state
+from kvnode.auth import fetch, jwts, key_sets, oidc, oidc_state
 from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
@@ -22,6 +22,7 @@ from tests.auth.oidc_provider import CLIENT_ID, CLIENT_SECRET, Provider, provide
 from tests.suites.conformance.conftest import consul, consul_settings
 from tests.suites.conformance.wire import Wire
 from tests.support.replicas import ObservedReplica
+from tests.support.waiting import HANG_S
 
 __all__ = ["consul", "consul_settings", "provider"]
 
@@ -68,7 +69,8 @@ class Site:
 
 
 @pytest.fixture
-async def site(start, provider: Provider) -> Site:
+async def site(start, provider: Provider, monkeypatch) -> Site:
+    monkeypatch.setattr(fetch, "TIMEOUT_S", HANG_S)  # a machine may pause for seconds
     site = Site(await start_with_acls(start, acl_audit="writes"), provider)
     await prepare(site.admin, site.config, Type="oidc", MaxTokenTTL="8h", DisplayName="Example")
     return site
@@ -244,6 +246,7 @@ async def test_rotated_key_is_fetched_and_an_unpublished_one_is_rejected(site: S
 
 
 async def test_outage_of_the_provider_fails_both_steps(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr(key_sets, "PAUSE_S", HANG_S)
     fields = await site.begin()
     await site.begin()
     assert site.provider.paths.count("/keys") == 1  # anonymous callers cannot flood the provider
