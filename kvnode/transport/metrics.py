@@ -45,7 +45,7 @@ class TransportMetrics:
     messages_foreign: int = 0
     """Raft messages ignored because the sender belongs to another cluster."""
     identity_conflicts: int = 0
-    """Times that one node id was seen at two addresses (RC-52). This needs an operator's attention."""
+    """Handshakes from a second process with a node's id, or from an old copy of its volume (RC-52, RC-54)."""
     requests_timed_out: int = 0
     snapshots_sent: int = 0
     snapshots_received: int = 0

@@ -6,6 +6,7 @@ Any client that can reach the port can trigger these events, so logging is rate 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import structlog
 
@@ -20,6 +21,15 @@ from kvnode.transport.metrics import LogLimiter, TransportMetrics
 from kvnode.transport.peer_tls import PLAIN_REFUSED
 
 log = structlog.get_logger("kvnode.transport")
+
+_IDENTITY_CONFLICTS: Final = (
+    RejectReason.DUPLICATE,
+    RejectReason.OLD_BOOT,
+    RejectReason.ROLLED_BACK,
+)
+"""A copy of a running node has a higher boot number, so its peers take it for a restart. They notice the
+conflict only when the original reconnects, and cannot tell that from a restored volume.
+"""
 
 
 class Reports:
@@ -82,7 +92,7 @@ class Reports:
         if rejection in {RejectReason.SELF, RejectReason.IDENTITY}:
             return  # routine: addresses move, and the next candidate is tried
         self.metrics.tls_refused += rejection in {RejectReason.CERTIFICATE, RejectReason.TLS}
-        conflict = rejection is RejectReason.DUPLICATE
+        conflict = rejection in _IDENTITY_CONFLICTS
         self.metrics.identity_conflicts += conflict
         if self._may_log(f"refused {theirs.node_id} {host}"):
             event = "identity_conflict_seen" if conflict else "peer_refused"

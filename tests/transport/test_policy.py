@@ -174,6 +174,24 @@ async def test_older_process_of_the_same_node_is_rejected(net, raw):
     again = await raw(a.port)
     rejection = await again.greet(net.hello("b", boot=1))
     assert rejection[:2] == (framing.REFUSED, "old boot")
+    assert a.metrics.identity_conflicts == 1
+
+
+async def test_process_that_a_copy_has_displaced_is_reported(net, raw, monkeypatch):
+    """RC-52: the copy of a running node looks like a restart, until the original reconnects."""
+    a = await net.start("a")
+    original, copy = await raw(a.port), await raw(a.port)
+    await original.greet(net.hello("b", boot=1, address="here:1"))
+    await copy.greet(net.hello("b", boot=2, address="there:1"))
+    assert await original.read() is None
+    assert a.metrics.identity_conflicts == 0
+    monkeypatch.setattr(a.recorder, "is_rolled_back", lambda hello: hello.boot < 2)
+    again = await raw(a.port)
+    with capture_logs() as logs:
+        rejection = await again.greet(net.hello("b", boot=1, address="here:1"))
+    assert rejection[:2] == (framing.REFUSED, "rolled back")
+    assert a.metrics.identity_conflicts == 1
+    assert [entry["event"] for entry in logs] == ["identity_conflict_seen"]
 
 
 async def test_one_identity_at_two_addresses_is_reported(net, raw):
