@@ -10,6 +10,7 @@ import pytest
 from aiohttp import web
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from jwt.utils import base64url_encode
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 PUBLIC = KEY.public_key().public_bytes(
@@ -75,5 +76,12 @@ async def login(acl_client, bearer, **more):
     return await acl_client.request("POST", "/v1/acl/login", json.dumps(body).encode(), "")
 
 
-JWK = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(KEY.public_key())) | {"kid": "k1"}
+def jwk_of(key: ec.EllipticCurvePrivateKey, key_id: str) -> dict[str, str]:
+    """Return the public JWK of a P-256 key. PyJWT 2.8 would drop a leading zero, against RFC 7518 §6.2.1."""
+    point = key.public_key().public_numbers()
+    x, y = (base64url_encode(each.to_bytes(32)).decode() for each in (point.x, point.y))
+    return {"kty": "EC", "crv": "P-256", "x": x, "y": y, "kid": key_id}
+
+
+JWK = jwk_of(KEY, "k1")
 WITHOUT_KEYS = {name: value for name, value in CONFIG.items() if name != "JWTValidationPubKeys"}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import secrets
 import time
 from base64 import b64encode, urlsafe_b64encode
@@ -15,6 +14,8 @@ import pytest
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric import ec
 from yarl import URL
+
+from tests.acl.logins import jwk_of
 
 CLIENT_ID, CLIENT_SECRET = "kvnode", "the-client-secret"
 
@@ -59,8 +60,7 @@ class Provider:
             assert request.headers["Authorization"] == "Bearer access"
             return web.json_response(self.userinfo)
         if request.path == "/keys":
-            key = json.loads(jwt.algorithms.ECAlgorithm.to_jwk(self._published.public_key()))
-            return web.json_response({"keys": [key | {"kid": self._key_id}]})
+            return web.json_response({"keys": [jwk_of(self._published, self._key_id)]})
         names = ("authorization", "token", "userinfo")
         endpoints = {f"{name}_endpoint": f"{self.url}/{name}" for name in names}
         keys = {"issuer": self.url, "jwks_uri": f"{self.url}/keys"}
