@@ -16,8 +16,6 @@ MEANINGS = ROOT / "scripts/log_events.txt"
 _LEVELS = {"warning": "warning", "error": "error", "exception": "error", "Notice": "warning"}
 _REPLICA_LEVELS = dict.fromkeys(WARNINGS, "warning") | dict.fromkeys(ERRORS, "error")
 _COMPUTED = {
-    "identity_conflict_seen": ("error", ["peer", "name", "host", "why"], "transport/reports.py"),
-    "peer_refused": ("warning", ["peer", "name", "host", "why"], "transport/reports.py"),
     "service_not_registered": (
         "warning",
         ["name", "file", "reason"],

@@ -95,9 +95,11 @@ class Reports:
         conflict = rejection in _IDENTITY_CONFLICTS
         self.metrics.identity_conflicts += conflict
         if self._may_log(f"refused {theirs.node_id} {host}"):
-            event = "identity_conflict_seen" if conflict else "peer_refused"
-            emit = log.error if conflict else log.warning
-            emit(event, peer=theirs.node_id, name=theirs.name, host=host, why=text)
+            peer, name = theirs.node_id, theirs.name
+            if rejection is not RejectReason.DUPLICATE:
+                log.warning("peer_refused", peer=peer, name=name, host=host, why=text)
+            if conflict:
+                log.error("identity_conflict_seen", peer=peer, name=name, host=host, why=text)
 
     def refused_by_peer(self, host: str, expected: str, refused: RefusedFrame) -> None:
         """Report that a peer rejected this node."""

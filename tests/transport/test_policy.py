@@ -191,7 +191,7 @@ async def test_process_that_a_copy_has_displaced_is_reported(net, raw, monkeypat
         rejection = await again.greet(net.hello("b", boot=1, address="here:1"))
     assert rejection[:2] == (framing.REFUSED, "rolled back")
     assert a.metrics.identity_conflicts == 1
-    assert [entry["event"] for entry in logs] == ["identity_conflict_seen"]
+    assert [entry["event"] for entry in logs] == ["peer_refused", "identity_conflict_seen"]
 
 
 async def test_one_identity_at_two_addresses_is_reported(net, raw):
