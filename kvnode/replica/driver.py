@@ -43,6 +43,7 @@ from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.statistics import RaftStatistics
+from kvnode.space.monitor import DiskSpaceMonitor
 
 
 class Driver:
@@ -68,6 +69,7 @@ class Driver:
         commits: CommitWaiters,
         peers: PeerFinder,
         rollback: RollbackDetector,
+        space: DiskSpaceMonitor,
     ) -> None:
         self._node = node
         self._pending = pending
@@ -86,6 +88,7 @@ class Driver:
         self._commits = commits
         self._peers = peers
         self._rollback = rollback
+        self._space = space
         self.statistics = RaftStatistics()
         self._outbox: dict[NodeId, list[Message]] = {}
         self._spread_due = False
@@ -207,6 +210,7 @@ class Driver:
         for message in self._node.raft.advance(ready):
             self._post(message)
         self._send_outbox()  # the leader is waiting for the acknowledgement
+        self._space.note_logged(sum(len(entry.data) for entry in ready.entries))
         self.wake_if_needed()
 
     def _apply(self, committed: Sequence[Entry]) -> None:

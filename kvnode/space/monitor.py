@@ -18,18 +18,20 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError
-from kvnode.ports import Scheduler
+from kvnode.ports import Scheduler, Timer
 from kvnode.space.volume import Trace, Volume
 
 INTERVAL_S = 0.5
 """The interval between checks while there is plenty of free space."""
 _LOW_SPACE_INTERVAL_S = 0.05
+_BYTES_PER_LOGGED_BYTE = 16
+"""A logged byte is stored up to four times. Checks are timed so that this uses a quarter of the headroom."""
 SETTLE_S = 1.0
 """Writes also resume once the reserve has been free for this long, because no more may ever become free."""
 
 
 class DiskSpaceMonitor:
-    """Polls the free space, and compares it with the thresholds."""
+    """Polls the free space, sooner if much is written, and compares it with the thresholds."""
 
     def __init__(
         self,
@@ -58,6 +60,11 @@ class DiskSpaceMonitor:
         self._measured = measured
         self._is_reclaiming = is_reclaiming
         self._backlog_bytes = backlog_bytes
+        self._timer: Timer | None = None
+        """The next check, or None while one is running."""
+        self._logged = 0
+        """The bytes that were logged since the latest check began."""
+        self._logged_max = 0
         self._short_at = 0.0
         """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
@@ -69,8 +76,16 @@ class DiskSpaceMonitor:
 
     def start(self) -> None:
         """Check now, and from then on regularly."""
+        self._timer, self._logged = None, 0
         if not self._stopped:
             self._volume.poller.submit(self._volume.free_bytes, self._on_free_bytes)
+
+    def note_logged(self, size: int) -> None:
+        """Count bytes added to the log. Fast writes could exhaust the reserve within an interval."""
+        self._logged += size
+        if self._logged > self._logged_max and self._timer is not None:
+            self._timer.cancel()
+            self.start()
 
     def stop(self) -> None:
         """Stop checking. Idempotent."""
@@ -81,13 +96,15 @@ class DiskSpaceMonitor:
             return
         if error is not None or free is None:
             # If the volume has failed, the next sync fails too and stops the node.
-            self._scheduler.call_later(INTERVAL_S, self.start)
+            self._timer = self._scheduler.call_later(INTERVAL_S, self.start)
             return
         self.free, limits = free, self._volume.thresholds
-        is_low = free < limits.poll_often
-        self._scheduler.call_later(_LOW_SPACE_INTERVAL_S if is_low else INTERVAL_S, self.start)
+        interval_s = _LOW_SPACE_INTERVAL_S if free < limits.poll_often else INTERVAL_S
+        self._timer = self._scheduler.call_later(interval_s, self.start)
         backlog = self._backlog_bytes()
         usable = free - backlog
+        headroom = usable - limits.reserve
+        self._logged_max = max(limits.unchecked_log, headroom // _BYTES_PER_LOGGED_BYTE)
         full = usable <= limits.resume_entries if self.is_full else usable < limits.full
         if full and not self.is_full:
             self._trace("volume_full", {"free_bytes": free})

@@ -14,7 +14,7 @@ class Thresholds:
         """Derive all values from the number of bytes that must stay free."""
         # -- levels of free space -------------------------------------------------------------------
         self.poll_often = 4 * reserve
-        """Below: checks are more frequent, so that the writes between two of them fit into the reserve."""
+        """Below: checks are more frequent, because compactions and other processes also take space."""
         self.reclaim = 2 * reserve
         """Below: a sweep starts after every ``sweep_growth``."""
         self.restore_copy = 2 * reserve
@@ -67,6 +67,8 @@ class Thresholds:
         """How far a restore may run ahead of a voter. A piece is on the voter's disk up to four times, in
         logs and tables, before a check finds that its space is short.
         """
+        self.unchecked_log = reserve // 64
+        """Close to the reserve, the free space is checked whenever this much has been logged."""
         self.futile_sweep = reserve // 256
         """A sweep that changes the state's size by less is followed by a longer pause."""
         self.restore_pieces = max(1, reserve >> 22)

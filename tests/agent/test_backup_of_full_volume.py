@@ -49,8 +49,6 @@ async def write_until_70_percent_full(cluster: Cluster, node: Node) -> None:
             # Only a compaction that briefly takes the reserve may reject a write.
             assert response.status == 200 or "nearly full" in await response.text()
             stored += response.status == 200
-        # At full speed, this tiny volume can fill up between two checks of its free space.
-        await asyncio.sleep(0.005)
 
 
 async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Path) -> None:

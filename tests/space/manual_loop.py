@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from functools import partial
+from typing import Any, NamedTuple
 
 from kvnode.errors import KvnodeError
 
 
-class Timer:
-    def cancel(self) -> None: ...
+class Timer(NamedTuple):
+    cancel: Callable[[], None]
 
 
 class Loop:
@@ -28,7 +29,7 @@ class Loop:
 
     def call_later(self, delay: float, callback: Callable[..., object], *args: Any) -> Timer:
         self.later.append((delay, callback))
-        return Timer()
+        return Timer(partial(self.later.remove, (delay, callback)))
 
     def submit(self, job: Callable[[], Any], done: Callable[..., None]) -> None:
         try:

@@ -93,6 +93,25 @@ def test_checks_are_more_frequent_when_space_is_low(
     assert run_next_check(loop) < relaxed / 5
 
 
+def test_fast_writes_are_rejected_before_the_next_interval() -> None:
+    """No time passes here, and each logged byte takes four on the volume."""
+    disk = Disk(free := 1000)
+    monitor = disk.monitor()
+    while not monitor.write_refusal:
+        disk.free = free = free - 4
+        monitor.note_logged(1)
+        assert free > 90
+    assert len(disk.loop.later) == 1, "only one poll is scheduled"
+
+
+def test_writes_cause_no_extra_check_while_there_is_plenty_of_space() -> None:
+    disk = Disk(1_000_000)
+    monitor = disk.monitor()
+    disk.free = 900_000
+    monitor.note_logged(25_000)
+    assert monitor.free == 1_000_000
+
+
 def test_failing_volume_does_not_change_the_state(
     world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:

@@ -96,6 +96,7 @@ class Dispatch:
             commits=members.commits,
             peers=members.peers,
             rollback=members.rollback,
+            space=storage.disk_space.monitor,
         )
         self.service = PeerService(node)
         self.listener = TransportListener(
