@@ -40,15 +40,17 @@ async def last_backup(cluster: Cluster, node: Node) -> float:
     return next(float(line.split()[1]) for line in lines if line.startswith("kvnode_backup_last"))
 
 
-async def write_until_70_percent_full(cluster: Cluster, node: Node) -> None:
-    """The values alone take 38%, because the node can reclaim the space of its log and compactions."""
-    rng, stored = Random(0), 0
-    while stored < 256 or free_bytes(node) > 0.3 * (VOLUME_MIB << 20):
-        url = f"{node.url}/v1/kv/{rng.getrandbits(64)}"
-        async with cluster.session.put(url, data=rng.randbytes(50_000)) as response:
+async def write_until_70_percent_full(cluster: Cluster, node: Node) -> dict[str, bytes]:
+    """Return the values, which take only 38%, because the node can reclaim the space of its log."""
+    rng, stored = Random(0), {}
+    while len(stored) < 256 or free_bytes(node) > 0.3 * (VOLUME_MIB << 20):
+        name, value = str(rng.getrandbits(64)), rng.randbytes(50_000)
+        async with cluster.session.put(f"{node.url}/v1/kv/{name}", data=value) as response:
             # Only a compaction that briefly takes the reserve may reject a write.
             assert response.status == 200 or "nearly full" in await response.text()
-            stored += response.status == 200
+            if response.status == 200:
+                stored[name] = value
+    return stored
 
 
 async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Path) -> None:
@@ -62,8 +64,7 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
         ):
             await old.ready()
             source, target = old.nodes[0], new.nodes[0]
-            await write_until_70_percent_full(old, source)
-            expected = await old.dump(source)
+            expected = await write_until_70_percent_full(old, source)
             saved = await snapshot(source, "save", first)
             assert saved.returncode == 0, saved.stderr
             recorded = await last_backup(old, source)
