@@ -81,6 +81,14 @@ CHUNK_BYTES: Final = 256 * 1024
 into a log entry also fits into a transport frame.
 """
 
+LONG_CHUNK_BYTES: Final = 1024 * 1024
+"""Each chunk passes between threads on both nodes, so chunks grow up to this size as a stream gets long.
+Short streams may go to tiny volumes or over very slow links.
+"""
+_STREAM_BYTES_PER_CHUNK_BYTE: Final = 32
+_LONG_CHUNK_ROWS: Final = 1024
+"""A chunk with this many rows does not grow, because encoding and verifying it holds the GIL."""
+
 LOAD_ROWS_MAX: Final = 200
 """Rows per engine batch while loading. Larger batches hold the GIL for too long."""
 
@@ -141,14 +149,18 @@ class Dump:
 
 
 def _chunks(snapshot: EngineSnapshot, meta: list[Row]) -> Generator[bytes, None, None]:
-    total = size = 0
+    total = size = streamed = 0
+    target = CHUNK_BYTES
     rows: list[Row] = []
     with closing(snapshot.scan(b"", None)) as found:
         for key, value in found:
             if key == META_KEY:
                 continue
-            if rows and (size >= CHUNK_BYTES or len(key) + len(value) >= CHUNK_BYTES):
+            is_full = size >= CHUNK_BYTES and (size >= target or len(rows) >= _LONG_CHUNK_ROWS)
+            if rows and (is_full or len(key) + len(value) >= CHUNK_BYTES):
                 yield encode_rows(rows)
+                streamed += size
+                target = min(streamed // _STREAM_BYTES_PER_CHUNK_BYTE, LONG_CHUNK_BYTES)
                 rows, size = [], 0
             rows.append((key, value))
             size += _ROW_BYTES + len(key) + len(value)

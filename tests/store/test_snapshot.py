@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from struct import Struct
 from zlib import crc32
 
@@ -15,7 +16,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import META_KEY, RELEASE
 from kvnode.store.engine import Engine, Write
-from kvnode.store.snapshot import CHUNK_BYTES, Dump, load, read_chunk
+from kvnode.store.snapshot import CHUNK_BYTES, LONG_CHUNK_BYTES, Dump, load, read_chunk
 from kvnode.store.store import Store
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
@@ -105,6 +106,16 @@ def test_chunks_respect_the_size_limit_and_a_large_row_gets_its_own() -> None:
     (large,) = [chunk for chunk in chunks if len(chunk) > CHUNK_BYTES + 2000]
     assert [key for key, _ in read_chunk(large)[1]] == [b"kbig"]
     assert len(chunks) >= 5
+
+
+@pytest.mark.parametrize(("size", "longest"), [(4000, LONG_CHUNK_BYTES), (500, 1024 * 500)])
+def test_chunks_of_a_long_stream_grow_unless_they_have_many_rows(size: int, longest: int) -> None:
+    engine, value = MemoryEngine(), bytes(size)
+    engine.write([(b"k%06d" % number, value) for number in range((36 << 20) // size)])
+    with closing(Dump(engine.snapshot())) as dump:
+        sizes = [len(chunk) for chunk in dump]
+    assert sizes[0] < CHUNK_BYTES + 5000
+    assert longest <= max(sizes) < 1.05 * longest
 
 
 def test_loading_writes_the_applied_index_last() -> None:
