@@ -66,7 +66,9 @@ NAMES: Final = {
 
 _TYPE_MAX: Final = 127
 _UINT64_MAX: Final = (1 << 64) - 1
-_READ_BYTES: Final = 256 << 10
+_READ_BYTES: Final = 64 << 10
+_DIRECT_ITEMS_MAX: Final = 256
+"""A record that ends within the last read, and has no longer array or map, is decoded unmeasured."""
 _ARRAY_TAGS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAP_TAGS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 """The first bytes of an array and of a map in msgpack."""
@@ -122,21 +124,32 @@ def indexes(value: Any) -> Fields:
 
 
 class _Window:
-    """A file that retains the bytes of the current record, so that they can be measured before decoding."""
+    """A file that retains the bytes of the current record, so that they can be read again."""
 
     def __init__(self, state: IO[bytes]) -> None:
         self._state = state
         self._data = bytearray()
         self._data_at = 0
+        self.read_at = 0
+        """The position of the next read, at or after ``record_at``."""
         self.record_at = 0
         """The position of the current record. Earlier bytes are released."""
+        self.is_decoding = False
+        """Whether values are being built. A read then fails, because the record may be too long."""
 
     def read(self, size: int) -> bytes:
+        if self.is_decoding:
+            raise msgpack.BufferFull
         del self._data[: self.record_at - self._data_at]
         self._data_at = self.record_at
-        ARCHIVE_RECORD.check(len(self._data))
-        data = self._state.read(size)
-        self._data += data
+        offset = self.read_at - self._data_at
+        ARCHIVE_RECORD.check(offset)
+        if offset < len(self._data):
+            data = bytes(self._data[offset : offset + size])
+        else:
+            data = self._state.read(size)
+            self._data += data
+        self.read_at += len(data)
         return data
 
     def until(self, end: int) -> bytearray:
@@ -156,10 +169,8 @@ class Reader:
         self._wanted = wanted
         self._position = 0
         self._window = _Window(state)
-        # This unpacker only finds the boundaries of values. Skipping a value allocates nothing.
-        self._scanner = msgpack.Unpacker(
-            self._window, read_size=_READ_BYTES, max_buffer_size=2 * ARCHIVE_RECORD.maximum
-        )
+        self._unpacker = _unpacker(self._window)
+        self._unpacker_at = 0
         try:
             header = self._next_value(decode=True)
         except (msgpack.OutOfData, *_UNREADABLE) as error:
@@ -174,10 +185,9 @@ class Reader:
         Raises:
             BadArchive: A record is unreadable or exceeds a limit.
         """
-        read_bytes = self._scanner.read_bytes
         while True:
             at = self._window.record_at = self._position
-            tag: bytes = read_bytes(1)
+            tag: bytes = self._unpacker.read_bytes(1)
             self._position += 1
             if not tag:
                 return
@@ -194,15 +204,47 @@ class Reader:
             yield named(ArchiveRecord, (kind, fields, at, self._position - at))
 
     def _next_value(self, *, decode: bool) -> Any:
-        self._window.record_at = self._position
-        self._scanner.skip()
-        self._position = self._scanner.tell()
+        window = self._window
+        window.record_at = self._position
         if not decode:
+            self._skip()
             return None
+        window.is_decoding = True
+        try:
+            value = self._unpacker.unpack()
+        except _UNREADABLE:
+            window.is_decoding = False
+            return self._measured_value()
+        window.is_decoding = False
+        self._position = self._unpacker_at + self._unpacker.tell()
+        return value
+
+    def _skip(self) -> None:
+        """Find the end of a value. This allocates nothing."""
+        self._unpacker.skip()
+        self._position = self._unpacker_at + self._unpacker.tell()
+
+    def _measured_value(self) -> Any:
+        """Read a value again that may be large or malformed, and measure it before decoding it."""
+        self._unpacker_at = self._window.read_at = self._position
+        self._unpacker = _unpacker(self._window)
+        self._skip()
         data = self._window.until(self._position)
         if len(data) > ARCHIVE_RECORD_VALUES.maximum:  # every value takes at least one byte
             _check_value_count(data)
         return msgpack.unpackb(data, raw=True, strict_map_key=False)
+
+
+def _unpacker(window: _Window) -> Any:
+    return msgpack.Unpacker(
+        window,
+        read_size=_READ_BYTES,
+        max_buffer_size=2 * ARCHIVE_RECORD.maximum,
+        max_array_len=_DIRECT_ITEMS_MAX,
+        max_map_len=_DIRECT_ITEMS_MAX,
+        raw=True,
+        strict_map_key=False,
+    )
 
 
 def _unreadable(what: str, error: Exception) -> BadArchive:

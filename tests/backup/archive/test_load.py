@@ -16,6 +16,7 @@ import pytest
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, state_chunks, write_container
 from kvnode.backup.archive.load import PIECE_BYTES
 from kvnode.backup.archive.scratch import Scratch
+from kvnode.backup.archive.state import Reader
 from kvnode.errors import BadArchive
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
@@ -293,6 +294,22 @@ def test_a_record_with_too_many_values_is_rejected_without_being_decoded(
         assert tracemalloc.get_traced_memory()[1] < 8 * len(record)
     finally:
         tracemalloc.stop()
+
+
+def test_records_are_read_exactly_wherever_they_end_and_whatever_their_shape() -> None:
+    rng = random.Random(0)
+    records = [
+        (
+            rng.choice([2, 12]),
+            {b"v": bytes(int(2 ** rng.uniform(0, 18))), b"l": [7] * rng.randrange(300)},
+        )
+        for _ in range(400)
+    ]
+    data = state(records)
+    found = list(Reader(io.BytesIO(data), frozenset({2})).records())
+    assert [one.fields for one in found] == [each if kind == 2 else None for kind, each in records]
+    for one, (kind, fields) in zip(found, records, strict=True):
+        assert data[one.at : one.at + one.size] == bytes([kind]) + pack(fields)
 
 
 def test_a_record_above_the_size_limit_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
