@@ -141,13 +141,13 @@ def test_each_weighted_workload_is_selected_by_some_seed_under_a_unique_name() -
     assert len({kind.name for kind in WORKLOADS}) == len(WORKLOADS)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize("number", range(12))
 def test_invariants_hold_with_random_settings(number: int) -> None:
     run_seed(BASE_SEED + number)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @sized("seeds", 1, 10)
 def test_full_volume_loses_nothing(seeds: int) -> None:
     """Such a node acknowledges no entries, still votes, and catches up when space is freed."""
@@ -161,14 +161,14 @@ def test_full_volume_loses_nothing(seeds: int) -> None:
     )
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @sized("seeds", 2, 8)
 def test_long_command_causes_no_election(seeds: int) -> None:
     commands = ("RestoreFinish", "SessionDestroy", "KvDeleteTree", "KvCopy", "Txn")
     cover(undisturbed, [f"long {name}" for name in commands], seeds)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @sized("seeds", 1, 8)
 def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
     """In mixed-version clusters, a released build may lose leadership but must not lose data."""
@@ -176,7 +176,7 @@ def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
     cover(lambda seed: replace(draw(seed, by_lease=False), **changes), [], seeds)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @sized("seeds", 3, 40)
 def test_restore_is_atomic(seeds: int) -> None:
     cover(
@@ -197,7 +197,7 @@ def statefulset(seed: int) -> Swarm:
     )  # fmt: skip
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @sized("seeds", 3, 20)
 def test_scaling_loses_nothing_on_any_removal_path(seeds: int) -> None:
     events = ("left_cluster", "scaled_away_member_removed", "removal_not_reached", "scale_unknown")
