@@ -156,7 +156,20 @@ def open_container(
         BadArchive: The file is not an archive, is corrupt or truncated, or contains other files.
     """
     _check_gzip(archive)
-    stream = _Stream(archive)
+    try:
+        meta, start, size = _verify(_Stream(archive, igzip.IGzipFile), state_bytes_max, checkpoint)
+    except BadArchive:
+        # ISA-L is three times as fast, but reads so far ahead that its errors would name the wrong part.
+        _verify(_Stream(archive, gzip.GzipFile), state_bytes_max, checkpoint)
+        raise
+    state = _StateFile(archive, start, size, scratch, checkpoint)
+    return Container(meta, cast("IO[bytes]", state), size)
+
+
+def _verify(
+    stream: _Stream, state_bytes_max: int, checkpoint: Callable[[int], None]
+) -> tuple[ArchiveMeta, int, int]:
+    """Return the content of ``meta.json``, and the position and size of ``state.bin``."""
     small: dict[str, bytes] = {}
     digests: dict[str, str] = {}
     start = size = 0
@@ -188,8 +201,7 @@ def open_container(
         if name not in digests:
             raise BadArchive(f'{_INTEGRITY} file missing for "{name}"')
     _check_sums(small[SUMS], digests)
-    state = _StateFile(archive, start, size, scratch, checkpoint)
-    return Container(_decode_meta(small[META]), cast("IO[bytes]", state), size)
+    return _decode_meta(small[META]), start, size
 
 
 def _read_header(header: bytes) -> tuple[str, int]:
@@ -277,9 +289,8 @@ def _check_gzip(archive: IO[bytes]) -> None:
 class _Stream:
     """Decompresses the archive in blocks of limited size."""
 
-    def __init__(self, archive: IO[bytes], *, is_verified: bool = False) -> None:
-        # ISA-L is three times as fast, but reads so far ahead that its errors would name the wrong part.
-        reader: type[gzip.GzipFile] = igzip.IGzipFile if is_verified else gzip.GzipFile
+    def __init__(self, archive: IO[bytes], reader: type[gzip.GzipFile]) -> None:
+        archive.seek(0)
         self._file = reader(fileobj=archive, mode="rb")
         self.stage = _READING
         """The part that is being read, for error messages."""
@@ -299,7 +310,7 @@ class _Stream:
             known = "CRC" in str(error) or "length" in str(error)
             why = "invalid checksum" if known else "invalid header"
             raise BadArchive(f"{self.stage}: gzip: {why}") from error
-        except (zlib.error, OSError) as error:
+        except (zlib.error, isal_zlib.error, OSError) as error:
             raise BadArchive(f"{self.stage}: {error}") from error
 
     def take(self, size: int) -> bytes:
@@ -371,8 +382,7 @@ class _StateFile(io.BufferedIOBase):
         return self._position
 
     def _rewound(self) -> _Stream:
-        self._archive.seek(0)
-        stream = _Stream(self._archive, is_verified=True)
+        stream = _Stream(self._archive, igzip.IGzipFile)
         stream.take(self._start)
         return stream
 
