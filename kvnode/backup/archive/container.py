@@ -294,16 +294,13 @@ class _Stream:
         self._file = reader(fileobj=archive, mode="rb")
         self.stage = _READING
         """The part that is being read, for error messages."""
-
-    @property
-    def position(self) -> int:
+        self.position = 0
         """The number of decompressed bytes that were read."""
-        return self._file.tell()
 
     def read(self, size: int) -> bytes:
         """Return ``size`` bytes, or fewer at the end of the archive."""
         try:
-            return self._file.read(size)
+            data = self._file.read(size)
         except EOFError as error:
             raise BadArchive(f"{self.stage}: unexpected EOF") from error
         except gzip.BadGzipFile as error:
@@ -312,6 +309,8 @@ class _Stream:
             raise BadArchive(f"{self.stage}: gzip: {why}") from error
         except (zlib.error, isal_zlib.error, OSError) as error:
             raise BadArchive(f"{self.stage}: {error}") from error
+        self.position += len(data)
+        return data
 
     def take(self, size: int) -> bytes:
         """Return exactly ``size`` bytes."""
