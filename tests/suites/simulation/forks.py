@@ -38,13 +38,15 @@ class _Story:
         self.cluster.network.weather = NetworkConditions(delay_max=rng.choice((0.002, 0.02)))
         *self.servers, self.agent = self.cluster.machines
         rng.shuffle(self.servers)
+        self._rejoining = [self.agent]
+        """The agents that may have to change clusters."""
 
     def _run(self, seconds: float) -> None:
         """Let time pass. Failed processes exit, and the agent restarts itself to rejoin."""
         for _ in range(round(seconds * 10)):
             self.cluster.run(0.1)
             for machine in self.cluster.up():
-                if isinstance(machine.fatal, Removed) and machine is self.agent:
+                if isinstance(machine.fatal, Removed) and machine in self._rejoining:
                     mistakes.restart(machine)
                 elif machine.fatal:
                     assert isinstance(machine.fatal, ClusterReplaced | CorruptLog), machine.fatal
@@ -195,6 +197,8 @@ class BystanderSimulation(_Story):
         rng, members = self.rng, [*self.servers, self.agent]
         writes = rng.choice((0, 1, 40))
         others = self._second_cluster(writes)
+        if not writes:  # an unused copy may yield to its origin, and its agent then follows
+            self._rejoining += [machine for machine in others if machine.settings.read_replica]
         self.cluster.network.heal()
         victims = [*self.servers[: len(self.servers) // 2], self.agent]
         for taker, victim in zip(
