@@ -43,6 +43,8 @@ _STAGES: Final = {
 }
 _INTEGRITY: Final = f"{_FILE}: failed checking integrity of snapshot:"
 """The error messages match Consul's, where Consul has one."""
+_ISAL_ERROR: Final = cast("type[Exception]", isal_zlib.error)
+"""Its stub declares an instance instead of a class."""
 _BLOCK: Final = 512
 _END: Final = bytes(2 * _BLOCK)
 
@@ -307,7 +309,7 @@ class _Stream:
             known = "CRC" in str(error) or "length" in str(error)
             why = "invalid checksum" if known else "invalid header"
             raise BadArchive(f"{self.stage}: gzip: {why}") from error
-        except (zlib.error, isal_zlib.error, OSError) as error:
+        except (zlib.error, _ISAL_ERROR, OSError) as error:
             raise BadArchive(f"{self.stage}: {error}") from error
         self.position += len(data)
         return data
