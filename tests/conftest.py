@@ -9,6 +9,7 @@ import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Generator, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -68,6 +69,8 @@ gc.set_threshold(5_000)
 IS_CI = bool(os.environ.get("CI"))
 LONG_S = 300
 """The default timeout of a long test, which allows for a busy machine."""
+_FINISHED_FOLDER = pytest.StashKey[Any]()
+"""The temporary directory of an integration test that has passed."""
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -104,8 +107,24 @@ def pytest_runtest_teardown(
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    return _fail_skip_under_ci((yield))
+def pytest_runtest_makereport(
+    item: pytest.Function,
+) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = _fail_skip_under_ci((yield))
+    if report.when == "call" and report.passed and item.get_closest_marker("integration"):
+        item.stash[_FINISHED_FOLDER] = item.funcargs.get("tmp_path")
+    elif report.when == "teardown" and (folder := item.stash.get(_FINISHED_FOLDER, None)):
+        _delete_log_segments(folder)
+    return report
+
+
+def _delete_log_segments(folder: Path) -> None:
+    """Free the 32 MiB that each node allocates. Later nodes would report a disk with little free space."""
+    for parent, _, names in os.walk(folder):
+        for name in names:
+            if name.endswith(".seg") or name == "spare.tmp":
+                with suppress(OSError):
+                    os.unlink(f"{parent}/{name}")
 
 
 @pytest.hookimpl(wrapper=True)
