@@ -3,10 +3,15 @@
 A registration belongs to the node that received it. After a failover, or behind a load balancer, a heartbeat
 can reach a node that does not know the check. The instance is then registered on that node, and removed from
 the previous one.
+
+The client cannot know every node that holds the instance: a node may apply a registration after its timeout,
+and an earlier process may have failed to deregister. The notes of the check therefore name the owner, and the
+client finds its copies in the catalog. The ID would not suffice, because it is unique only within a node.
 """
 
 from __future__ import annotations
 
+import hashlib
 import ipaddress
 import json
 import math
@@ -16,23 +21,26 @@ import time
 import uuid
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from yarl import URL
 
 from kvnode.client import background, runtime
-from kvnode.client.catalog_results import CheckStatus
+from kvnode.client.catalog_results import CheckStatus, parse_instances
 from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.holding import best_effort
 from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.client.requester import Requester
 from kvnode.client.resolver import resolve
-from kvnode.client.routes import Reply, milliseconds, path_segment, string_list
+from kvnode.client.routes import Query, Reply, milliseconds, path_segment, string_list
 from kvnode.client.runtime import LOG
 from kvnode.client.scope import Expired
 from kvnode.client.shared_instance import Heartbeat, SharedInstance
 from kvnode.client.watching import ATTEMPT_S, RETRY_S
-from kvnode.errors import BadRequest, KvnodeError, NotNow, Timeout
+from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError, Timeout
+
+_CLUSTER_NODE: Final = "_cluster"
+"""The catalog node of the instances that were registered through the cluster's address."""
 
 
 class Registration:
@@ -90,7 +98,7 @@ class Heartbeats:
                 positive_seconds("deregister_after", deregister_after)
             ),
         }
-        self._definition = definition | {"Check": check}
+        self._definition: dict[str, Any] = definition | {"Check": check}
         self._start_disconnected = start_disconnected
         self._monitor = LoopMonitor(f"the service {registration.service_id}", frozen_after_s)
         self._process, self._sender = os.getpid(), uuid.uuid4().hex
@@ -100,6 +108,8 @@ class Heartbeats:
         self._id = path_segment(definition["ID"], "service ID")
         self._nodes: set[str] = set()
         """The names of the nodes that hold a registration. Consul's agents have an empty name here."""
+        self._beats = 0
+        """The number of successful heartbeats since the latest registration."""
 
     async def begin(self) -> background.Work:
         """Register the instance and start its heartbeats. Return the function that deregisters it."""
@@ -123,16 +133,22 @@ class Heartbeats:
         """Stop the heartbeats, and deregister the instance unless another process still serves it."""
         if self._process != os.getpid() or self._is_ended:
             return
-        self._is_ended, is_last = True, False
+        self._is_ended, is_deregistered = True, False
+
+        async def deregister() -> None:
+            nonlocal is_deregistered
+            await self.deregister()
+            is_deregistered = True
+
         try:
             if self._job is not None:
                 self._job.cancel()
                 await self._job.wait()
-            if is_last := self._shared.leave():
+            if self._shared.leave():
                 self._adopt(self._shared.latest())
-                await best_effort(self.deregister())
+                await best_effort(deregister())
         finally:
-            self._shared.close(remove=is_last)
+            self._shared.close(remove=is_deregistered)
 
     def _adopt(self, latest: Heartbeat | None) -> None:
         if latest is not None:
@@ -165,14 +181,15 @@ class Heartbeats:
             await self._request("GET", "/v1/status/leader")
             address = await _local_address(self._requester.bases)
             definition = definition | {"Address": address}
-        check = definition["Check"] | {"Status": self.registration.status}
+        self._shared.create_token()
+        check = definition["Check"] | {"Status": self.registration.status, "Notes": self._owner()}
         node = await self._put("/v1/agent/service/register", definition | {"Check": check})
         self._nodes.add(node)
-        self._is_registered = True
+        self._is_registered, self._beats = True, 0
         # An existing check keeps its status, which is critical after a crash of the application.
         with suppress(BadRequest):  # a load balancer chose another node
             await self._report()
-        await self._remove_except(node)
+        await self._remove_copies(node)
 
     async def run(self) -> None:
         """Send three heartbeats per TTL, until the job is cancelled or the instance is abandoned."""
@@ -193,7 +210,7 @@ class Heartbeats:
         registration, sent_at = self.registration, time.monotonic()
         try:
             if self._is_registered:
-                await self._remove_except(await self._report())
+                await self._remove_copies(await self._report())
         except BadRequest:  # this node does not have the check
             self._is_registered = False
         if not self._is_registered:
@@ -207,16 +224,65 @@ class Heartbeats:
 
     async def deregister(self) -> None:
         """Remove the instance from every node that holds it."""
-        if self._nodes:
+        if not self._nodes and not self._shared.token():
+            return  # no registration was ever sent
+        is_replaced = await self._find_copies()
+        if self._nodes and not is_replaced:
             with suppress(BadRequest):  # Consul's response if this agent does not have the service
                 self._nodes.discard(await self._put(f"/v1/agent/service/deregister/{self._id}"))
-            await self._remove_except("")
+        await self._remove_except("")
 
     async def _report(self) -> str:
         update = {"Status": self.registration.status, "Output": self.registration.output}
         node = await self._put(f"/v1/agent/check/update/service:{self._id}", update)
         self._nodes.add(node)
         return node
+
+    def _owner(self) -> str:
+        """Return the check's notes. They depend on the host name, because an image can contain the token."""
+        digest = hashlib.sha256(self._shared.token() + os.fsencode(socket.gethostname()))
+        return f"kvnode client {digest.hexdigest()[:32]}"
+
+    async def _remove_copies(self, current: str) -> None:
+        """Remove the instance from all nodes but the one that has accepted a heartbeat.
+
+        Late registrations become less likely with time, so the interval between searches doubles.
+        """
+        if (self._beats + 1).bit_count() == 1 or self._nodes - {current, ""}:
+            await self._find_copies(current)
+        await self._remove_except(current)
+        self._beats += 1
+
+    async def _find_copies(self, current: str | None = None) -> bool:
+        """Correct the set of nodes from the catalog, as far as the ACLs allow reading it.
+
+        Args:
+            current: The node that receives the heartbeats, or None if they have ended.
+
+        Returns:
+            Whether the ID names another owner's instance on the node that responded.
+        """
+        if "" in self._nodes:  # Consul's agents would restore their entries in the catalog
+            return False
+        service_id, owner = self.registration.service_id, self._owner()
+        path = f"/v1/health/service/{path_segment(self._definition['Name'], 'service name')}"
+        query = [("filter", f"Service.ID == {json.dumps(service_id, ensure_ascii=False)}")]
+        try:
+            reply = await self._request("GET", path, query=query)
+            instances = parse_instances(reply.body)
+        except (BadRequest, RemoteProtocolError):
+            return False
+        own, foreign = set[str](), set[str]()
+        for instance in instances:
+            if instance.service_id == service_id:
+                is_own = any(check.notes == owner for check in instance.checks)
+                (own if is_own else foreign).add(instance.node)
+        self._nodes -= foreign - {current}
+        if current is None:
+            self._nodes |= own
+        elif own & {current, _CLUSTER_NODE}:  # otherwise any copy might be the live one
+            self._nodes |= own - {_CLUSTER_NODE}
+        return bool(foreign & {reply.headers.get("X-Kvnode-Node"), _CLUSTER_NODE})
 
     async def _remove_except(self, current: str) -> None:
         for node in self._nodes - {current, ""}:
@@ -230,9 +296,11 @@ class Heartbeats:
         body = None if document is None else json.dumps(document).encode()
         return (await self._request("PUT", path, body)).headers.get("X-Kvnode-Node", "")
 
-    async def _request(self, method: str, path: str, body: bytes | None = None) -> Reply:
+    async def _request(
+        self, method: str, path: str, body: bytes | None = None, query: Query = ()
+    ) -> Reply:
         return await self._requester.request(
-            method, path, body=body, safe=True, try_s=max(self._ttl_s / 4, RETRY_S),
+            method, path, query, body=body, safe=True, try_s=max(self._ttl_s / 4, RETRY_S),
             patient=self._is_registered or not self._start_disconnected,
         )  # fmt: skip
 

@@ -3,6 +3,9 @@
 Each holds a shared lock on a temporary file, so the last one to leave can tell that it must deregister, even
 if others have crashed. The file describes the latest heartbeat, so that one process sends them at a time.
 Otherwise workers that have failed over to different nodes would register the instance on each.
+
+The file also holds the token that marks their registrations. It stays until the instance is deregistered, so
+that the next process recognizes the registrations that were left behind.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import json
 import os
 import sys
 import tempfile
+import uuid
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -21,6 +25,8 @@ if sys.platform != "win32":
     import fcntl
 
 _RECORD_BYTES: Final = 4096
+_TOKEN_BYTES: Final = 32
+"""The token follows the record, where version 0.4.0 ignores it."""
 _JOIN_S: Final = 10.0
 """How long to wait for a process that is deregistering the instance."""
 
@@ -42,6 +48,7 @@ class SharedInstance:
     def __init__(self) -> None:
         self._path = ""
         self._file: int | None = None
+        self._token = b""
 
     async def join(self, identity: list[str]) -> None:
         """Join the processes of this user that pass the same identity."""
@@ -55,8 +62,8 @@ class SharedInstance:
         except OSError as error:
             self.close()
             runtime.LOG.warning(
-                "kvnode: cannot lock %s (%r), so the first worker to exit deregisters the service; set "
-                "TMPDIR to a writable directory", self._path, error,
+                "kvnode: cannot lock %s (%r), so any worker that exits may deregister the service; "
+                "set TMPDIR to a writable directory", self._path, error,
             )  # fmt: skip
 
     def _try_to_join(self) -> bool:
@@ -82,6 +89,28 @@ class SharedInstance:
             with suppress(OSError):
                 os.pwrite(self._file, json.dumps(heartbeat).encode().ljust(_RECORD_BYTES), 0)
 
+    def token(self) -> bytes:
+        """Return the token, which is empty until a process has called ``create_token``."""
+        if not self._token and self._file is not None:
+            with suppress(OSError):
+                self._token = os.pread(self._file, _TOKEN_BYTES, _RECORD_BYTES)
+        return self._token
+
+    def create_token(self) -> None:
+        """Choose a random token, unless there is one."""
+        token = uuid.uuid4().hex.encode()
+        if not self.token() and self._file is not None:
+            # Appends are atomic, so concurrent processes all read the first one's token.
+            with suppress(OSError):
+                os.pwrite(self._file, b" ", _RECORD_BYTES - 1)
+                flags = fcntl.fcntl(self._file, fcntl.F_GETFL)
+                fcntl.fcntl(self._file, fcntl.F_SETFL, flags | os.O_APPEND)
+                try:
+                    os.write(self._file, token)
+                finally:
+                    fcntl.fcntl(self._file, fcntl.F_SETFL, flags)
+        self._token = self.token() or token
+
     def leave(self) -> bool:
         """Return whether this was the last process. If so, no other can join until ``close``."""
         if self._file is not None:
@@ -93,7 +122,7 @@ class SharedInstance:
         return True
 
     def close(self, *, remove: bool = False) -> None:
-        """Close the file. The last process removes it."""
+        """Close the file. The last process removes it once the instance is deregistered."""
         file, self._file = self._file, None
         if file is not None:
             with suppress(OSError):

@@ -21,7 +21,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvnode.client import SyncKvnodeClient
+from kvnode.client import ServiceInstance, SyncKvnodeClient
 from kvnode.testing import Cluster
 from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S, block_until, fetch
@@ -184,9 +184,11 @@ class Server:
                 stdout=log, stderr=log, start_new_session=True, **self.options,
             )  # fmt: skip
 
-    def wait(self, what: str, condition: Callable[[], object]) -> None:
+    def wait(
+        self, what: str, condition: Callable[[], object], details: Callable[[], object] = str
+    ) -> None:
         def describe() -> str:
-            return f"{self.name}: {what}\n{self.log.read_text()}"
+            return f"{self.name}: {what}\n{details()}\n{self.log.read_text()}"
 
         def is_done() -> object:
             assert "Traceback" not in self.log.read_text(), describe()
@@ -260,15 +262,18 @@ class Server:
             self.get("sell", 2)
             return [pair.text for pair in self.kv.list(f"{self.name}/sales/")].count(price) >= 2
 
+        def is_healthy() -> bool:
+            return [each.status for each in self.instances()] == ["passing"]
+
         price = self.price = str(int(self.price) + 1)
         self.leader()
         self.wait("there are two candidates", lambda: self.sessions() == 2)
         self.kv.put(f"{self.name}/config/price", price)
         self.wait("both workers use the new price", both_sell)
-        self.wait("there is one healthy instance", lambda: self.statuses() == ["passing"])
+        self.wait("there is one healthy instance", is_healthy, self.instances)
 
-    def statuses(self) -> list[str]:
-        return [each.status for each in self.kv.instances(self.name, passing=False)]
+    def instances(self) -> tuple[ServiceInstance, ...]:
+        return self.kv.instances(self.name, passing=False)
 
     def restart_leader(self) -> None:
         def registered_at() -> int:
@@ -288,7 +293,7 @@ class Server:
     def terminate(self) -> None:
         self.stop()
         log = f"{self.name}:\n{self.log.read_text()}"
-        assert (self.statuses(), self.sessions()) == ([], 0), log
+        assert (self.instances(), self.sessions()) == ((), 0), log
         assert not re.search("Traceback|Exception ignored|RuntimeError", log), log
         lines = self.log.with_name("holders").read_text().splitlines()
         samples = sorted((key, float(at), int(index)) for at, key, index in map(str.split, lines))

@@ -25,3 +25,19 @@ async def test_worker_without_a_usable_file_warns_and_acts_alone(
         assert instance.latest() is None
         assert instance.leave()
     assert "set TMPDIR" in caplog.text
+
+
+async def test_workers_share_one_token_that_heartbeats_leave_intact(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    heartbeat = Heartbeat("worker", 1.0, "passing", ["n0"])
+    with closing(SharedInstance()) as first, closing(SharedInstance()) as second:
+        await first.join(["web"])
+        await second.join(["web"])
+        assert not second.token()
+        first.create_token()
+        first.record(heartbeat)
+        second.create_token()
+        assert second.token() == first.token() != b""
+        assert second.latest() == heartbeat

@@ -1,0 +1,173 @@
+"""``KvnodeClient.service`` removes its own copies of an instance from other nodes, and no others."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvnode.catalog.ownership import Ownership
+from kvnode.client import KvnodeClient
+from kvnode.client.routes import Outgoing, Reply
+from kvnode.errors import PeerUnreachable, Timeout
+from kvnode.http import HttpContext, HttpServer, HttpSettings
+from tests.support.replicas import ObservedReplica
+
+TTL_S = 3
+FIRST, SECOND = "kvnode-0", "kvnode-1"
+
+
+class Nodes:
+    """The HTTP servers of the nodes ``kvnode-0`` and ``kvnode-1``, which share one store."""
+
+    def __init__(self, addresses: list[str], stack: AsyncExitStack) -> None:
+        self.addresses, self._stack = addresses, stack
+        self.faults: dict[int, str] = {}
+        """By node: "down", "stalls registrations" or "denies reads". They do not affect ``direct``."""
+        self.stalled: list[Outgoing] = []
+        self.reads = 0
+        self.direct = [KvnodeClient(address) for address in addresses]
+        for client in self.direct:
+            stack.push_async_callback(client.close)
+
+    def application(self, **headers: str) -> KvnodeClient:
+        """Return a new client of both nodes, which prefers the first and adds headers to its requests."""
+        client = KvnodeClient(self.addresses)
+        self._stack.push_async_callback(client.close)
+        send = client.requester._once
+
+        async def send_with_faults(request: Outgoing, timeout_s: float) -> Reply:
+            fault = self.faults.get(self.addresses.index(request.url.authority))
+            if fault == "down":
+                raise PeerUnreachable("cannot connect", took_effect="no")
+            if fault == "stalls registrations" and request.url.name == "register":
+                self.stalled.append(request)
+                raise Timeout("no response in time", took_effect="unknown")
+            if fault == "denies reads" and "health" in request.url.path:
+                return Reply(403, {}, b"Permission denied")
+            self.reads += "health" in request.url.path
+            return await send(request._replace(headers=headers), timeout_s)
+
+        client.requester._once = send_with_faults
+        return client
+
+    async def resume(self) -> None:
+        """Let the first node apply the registration for which the client no longer waits."""
+        await self.direct[0].requester._once(self.stalled.pop(), 5)
+
+    def files(self) -> list[Path]:
+        return list(Path(tempfile.gettempdir()).glob("kvnode-service-*"))
+
+    async def holders(self) -> list[str]:
+        return [each.node for each in await self.direct[0].instances("web", passing=False)]
+
+
+@pytest.fixture
+async def nodes(
+    virtual_time: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncIterator[Nodes]:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    replica, addresses = ObservedReplica(2), []
+    async with AsyncExitStack() as stack:
+        for name in (FIRST, SECOND):
+            settings = HttpSettings(node_name=name, cluster_hosts=("lb",))
+            context = HttpContext(replica=replica, settings=settings, ownership=Ownership(settings))
+            server = HttpServer(context)
+            await server.start("127.0.0.1", 0)
+            stack.push_async_callback(server.close)
+            addresses.append(f"127.0.0.1:{server.port}")
+        yield Nodes(addresses, stack)
+
+
+def web(client: KvnodeClient, **options: Any) -> Any:
+    return client.service("web", service_id="web", port=80, ttl=TTL_S, **options)
+
+
+async def test_restart_during_an_outage_leaves_no_copy_on_the_previous_node(nodes: Nodes) -> None:
+    async with web(nodes.application()):
+        nodes.faults = {0: "down", 1: "down"}
+    assert await nodes.holders() == [FIRST]
+    async with web(nodes.application(), start_disconnected=True):
+        nodes.faults = {0: "down"}
+        await asyncio.sleep(TTL_S)
+        assert await nodes.holders() == [SECOND]
+    assert await nodes.holders() == []
+    assert not nodes.files()
+
+
+@pytest.mark.parametrize("delay_s", [0, 3 * TTL_S])
+async def test_registration_that_is_applied_after_its_timeout_is_removed(
+    nodes: Nodes, delay_s: float
+) -> None:
+    nodes.faults = {0: "stalls registrations"}
+    async with web(nodes.application()):
+        await asyncio.sleep(delay_s)
+        await nodes.resume()
+        assert await nodes.holders() == [FIRST, SECOND]
+        await asyncio.sleep(delay_s + TTL_S)
+        assert await nodes.holders() == [SECOND]
+
+
+async def test_deregistration_removes_an_unknown_copy(nodes: Nodes) -> None:
+    nodes.faults = {0: "stalls registrations"}
+    async with web(nodes.application()):
+        await nodes.resume()
+    assert await nodes.holders() == []
+
+
+@pytest.mark.parametrize("other_host", ["other name", "other temporary directory"])
+async def test_identical_instance_of_another_host_is_not_removed(
+    nodes: Nodes, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, other_host: str
+) -> None:
+    """A host with another name can have a copy of the temporary file, from a common image."""
+    async with web(nodes.application()):
+        nodes.faults = {0: "down", 1: "down"}
+    if other_host == "other name":
+        monkeypatch.setattr("socket.gethostname", lambda: "another-host")
+    else:
+        (tmp_path / "other").mkdir()
+        monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "other"))
+    nodes.faults = {0: "down"}
+    async with web(nodes.application()):
+        await asyncio.sleep(2 * TTL_S)
+        assert await nodes.holders() == [FIRST, SECOND]
+    assert await nodes.holders() == [FIRST]
+
+
+async def test_instance_that_another_client_has_replaced_is_not_deregistered(nodes: Nodes) -> None:
+    async with web(nodes.application()):
+        await nodes.direct[0].register_service("web", port=80, checks=[{"TTL": "1m"}])
+    assert await nodes.holders() == [FIRST]
+
+
+async def test_instance_of_the_cluster_is_not_taken_for_a_copy(nodes: Nodes) -> None:
+    async with web(nodes.application(Host="lb"), address="192.0.2.1") as service:
+        path = "/v1/catalog/service/web"
+        (registered,) = (await nodes.direct[0].request("GET", path)).json()
+        assert registered["Node"] == "_cluster"
+        nodes.faults = {0: "down"}
+        await asyncio.sleep(TTL_S)
+        assert (await nodes.direct[0].request("GET", path)).json() == [registered]
+        assert service.error is None
+    assert await nodes.holders() == []
+    assert not nodes.files()
+
+
+async def test_instance_moves_without_access_to_the_catalog(nodes: Nodes) -> None:
+    nodes.faults = {0: "denies reads", 1: "denies reads"}
+    async with web(nodes.application()):
+        nodes.faults[0] = "down"
+        await asyncio.sleep(TTL_S)
+        assert await nodes.holders() == [SECOND]
+    assert await nodes.holders() == []
+
+
+async def test_stable_registration_rarely_reads_the_catalog(nodes: Nodes) -> None:
+    async with web(nodes.application()):
+        await asyncio.sleep(10 * TTL_S)
+        assert nodes.reads == 5  # after heartbeats 1, 2, 4, 8 and 16
