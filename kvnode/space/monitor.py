@@ -24,8 +24,6 @@ from kvnode.space.volume import Trace, Volume
 INTERVAL_S = 0.5
 """The interval between checks while there is plenty of free space."""
 _LOW_SPACE_INTERVAL_S = 0.05
-_BYTES_PER_LOGGED_BYTE = 16
-"""A logged byte is stored up to four times. Checks are timed so that this uses a quarter of the headroom."""
 SETTLE_S = 1.0
 """Writes also resume once the reserve has been free for this long, because no more may ever become free."""
 
@@ -64,7 +62,7 @@ class DiskSpaceMonitor:
         """The next check, or None while one is running."""
         self._logged = 0
         """The bytes that were logged since the latest check began."""
-        self._logged_max = 0
+        self._logged_max = volume.thresholds.unchecked_log
         self._short_at = 0.0
         """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
@@ -103,8 +101,7 @@ class DiskSpaceMonitor:
         self._timer = self._scheduler.call_later(interval_s, self.start)
         backlog = self._backlog_bytes()
         usable = free - backlog
-        headroom = usable - limits.reserve
-        self._logged_max = max(limits.unchecked_log, headroom // _BYTES_PER_LOGGED_BYTE)
+        self._logged_max = limits.unchecked_log_at(usable)
         full = usable <= limits.resume_entries if self.is_full else usable < limits.full
         if full and not self.is_full:
             self._trace("volume_full", {"free_bytes": free})

@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 _RESERVE_BYTES_MAX: Final = 256 << 20
+_BYTES_PER_LOGGED_BYTE: Final = 16
+"""A logged byte is stored up to four times. Checks are timed so that this uses a quarter of the headroom."""
 
 
 class Thresholds:
@@ -73,6 +75,10 @@ class Thresholds:
         """A sweep that changes the state's size by less is followed by a longer pause."""
         self.restore_pieces = max(1, reserve >> 22)
         """The number of pieces that a small restore may build inside the reserve: one per 4 MiB."""
+
+    def unchecked_log_at(self, free: int) -> int:
+        """Return the bytes that may be logged before the next check, if the latest one found ``free``."""
+        return max(self.unchecked_log, (free - self.reserve) // _BYTES_PER_LOGGED_BYTE)
 
     @staticmethod
     def of_volume(size_bytes: int) -> Thresholds:

@@ -112,6 +112,17 @@ def test_writes_cause_no_extra_check_while_there_is_plenty_of_space() -> None:
     assert monitor.free == 1_000_000
 
 
+def test_failed_first_check_is_not_repeated_for_every_write() -> None:
+    disk = Disk(0)
+    disk.free = DiskFailed("gone")
+    monitor = disk.monitor()
+    disk.free = 1000
+    monitor.note_logged(disk.volume.thresholds.unchecked_log)
+    assert monitor.free is None
+    monitor.note_logged(1)
+    assert monitor.free == 1000
+
+
 def test_failing_volume_does_not_change_the_state(
     world: tuple[Loop, Disk, list[str], DiskSpaceMonitor],
 ) -> None:
