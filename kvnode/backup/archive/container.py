@@ -158,13 +158,17 @@ def open_container(
         BadArchive: The file is not an archive, is corrupt or truncated, or contains other files.
     """
     _check_gzip(archive)
+    stream = _Stream(archive, igzip.IGzipFile)
     try:
-        meta, start, size = _verify(_Stream(archive, igzip.IGzipFile), state_bytes_max, checkpoint)
+        meta, start, size = _verify(stream, state_bytes_max, checkpoint)
     except BadArchive:
-        # ISA-L is three times as fast, but reads so far ahead that its errors would name the wrong part.
-        _verify(_Stream(archive, gzip.GzipFile), state_bytes_max, checkpoint)
-        raise
-    state = _StateFile(archive, start, size, scratch, checkpoint)
+        if not stream.has_failed:
+            raise
+        # ISA-L is three times as fast, but it is stricter about the gzip header, and it reads so far ahead
+        # that its errors would name the wrong part. zlib therefore decides.
+        stream = _Stream(archive, gzip.GzipFile)
+        meta, start, size = _verify(stream, state_bytes_max, checkpoint)
+    state = _StateFile(stream.reopen, start, size, scratch, checkpoint)
     return Container(meta, cast("IO[bytes]", state), size)
 
 
@@ -288,29 +292,39 @@ def _check_gzip(archive: IO[bytes]) -> None:
         raise BadArchive(f"failed to decompress snapshot: {why}")
 
 
+def _describe(error: Exception) -> str:
+    """Return Consul's message for an error of the decompressor."""
+    if isinstance(error, gzip.BadGzipFile):
+        is_checksum = "CRC" in str(error) or "length" in str(error)
+        return "gzip: invalid checksum" if is_checksum else "gzip: invalid header"
+    return "unexpected EOF" if isinstance(error, EOFError) else str(error)
+
+
 class _Stream:
     """Decompresses the archive in blocks of limited size."""
 
     def __init__(self, archive: IO[bytes], reader: type[gzip.GzipFile]) -> None:
         archive.seek(0)
+        self._archive, self._reader = archive, reader
         self._file = reader(fileobj=archive, mode="rb")
+        self.has_failed = False
+        """Whether the decompressor has raised an error."""
         self.stage = _READING
         """The part that is being read, for error messages."""
         self.position = 0
         """The number of decompressed bytes that were read."""
 
+    def reopen(self) -> _Stream:
+        """Return a new stream from the start of the archive, with the same decompressor."""
+        return _Stream(self._archive, self._reader)
+
     def read(self, size: int) -> bytes:
         """Return ``size`` bytes, or fewer at the end of the archive."""
         try:
             data = self._file.read(size)
-        except EOFError as error:
-            raise BadArchive(f"{self.stage}: unexpected EOF") from error
-        except gzip.BadGzipFile as error:
-            known = "CRC" in str(error) or "length" in str(error)
-            why = "invalid checksum" if known else "invalid header"
-            raise BadArchive(f"{self.stage}: gzip: {why}") from error
-        except (zlib.error, _ISAL_ERROR, OSError) as error:
-            raise BadArchive(f"{self.stage}: {error}") from error
+        except (EOFError, zlib.error, _ISAL_ERROR, OSError) as error:
+            self.has_failed = True
+            raise BadArchive(f"{self.stage}: {_describe(error)}") from error
         self.position += len(data)
         return data
 
@@ -339,13 +353,13 @@ class _StateFile(io.BufferedIOBase):
 
     def __init__(
         self,
-        archive: IO[bytes],
+        open_stream: Callable[[], _Stream],
         start: int,
         size: int,
         scratch: IO[bytes],
         checkpoint: Callable[[int], None],
     ) -> None:
-        self._archive = archive
+        self._open_stream = open_stream
         self._start = start
         self._size = size
         self._scratch = scratch
@@ -383,7 +397,7 @@ class _StateFile(io.BufferedIOBase):
         return self._position
 
     def _rewound(self) -> _Stream:
-        stream = _Stream(self._archive, igzip.IGzipFile)
+        stream = self._open_stream()
         stream.take(self._start)
         return stream
 

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from random import Random
 
 import pytest
+from isal import igzip
 
 from kvnode.backup.archive import ArchiveMeta, open_container, write_container
 from kvnode.errors import BadArchive, DiskNearlyFull, InvariantBroken
@@ -81,6 +82,23 @@ def test_state_is_unpacked_to_disk_only_when_it_is_read_out_of_order() -> None:
 def test_tar_with_extra_padding_is_accepted() -> None:
     """Consul rejects such archives."""
     assert read(archive(padding=10_240)) == state()
+
+
+def test_archive_that_only_zlib_accepts_is_read() -> None:
+    """Python's gzip module ignores the optional checksum of the header, as version 0.4.0 did."""
+    data = archive()
+    data = data[:3] + b"\x02" + data[4:10] + b"\0\0" + data[10:]
+    with pytest.raises(gzip.BadGzipFile):
+        igzip.decompress(data)
+    assert read(data) == state()
+
+
+def test_archive_with_an_intact_gzip_layer_is_rejected_after_one_pass() -> None:
+    blocks: list[int] = []
+    data = compressed_tar(*GOOD.items())
+    with pytest.raises(BadArchive, match="file missing"):
+        open_container(io.BytesIO(data), io.BytesIO(), LIMIT, blocks.append)
+    assert len(blocks) == 1
 
 
 CONTENT = state()
