@@ -7,6 +7,7 @@ tracks its peer and its lane, and passes the contents of frames to its ``Connect
 from __future__ import annotations
 
 import asyncio
+import select
 from collections.abc import Callable, Mapping
 from ssl import SSLError
 from time import monotonic
@@ -226,6 +227,17 @@ class PeerConnection(asyncio.Protocol):
     def certificate(self) -> Mapping[str, Any] | None:
         """The peer's certificate. None or empty if it presented none or the connection has no TLS."""
         return None if self._transport is None else self._transport.get_extra_info("peercert")
+
+    def has_peer_closed(self) -> bool:
+        """Whether the peer has closed its side, even if the event loop has not read that far yet."""
+        sock = None if self._transport is None else self._transport.get_extra_info("socket")
+        if sock is None or sock.fileno() < 0:
+            return True
+        poller = select.poll()
+        poller.register(
+            sock.fileno(), getattr(select, "POLLRDHUP", select.POLLHUP)
+        )  # only on Linux
+        return bool(poller.poll(0))
 
     @property
     def is_greeted(self) -> bool:

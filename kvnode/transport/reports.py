@@ -86,17 +86,23 @@ class Reports:
         if self._may_log(f"unproven {who}"):
             log.error("peer_secret_refused", peer=who, host=host, why=text)
 
-    def refused(self, host: str, theirs: Hello, rejection: RejectReason, text: str) -> None:
-        """Report that this node rejected a peer's ``Hello``."""
+    def refused(
+        self, host: str, theirs: Hello, rejection: RejectReason, text: str, *, is_waiting: bool
+    ) -> None:
+        """Report that this node rejected a peer's ``Hello``.
+
+        Only a peer that ``is_waiting`` for the response counts as an identity conflict. Otherwise the
+        ``Hello`` may be the last one before an ordinary restart. A process that still runs dials again.
+        """
         self.metrics.refused += 1
         if rejection in {RejectReason.SELF, RejectReason.IDENTITY}:
             return  # routine: addresses move, and the next candidate is tried
         self.metrics.tls_refused += rejection in {RejectReason.CERTIFICATE, RejectReason.TLS}
-        conflict = rejection in _IDENTITY_CONFLICTS
+        conflict = is_waiting and rejection in _IDENTITY_CONFLICTS
         self.metrics.identity_conflicts += conflict
         if self._may_log(f"refused {theirs.node_id} {host}"):
             peer, name = theirs.node_id, theirs.name
-            if rejection is not RejectReason.DUPLICATE:
+            if rejection is not RejectReason.DUPLICATE or not conflict:
                 log.warning("peer_refused", peer=peer, name=name, host=host, why=text)
             if conflict:
                 log.error("identity_conflict_seen", peer=peer, name=name, host=host, why=text)

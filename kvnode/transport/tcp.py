@@ -399,7 +399,8 @@ class TcpTransport:
             else:
                 self._boots.update(theirs)
         if rejection is not None:
-            self.reports.refused(connection.host, theirs, *rejection)
+            is_waiting = not connection.has_peer_closed()
+            self.reports.refused(connection.host, theirs, *rejection, is_waiting=is_waiting)
         return rejection
 
     def greeted(self, connection: PeerConnection) -> None:

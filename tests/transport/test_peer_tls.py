@@ -83,6 +83,15 @@ async def test_messages_and_requests_use_tls(net, node_files):
     assert {c._transport.get_extra_info("ssl_object").version() for c in connections} == {"TLSv1.3"}
 
 
+async def test_older_process_is_an_identity_conflict_over_tls(net, node_files):
+    shared = tls(node_files())
+    a = await net.start("a", tls=shared)
+    for boot in (2, 1):
+        process = await net.start(hello=net.hello("b", boot=boot), tls=shared)
+        await net.request_address(process, a.address)
+    assert a.metrics.identity_conflicts == 1
+
+
 async def test_a_snapshot_goes_over_tls(net, node_files):
     a, b = await net.pair(tls=tls(node_files()))
     membership = Membership(voters=frozenset({"a"}), members=(Member("a", "n", "h:1"),))

@@ -194,6 +194,22 @@ async def test_process_that_a_copy_has_displaced_is_reported(net, raw, monkeypat
     assert [entry["event"] for entry in logs] == ["peer_refused", "identity_conflict_seen"]
 
 
+@pytest.mark.parametrize("is_member", [False, True])
+async def test_delayed_handshake_of_an_exited_process_is_not_a_conflict(
+    net, raw, monkeypatch, is_member
+):
+    """The node has restarted while its last handshake was delayed by a partition or a paused peer."""
+    a = await net.start("a")
+    await (await raw(a.port)).greet(net.hello("b", boot=2))
+    monkeypatch.setattr(a.recorder, "is_rolled_back", lambda hello: is_member and hello.boot < 2)
+    with capture_logs() as logs:
+        with socket.create_connection(("127.0.0.1", a.port)) as exited:  # the loop does not run
+            exited.sendall(pack_frame(hello_frame(net.hello("b", boot=1), Lane.FAST, "")))
+        await net.until(lambda: a.metrics.refused)
+    assert a.metrics.identity_conflicts == 0
+    assert [entry["event"] for entry in logs] == ["peer_refused"]
+
+
 async def test_one_identity_at_two_addresses_is_reported(net, raw):
     """RC-52: a cloned volume."""
     a = await net.start("a")

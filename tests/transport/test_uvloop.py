@@ -75,3 +75,19 @@ async def test_an_aborted_connection_is_not_written_to(net_tools):
     real.abort()
     await b.close()
     await a.close()
+
+
+def test_older_process_is_an_identity_conflict_on_uvloop(net_tools):
+    async def scenario():
+        a, b = await connected(net_tools, net_tools.hello("a", boot=2), net_tools.hello("b"))
+        old = TcpTransport(
+            net_tools.hello("a", boot=1), rng=random.Random(1), settings=net_tools.settings
+        )
+        old.attach(net_tools.Recorder())
+        await old.start()
+        old.set_peers({"b": (b.hello.address,)})
+        await net_tools.until(lambda: b.reports.metrics.identity_conflicts)
+        for node in (old, a, b):
+            await node.close()
+
+    uvloop.run(scenario())
