@@ -8,58 +8,60 @@ from struct import error as StructError
 from typing import Final
 
 from kvnode.errors import InvariantBroken
-from kvnode.scheduling.steps import Job, Steps
+from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.changes import Change
 from kvnode.store.commands.base import Command, execute
 from kvnode.store.commands.table import HANDLERS
+from kvnode.store.engine import Scratch
 from kvnode.store.results import Result
 
-UNSTORABLE: Final = (StructError, TypeError, ValueError)
+_UNSTORABLE: Final = (StructError, TypeError, ValueError)
 """The exceptions that a handler raises if a field of its command cannot be encoded."""
-
 
 ENTRIES_PER_STEP: Final = 4
 """Entries applied per step. Each takes a few microseconds, or a few hundred if it reads from disk."""
+
+NOTIFICATIONS_PER_STEP: Final = 8
 
 
 def apply_entries(
     batch: Batch,
     entries: Sequence[tuple[int, Command | None]],
     stamps: dict[int, bytes],
-    expected: int,
-    results: list[Result],
+    first: int,
     digests: list[int],
     rows_max: int,
-) -> Steps[Result] | None:
-    """Apply the next few entries, stopping at the first one that needs several steps.
+    spill_bytes: int,
+    create_scratch: Callable[[], Scratch],
+) -> Steps[list[Result]]:
+    """Apply entries until the batch is full, and return their results.
 
     Args:
         batch: Receives the writes.
         entries: Pairs of log index and command. Handlers and results use the data index instead.
         stamps: The encoded stamp of each entry that has one, by log index.
-        expected: The log index that the first entry without a result must have.
-        results: One result is appended for each applied entry.
+        first: The log index that the first entry must have.
         digests: A ring buffer, by log index, that receives the digest after each entry.
         rows_max: See ``Batch.is_full``.
-
-    Returns:
-        The steps of the multi-step entry, which the caller must run before ``Batch.end_entry``, or None.
+        spill_bytes: An entry's writes are moved to a temporary file whenever they exceed this size.
+        create_scratch: Creates that file.
 
     Raises:
         InvariantBroken: See ``Store.apply_batch``.
     """
-    ring_size = len(digests)
-    offset = batch.index_offset
-    for position in range(len(results), min(len(entries), len(results) + ENTRIES_PER_STEP)):
+    results: list[Result] = []
+    for index, command in entries:
         if batch.is_full(rows_max):
             break
-        index, command = entries[position]
-        if index != expected or index < 1:
-            raise InvariantBroken(f"entry {index} cannot be applied after {expected - 1}")
-        expected += 1
+        if results and not len(results) % ENTRIES_PER_STEP:
+            yield
+        if index != first + len(results) or index < 1:
+            after = first + len(results) - 1
+            raise InvariantBroken(f"entry {index} cannot be applied after {after}")
+        data_index = index + batch.index_offset
         if command is None:
-            results.append(Result(True, index + offset))
+            results.append(Result(True, data_index))
         else:
             handler = HANDLERS.get(type(command))
             if handler is None:
@@ -68,47 +70,49 @@ def apply_entries(
                 handler = execute
             batch.begin_entry(stamps.get(index, b""))
             try:
-                outcome = handler(batch, index + offset, command)
+                outcome = handler(batch, data_index, command)
                 if not isinstance(outcome, Result):
-                    outcome = _first_step(outcome)
-            except UNSTORABLE as error:
-                raise unstorable(index, command, error) from error
-            if not isinstance(outcome, Result):
-                return outcome
-            batch.end_entry(index + offset)
+                    outcome = yield from _spilling(batch, outcome, spill_bytes, create_scratch)
+            except _UNSTORABLE as error:
+                raise _unstorable(index, command, error) from error
+            batch.end_entry(data_index)
             results.append(outcome)
         # The batch is not committed yet, but ``Store.digest_at`` ignores slots above the applied index.
-        digests[index % ring_size] = batch.digest
-    return None
+        digests[index % len(digests)] = batch.digest
+    return results
 
 
-def _first_step(steps: Steps[Result]) -> Result | Steps[Result]:
-    """Run the first step of a handler. Return its result if that was all, or else the remaining steps."""
-    try:
-        job = next(steps)
-    except StopIteration as end:
-        result: Result = end.value
-        return result
-    return _after(job, steps)
-
-
-def _after(job: Job | None, steps: Steps[Result]) -> Steps[Result]:
+def _spilling(
+    batch: Batch, steps: Steps[Result], bytes_max: int, create_scratch: Callable[[], Scratch]
+) -> Steps[Result]:
+    """Run the steps of a handler, and spill its writes whenever they exceed ``bytes_max``."""
     with closing(steps):
-        yield job
-        return (yield from steps)
+        while True:
+            try:
+                job = next(steps)
+            except StopIteration as end:
+                result: Result = end.value
+                return result
+            yield job
+            target = batch
+            while target.open_fork is not None:
+                target = target.open_fork
+            if not target.is_pinned and target.memory_bytes() > bytes_max:
+                yield from target.spilling(create_scratch)
 
 
 def notify_listeners(
     listeners: dict[type[Change], Callable[..., None]], changes: list[Change]
-) -> None:
-    """Call the listener of each change (see ``Store.listeners``)."""
-    for change in changes:
+) -> Steps[None]:
+    """Call the listener of each change (see ``Store.listeners``), a few per step."""
+    for count, change in enumerate(changes, 1):
         listener = listeners.get(type(change))
         if listener is not None:
             listener(*change)
+        if not count % NOTIFICATIONS_PER_STEP or count == len(changes):
+            yield
 
 
-def unstorable(index: int, command: Command, error: Exception) -> InvariantBroken:
-    """Return the fatal error for an entry that cannot be encoded."""
+def _unstorable(index: int, command: Command, error: Exception) -> InvariantBroken:
     kind = type(command).__name__
     return InvariantBroken(f"entry {index} holds a {kind} that cannot be stored: {error}")

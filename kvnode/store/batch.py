@@ -78,7 +78,7 @@ _BLOCK: Final = 512
 _ROWS_PER_STEP: Final = 64
 """Rows examined per step."""
 
-_FORGOTTEN_PER_STEP: Final = 8
+_FORGOTTEN_PER_STEP: Final = 32
 """Changes trimmed per step."""
 
 _ALIVE_MAX: Final = 256

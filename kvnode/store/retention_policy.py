@@ -9,12 +9,13 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 from contextlib import closing
-from itertools import islice
+from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.history import TRIM_ROWS_MAX
-from kvnode.store.commands.retention import EVICTED_ROWS_MAX, RetentionPlan
+from kvnode.store.commands.retention import EVICTED_ROWS_MAX
+from kvnode.store.commands.retention_plan import RetentionPlan
 from kvnode.store.encoding.history import (
     INDEX_MAX,
     change_bytes,
@@ -37,8 +38,8 @@ from kvnode.store.encoding.retention import (
     read_samples,
     retained_key,
 )
-from kvnode.store.engine import Engine, scan_in_chunks
-from kvnode.store.revisions import RevisionReader
+from kvnode.store.engine import Engine, Row, scan_in_chunks
+from kvnode.store.revisions import RevisionReader, trim_bound
 
 REVISIONS_KEPT: Final = 10
 BUSY_CHANGES: Final = 3
@@ -110,7 +111,7 @@ class RetentionPolicy:
         engine: Engine,
         meta: Meta,
         state: Retention,
-        upto: int,
+        oldest: list[Row],
         share: Share,
         now: float,
         is_old: Callable[[int], bool],
@@ -121,7 +122,7 @@ class RetentionPolicy:
             engine: The store's engine.
             meta: The store's meta record.
             state: The counters of the retained changes.
-            upto: The index up to which the window is trimmed, or 0.
+            oldest: The ``oldest_changes`` that leave the window, if any.
             share: The limits for retained changes.
             now: A monotonic time in seconds.
             is_old: Whether changes of a Unix time in microseconds are no longer worth keeping.
@@ -137,7 +138,7 @@ class RetentionPolicy:
             spent + 1 <= share.for_worth(worth).rows for worth, spent in enumerate(self._spent)
         ]
         trim = _Trim(engine, meta, self._busy, has_room)
-        yield from trim.read(upto)
+        yield from trim.read(oldest)
         reach = max(state.reach, trim.horizon(is_old))
         retain: list[tuple[int, int]] = []
         surplus: list[int] = []
@@ -193,13 +194,13 @@ class _Trim:
         self._hour_index = self._day_index = 0
         self.entries: list[_Entry] = []
 
-    def read(self, upto: int) -> Steps[None]:
-        """Rate the changes up to an index, and sample their times."""
-        start, stop = change_stop(self._meta.history_base), change_stop(upto)
-        if start >= stop:
+    def read(self, oldest: list[Row]) -> Steps[None]:
+        """Rate some changes and the rest of their last entry, and sample their times."""
+        if not oldest:
             return
+        start, stop = oldest[-1][0] + b"\0", change_stop(trim_bound(oldest))
         with closing(self._engine.scan(start, stop)) as found:
-            rows = list(islice(found, TRIM_ROWS_MAX))
+            rows = list(islice(chain(oldest, found), TRIM_ROWS_MAX))
         entry = _Entry(0, b"", 0)
         sampled_us = last_us = last_index = 0
         for number, (raw, row) in enumerate(rows):

@@ -28,7 +28,7 @@ from kvnode.store.encoding.history import (
     stamp_key,
 )
 from kvnode.store.encoding.records import CHANGES, KV, Meta, key_range, modify_index_of
-from kvnode.store.engine import EngineSnapshot, ReadableEngine
+from kvnode.store.engine import EngineSnapshot, ReadableEngine, Row
 
 
 class RevisionReader:
@@ -99,21 +99,27 @@ class RevisionReader:
         return found
 
 
-def trim_bound(engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int) -> int:
-    """Return the index up to which a trim frees ``rows`` changes and ``size`` bytes, or 0 for no trim.
+def oldest_changes(
+    engine: ReadableEngine, meta: Meta, rows: int, size: int, at_most: int
+) -> list[Row]:
+    """Return the oldest rows of ``CHANGES`` that add up to ``rows`` changes and ``size`` bytes.
 
-    The trim is limited to about ``at_most`` changes, so that it is applied quickly. All changes of one
-    entry leave the window together.
+    There are no more than ``at_most``, so that their trim is applied quickly. That trim also removes the
+    remaining changes of the last entry.
     """
+    found: list[Row] = []
     if (rows <= 0 and size <= 0) or not meta.history_rows:
-        return 0
-    last = b""
-    count = 0
-    with closing(engine.scan(change_stop(meta.history_base), key_range(CHANGES, b"")[1])) as found:
-        for last, row in found:
-            count += 1
+        return found
+    with closing(engine.scan(change_stop(meta.history_base), key_range(CHANGES, b"")[1])) as scan:
+        for raw, row in scan:
+            found.append((raw, row))
             if size > 0:
-                size -= change_bytes(last, decode_change(last, row))
-            if (count >= rows and size <= 0) or count >= at_most:
-                break  # the entry's remaining changes are trimmed too
-    return decode_change_key(last)[0] if last else 0
+                size -= change_bytes(raw, decode_change(raw, row))
+            if (len(found) >= rows and size <= 0) or len(found) >= at_most:
+                break
+    return found
+
+
+def trim_bound(changes: list[Row]) -> int:
+    """Return the index up to which a trim removes these ``oldest_changes``, or 0 if there are none."""
+    return decode_change_key(changes[-1][0])[0] if changes else 0

@@ -12,8 +12,7 @@ from typing import Final
 from kvnode.errors import AWAITING_DATA, CorruptLog, NoLeader, NotNow
 from kvnode.feature_levels import LEVEL
 from kvnode.scheduling.steps import Steps, finish, free
-from kvnode.store import revisions
-from kvnode.store.apply import UNSTORABLE, apply_entries, notify_listeners, unstorable
+from kvnode.store.apply import apply_entries, notify_listeners
 from kvnode.store.batch import Batch
 from kvnode.store.cache.read_cache import ReadCache
 from kvnode.store.changes import (
@@ -78,9 +77,6 @@ WATCHED_ROWS_MAX: Final = 5000
 """A batch with more rows clears the read cache, because finding the lists that it changes would take too
 long.
 """
-
-NOTIFICATIONS_PER_STEP: Final = 8
-"""Listener notifications per step."""
 
 SIZE_PROBE_BYTES_MAX: Final = 1024 * 1024
 """Maximum number of bytes that are read to decide whether a command is large."""
@@ -221,25 +217,9 @@ class Store(ReadableStore):
         if precomputed is not None and precomputed.at == entries[0][0] and len(entries) == 1:
             batch.precomputed = precomputed.apply_to
         self._ring_last = entries[-1][0]
-        results: list[Result] = []
-        digests = self._ring
-        stamps = stamps or {}
-        while len(results) < len(entries) and not batch.is_full(rows_max):
-            if results:
-                yield
-            steps = apply_entries(
-                batch, entries, stamps, first + len(results), results, digests, rows_max
-            )
-            if steps is None:
-                continue
-            last, command = entries[len(results)]
-            assert command is not None, "only commands return steps"
-            try:
-                results.append((yield from self._in_bounded_memory(batch, steps)))
-            except UNSTORABLE as error:
-                raise unstorable(last, command, error) from error
-            batch.end_entry(last + batch.index_offset)
-            digests[last % DIGESTS_KEPT] = batch.digest
+        results = yield from apply_entries(
+            batch, entries, stamps or {}, first, self._ring, rows_max, SPILL_BYTES, self._create_scratch
+        )  # fmt: skip
         if precomputed is not None and precomputed.has_overflowed_history(batch):
             self.discard_precomputed()
             return (yield from self.applying(entries, stamps=stamps))
@@ -278,21 +258,6 @@ class Store(ReadableStore):
         engine = self.engine
         while not engine.is_settled:
             yield engine.settle
-
-    def _in_bounded_memory(self, batch: Batch, steps: Steps[Result]) -> Steps[Result]:
-        """Run the steps of a handler, and spill its writes whenever they exceed ``SPILL_BYTES``."""
-        with closing(steps):
-            while True:
-                try:
-                    yield next(steps)
-                except StopIteration as end:
-                    result: Result = end.value
-                    return result
-                target = batch
-                while target.open_fork is not None:
-                    target = target.open_fork
-                if not target.is_pinned and target.memory_bytes() > SPILL_BYTES:
-                    yield from target.spilling(self._create_scratch)
 
     def _create_scratch(self) -> Scratch:
         self._scratches.append(self.engine.scratch())
@@ -336,17 +301,10 @@ class Store(ReadableStore):
         """Notify the listeners of a committed batch, and delete its temporary files."""
         if batch.spill is not None:
             for changes in batch.spill.changes():
-                yield from self._notify(changes)
-        yield from self._notify(batch.changes)
+                yield from notify_listeners(self.listeners, changes)
+        yield from notify_listeners(self.listeners, batch.changes)
         while self._scratches:
             yield self._scratches.pop().close
-
-    def _notify(self, changes: list[Change]) -> Steps[None]:
-        """Notify the listeners of changes, a few per step."""
-        listeners = self.listeners
-        for at in range(0, len(changes), NOTIFICATIONS_PER_STEP):
-            notify_listeners(listeners, changes[at : at + NOTIFICATIONS_PER_STEP])
-            yield
 
     def large_part(self, command: Command, keys: int) -> Command | None:
         """Return the part of a command that is worth precomputing, or None.
@@ -443,7 +401,7 @@ class Store(ReadableStore):
         changes: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
         changes += [EventFired(index), TtlChange(b"", 0, 0)]
         changes += [IndexChange(index, b""), CheckChange(None)]
-        finish(self._notify(changes))
+        finish(notify_listeners(self.listeners, changes))
         return old
 
     def discard(self, empty: Engine) -> Engine:
@@ -506,10 +464,6 @@ class Store(ReadableStore):
         return f"{self._ring[index % DIGESTS_KEPT]:032x}"
 
     # --- maintenance -----------------------------------------------------------------------
-
-    def trim_bound(self, rows: int, size: int, at_most: int) -> int:
-        """Return the index up to which the history should be trimmed (see ``revisions.trim_bound``)."""
-        return revisions.trim_bound(self.engine, self.meta, rows, size, at_most)
 
     def reap_bound(self, upto: int, at_most: int, order: bytes = TOMBSTONE_ORDER) -> int:
         """Return the highest index up to ``upto`` that covers at most ``at_most`` tombstones, or 0.

@@ -36,7 +36,7 @@ from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
-from kvnode.store.commands.retention import RetentionPlan
+from kvnode.store.commands.retention_plan import RetentionPlan
 from kvnode.store.commands.sessions import (
     KvLock,
     KvPut,

@@ -13,7 +13,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.quota import SetQuota
-from kvnode.store.commands.retention import RetentionPlan
+from kvnode.store.commands.retention_plan import RetentionPlan
 from kvnode.store.commands.sessions import (
     KvLock,
     KvPut,

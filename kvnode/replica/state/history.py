@@ -20,6 +20,7 @@ from kvnode.store.encoding.retention import read_retention
 from kvnode.store.engine import Engine
 from kvnode.store.results import Result
 from kvnode.store.retention_policy import RetentionPolicy, Share, needs_eviction
+from kvnode.store.revisions import oldest_changes, trim_bound
 
 TRIM_AT_MOST = 1000
 """Maximum number of changes trimmed per entry, so that the entry is quick to apply."""
@@ -99,18 +100,18 @@ class HistoryTrimmer:
         rows = meta.history_rows + (min(sum(state.rows), share.rows) if state else 0) - rows_max
         size = meta.history_bytes + (min(sum(state.sizes), share.size) if state else 0) - bytes_max
         is_over = rows > rows_max >> SLACK_SHIFT or size > bytes_max >> SLACK_SHIFT
-        bound = store.trim_bound(rows, size, TRIM_AT_MOST) if is_over else 0
+        oldest = oldest_changes(store.engine, meta, rows, size, TRIM_AT_MOST) if is_over else []
         is_changed = meta.recording != recording or meta.history_limit != settings.history_bytes_max
-        if not (bound or is_changed or (state and needs_eviction(state, share))):
+        if not (oldest or is_changed or (state and needs_eviction(state, share))):
             self._checked = self._state()
             return None
         plan = None
         if state is not None:
             now = node.scheduler.time()
             plan = yield from self._policy.plan(
-                store.engine, meta, state, bound, share, now, self._is_old
+                store.engine, meta, state, oldest, share, now, self._is_old
             )
-        return TrimHistory(bound, recording, settings.history_bytes_max, plan)
+        return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
 
     def _is_old(self, time_us: int) -> bool:
         keep_s = self._node.settings.history_keep_s

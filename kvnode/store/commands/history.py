@@ -30,7 +30,8 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.cluster import read_level
-from kvnode.store.commands.retention import Retainer, RetentionPlan
+from kvnode.store.commands.retention import Retainer
+from kvnode.store.commands.retention_plan import RetentionPlan
 from kvnode.store.encoding.history import (
     Revision,
     Stamp,

@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from contextlib import closing
 from itertools import islice
-from typing import Annotated, Final, NamedTuple
 
-from kvnode.feature_levels import since
-from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
+from kvnode.store.commands.retention_plan import RetentionPlan
 from kvnode.store.encoding.history import (
     REVISION_HEAD,
     change_bytes,
@@ -45,29 +43,11 @@ from kvnode.store.encoding.retention import (
     read_gaps,
     retained_key,
 )
-from kvnode.store.encoding.validation import INT64_MAX, Int63, between
+from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.engine import Row
 
-EVICTED_ROWS_MAX: Final = 2000
+EVICTED_ROWS_MAX = 2000
 """Maximum number of retained rows that one trim evicts by age. Later trims remove the rest."""
-
-WorthNumber = Annotated[int, between(0, len(Worth) - 1)]
-
-
-@since(Feature.RETENTION)
-class RetentionPlan(NamedTuple):
-    """The leader's choices for one trim."""
-
-    retain: tuple[tuple[Int63, WorthNumber], ...] = ()
-    """The index and worth of each trimmed entry that is retained."""
-    evict: tuple[tuple[WorthNumber, Int63], ...] = ()
-    """For each worth, the index up to which its entries are evicted."""
-    surplus: tuple[Int63, ...] = ()
-    """The indexes of further entries to evict. Those that changed several keys stay."""
-    reach: Int63 = 0
-    """The index below which the past is given up."""
-    samples: bytes = b""
-    """The packed samples of the time that replace the stored ones, or empty to keep those."""
 
 
 class Retainer:
@@ -100,10 +80,9 @@ class Retainer:
         starts = {change_key(index, b"") for index in worths}
         width = len(change_key(0, b""))
         spared: set[bytes] = set()
-        # An inline change never deletes its key, so dropping it needs no further work.
-        for raw, row in [
-            each for each in rows if each[0][:width] in starts or not is_inline(each[1])
-        ]:
+        for raw, row in rows:
+            if is_inline(row) and not (starts and raw[:width] in starts):
+                continue  # an inline change never deletes its key, so dropping it needs no further work
             index, key = decode_change_key(raw)
             if index in worths:
                 self._retain(worths[index], raw, row)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from kvnode.ports import Done
 from kvnode.replica.clocks.check_timers import SCAN_BATCH_MAX, CheckTimers
+from kvnode.store.apply import NOTIFICATIONS_PER_STEP
 from kvnode.store.changes import CheckChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
 from kvnode.store.results import Result
-from kvnode.store.store import NOTIFICATIONS_PER_STEP, Store
+from kvnode.store.store import Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.store.memory import MemoryEngine
 from tests.support.planted import fails_with

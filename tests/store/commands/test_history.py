@@ -15,12 +15,17 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.history import revision_key
 from kvnode.store.encoding.records import DELETE, RELEASE, Cause
 from kvnode.store.engine import Engine
+from kvnode.store.revisions import oldest_changes, trim_bound
 from kvnode.store.store import Store
 from tests.store.applying import START, all_changes
 from tests.store.checks import check
 from tests.store.reads import prefix_index
 
 WHO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
+
+
+def bound_of(store: Store, rows: int, size: int, at_most: int) -> int:
+    return trim_bound(oldest_changes(store.engine, store.meta, rows, size, at_most))
 
 
 def fill(store: Store, *commands: Command | None) -> None:
@@ -208,9 +213,9 @@ def test_rows_are_trimmed_gradually_after_recording_is_disabled(store: Store) ->
     fill(store, *[KvSet(b"a", b"%d" % number) for number in range(9)])
     fill(store, TrimHistory(0, recording=False))
     assert store.meta.history_rows == 9
-    assert store.trim_bound(9, 0, 4) == 4
+    assert bound_of(store, 9, 0, 4) == 4
     fill(store, TrimHistory(4, recording=False))
-    assert (store.meta.history_rows, store.trim_bound(9, 0, 99)) == (5, 9)
+    assert (store.meta.history_rows, bound_of(store, 9, 0, 99)) == (5, 9)
     fill(store, TrimHistory(9, recording=False))
     assert (store.meta.history_rows, store.meta.history_bytes) == (0, 0)
 
@@ -235,7 +240,7 @@ def test_full_history_keeps_restarting_until_it_is_trimmed(store: Store) -> None
         fill(store, KvSet(b"a", bytes([number]) * 300))
         assert store.meta.history_bytes <= 2000
     assert store.history_floor() == store.applied_index
-    bound = store.trim_bound(0, store.meta.history_bytes - 1000, 99)
+    bound = bound_of(store, 0, store.meta.history_bytes - 1000, 99)
     fill(store, TrimHistory(bound, bytes_max=1000), KvSet(b"a", b"x"))
     assert [
         change.index for change in all_changes(store, Position(store.history_floor(), None))
@@ -278,14 +283,14 @@ def test_trim_bound_covers_whole_entries_and_respects_the_limit(store: Store) ->
         KvSet(b"b", b""),
     )
     assert store.meta.history_rows == 7
-    assert store.trim_bound(0, 0, 10) == 0
-    assert store.trim_bound(1, 0, 10) == 1
-    assert store.trim_bound(4, 0, 10) == 4, "an entry is trimmed as a whole"
-    assert store.trim_bound(7, 0, 10) == 5
-    assert store.trim_bound(7, 0, 2) == 2
-    assert store.trim_bound(0, 1, 10) == 1
+    assert bound_of(store, 0, 0, 10) == 0
+    assert bound_of(store, 1, 0, 10) == 1
+    assert bound_of(store, 4, 0, 10) == 4, "an entry is trimmed as a whole"
+    assert bound_of(store, 7, 0, 10) == 5
+    assert bound_of(store, 7, 0, 2) == 2
+    assert bound_of(store, 0, 1, 10) == 1
     fill(store, TrimHistory(3))
-    assert store.trim_bound(1, 0, 1) == 4, "a trim must make progress"
+    assert bound_of(store, 1, 0, 1) == 4, "a trim must make progress"
     assert store.meta.history_rows == 4
 
 
@@ -316,7 +321,7 @@ def test_large_entry_leaves_the_history_immediately_and_the_disk_gradually(
     fill(store, *[KvSet(b"t/%d" % number, b"old") for number in range(10)], TrimHistory(4))
     fill(store, TrimHistory(10), RaiseLevel(level), KvDeleteTree(b"t/"), KvSet(b"t/9", b"new"))
     deleted_at, forgotten = store.applied_index - 1, []
-    while bound := store.trim_bound(store.meta.history_rows - 1, 0, 2):
+    while bound := bound_of(store, store.meta.history_rows - 1, 0, 2):
         (result,) = store.apply_batch([(store.applied_index + 1, TrimHistory(bound))])
         forgotten.append(result.value)
         assert (store.history_floor(), check(store)) == (deleted_at, [])
