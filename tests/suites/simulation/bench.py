@@ -16,6 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from kvnode.errors import KvnodeError, NotNow, TookEffect
+from kvnode.http.messages import Response
 from kvnode.ports import Done
 from kvnode.raft.types import Entry, EntryKind, Membership
 from kvnode.replica.codec import decode
@@ -198,7 +199,9 @@ class Bench:
             if over:
                 return
             over = True
-            self.trace(f"{client.name} {text} -> {error if error is not None else value!r}")
+            # The default representation of an object contains its address, which varies between runs.
+            shown = (value.status, value.body) if isinstance(value, Response) else value
+            self.trace(f"{client.name} {text} -> {error if error is not None else shown!r}")
             try:
                 on_response(value, error)
             except Exception as failure:  # noqa: BLE001  # re-raised outside the node's code

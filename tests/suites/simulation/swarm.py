@@ -250,6 +250,7 @@ def undisturbed(seed: int) -> Swarm:
         operations=600,
         history_entries_max=100_000,
         faults={},
+        heal_all=True,
         clock_spread=0.0,
         dns=0.0,
         seconds=10.0,

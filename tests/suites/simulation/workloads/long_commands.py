@@ -95,6 +95,6 @@ class LongCommands(Workload):
 
     def event(self, node: SimNode, what: str, fields: dict[str, Any]) -> None:
         swarm = self.bench.swarm
-        is_undisturbed = swarm.record_s and not swarm.faults and not swarm.release
+        is_undisturbed = swarm.record_s and swarm.heal_all and not (swarm.faults or swarm.release)
         if what == "became_leader" and self._last and is_undisturbed:
             raise Violation(f"{node.name} was elected without a fault, after {self._last}")
