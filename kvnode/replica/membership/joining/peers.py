@@ -33,6 +33,8 @@ class PeerFinder:
         self._discovering = False
         self._next_search_at = 0.0
         self._peers: dict[NodeId, tuple[str, ...]] = {}
+        self._pledge: Pledge | None = None
+        """The latest pledge of this process, even if the node has joined a cluster since."""
         node.serve(WHERE, self.serve_where)
 
     def on_hello(self, hello: Hello) -> None:
@@ -113,6 +115,7 @@ class PeerFinder:
         wanted = set(membership.voters | membership.learners)
         pledge = own_pledge(node)
         if pledge is not None:
+            self._pledge = pledge
             wanted |= {member.node_id for member in pledge.members}
             membership = Membership(members=pledge.members)
         else:
@@ -122,6 +125,12 @@ class PeerFinder:
             log = node.raft.log
             removed = log.membership_at(log.commit_index).removed
             wanted |= self._book.recently_seen(node.cluster_id) - frozenset(removed)
+            # The bootstrapper's connection may predate the cluster, so that its ``Hello`` names none. It
+            # cannot win the first election without responses.
+            kept = self._pledge
+            if kept is not None and kept.cluster_id == node.cluster_id and not membership.members:
+                wanted.add(kept.bootstrapper)
+                membership = Membership(members=kept.members)
         if node.raft.id in membership.read_replicas:
             # Read replicas do not talk to each other; a hundred would need ten thousand connections.
             wanted -= membership.read_replicas
