@@ -80,6 +80,8 @@ class SegmentedLog:
         self._frame_bytes = 0
         """A moving average of the size of frames."""
         self._spare = SpareSegment(fs, directory)
+        self._postponed: LogBase | None = None
+        """The base of a compaction for which there was no space."""
         self.last_index: Index = record.base.last.index
         """The index of the newest entry, or of the base if the log is empty."""
         self.syncs = 0
@@ -213,7 +215,10 @@ class SegmentedLog:
             self._write_frame(frame, size)
 
     def compact(self, base: LogBase) -> None:
-        """Discard the entries up to ``base.last``, which must be in the log."""
+        """Discard the entries up to ``base.last``, which must be in the log.
+
+        If there is no space for the base file, the entries remain until ``prepare`` finds some.
+        """
         if not self.base.last.index <= base.last.index <= self.last_index:
             raise InvariantBroken(
                 f"cannot compact to {base.last}: the log holds {self.base.last.index} < i <= "
@@ -222,7 +227,11 @@ class SegmentedLog:
         keep = 0
         while keep < len(self._live) - 1 and self._live[keep].max_index <= base.last.index:
             keep += 1
-        self._set_base(BaseRecord(base, self._live[keep].sequence))
+        try:
+            self._set_base(BaseRecord(base, self._live[keep].sequence))
+        except DiskFull:
+            self._postponed = base
+            return
         dropped, self._live = self._live[:keep], self._live[keep:]
         self._remove([segment.path for segment in dropped])
 
@@ -250,12 +259,14 @@ class SegmentedLog:
         Raises:
             DiskFull: There is no space for a spare segment. The log itself is unaffected.
         """
+        if self._postponed is not None:
+            self.compact(self._postponed)
         return self._spare.step()
 
     @property
     def wants_spare(self) -> bool:
-        """Whether the spare segment is missing or incomplete."""
-        return not self._spare.ready
+        """Whether the spare segment is missing or incomplete, or a postponed compaction precedes it."""
+        return not self._spare.ready or self._postponed is not None
 
     # ------------------------------------------------------------------ internals
 
@@ -313,7 +324,7 @@ class SegmentedLog:
             if not self._spare.drop():
                 raise
             write_base(self._fs, self._directory, record)
-        self._record = record
+        self._record, self._postponed = record, None
 
     def _clear_tail(self) -> None:
         """Zero the remains of a torn frame, so that a later torn frame can be recognized."""

@@ -398,6 +398,21 @@ def test_compaction_works_on_a_full_disk_at_the_cost_of_the_spare() -> None:
     assert read(disk) == (base(20), entries[20:])
 
 
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_compaction_waits_for_space_if_there_is_no_spare(is_reset: bool) -> None:
+    disk, log, entries = filled()
+    capacity, disk.capacity = disk.capacity, disk.used_bytes()
+    log.compact(base(20))
+    with pytest.raises(DiskFull):
+        log.prepare()
+    assert log.base == NOTHING
+    disk.capacity = capacity
+    if is_reset:
+        log.reset(base(1000))
+    log.prepare()
+    assert read(disk) == ((base(1000), []) if is_reset else (base(20), entries[20:]))
+
+
 def test_no_spare_is_made_on_a_nearly_full_disk() -> None:
     disk, log = fresh()
     disk.capacity = disk.used_bytes() + SEGMENT_BYTES_MIN
