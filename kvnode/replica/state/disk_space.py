@@ -11,6 +11,7 @@ from kvnode.errors import KvnodeError
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
+from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.space.monitor import DiskSpaceMonitor
@@ -31,6 +32,7 @@ class DiskSpace:
         sender: SnapshotSender,
         snapshot_space: SnapshotSpace,
         lag: LagMonitor,
+        housekeeper: Housekeeper,
         *,
         wall_clock: Callable[[], float],
         has_passed: Callable[[float, float], bool],
@@ -40,6 +42,7 @@ class DiskSpace:
         self._sender = sender
         self._snapshot_space = snapshot_space
         self._lag = lag
+        self._housekeeper = housekeeper
         self._wall_clock = wall_clock
         self._has_passed = has_passed
         self._confirmed: Position | None = None
@@ -76,6 +79,9 @@ class DiskSpace:
         node.note_space(free, monitor.write_refusal, is_full=monitor.is_full)
         if node.stopped:
             return
+        if node.write_refusal and not (node.is_leader or node.is_volume_full):
+            # Entries keep arriving, and would use up the reserve before the next round of housekeeping.
+            self._housekeeper.compact_log(node.scheduler.time())
         self._reclaimer.poll(free, may_sweep=not self._sender.retains_files)
         self._sender.give_way(self._reclaimer.is_urgent)
         if node.life.is_running:

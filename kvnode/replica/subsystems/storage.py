@@ -87,6 +87,7 @@ class Storage:
             self.sender,
             space,
             members.lag,
+            self.housekeeper,
             wall_clock=wall_clock.local,
             has_passed=wall_clock.has_passed,
         )

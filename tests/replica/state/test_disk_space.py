@@ -53,6 +53,20 @@ def test_follower_below_the_reserve_still_accepts_entries() -> None:
     assert cluster.has_all_data(short)
 
 
+def test_only_a_follower_below_the_reserve_shortens_its_log_between_housekeeping_rounds() -> None:
+    """The leader keeps its log, because a follower that lags briefly would need a snapshot."""
+    cluster = SmallCluster(0.01)
+    leader, short, roomy = cluster.machines
+    cluster.fill(short)
+    peaks = dict.fromkeys(cluster.machines, 0)
+    for _ in range(50):
+        cluster.overwrite(1, pause_s=0.02)
+        for machine, peak in peaks.items():
+            peaks[machine] = max(peak, machine.replica.raft.log.bytes)
+    limit = cluster.settings.log_bytes_max
+    assert peaks[short] < 2 * limit < min(peaks[leader], peaks[roomy])
+
+
 @pytest.mark.parametrize("cause", ["full volume", "I/O error"])
 async def test_node_waits_for_space_only_after_a_write_failed_for_lack_of_it(
     monkeypatch: pytest.MonkeyPatch, cause: str
