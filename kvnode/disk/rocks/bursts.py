@@ -21,7 +21,7 @@ from threading import Lock
 from time import sleep
 from typing import Any, Final
 
-from rocksdict import WriteOptions
+from rocksdict import WriteBatch, WriteOptions
 
 from kvnode.errors import DiskFailed
 
@@ -86,8 +86,7 @@ class Bursts:
         flags = {"enable_blob_files": is_on, "enable_blob_garbage_collection": not is_on}
         self.database.set_options({name: str(flag).lower() for name, flag in flags.items()})
         if is_on:
-            self.unlogged, self.must_resume_log = WriteOptions(), False
-            self.unlogged.disable_wal = True
+            self.unlogged, self.must_resume_log = _without_log(), False
 
     def review(self, *, is_allowed: bool) -> bool:
         """Start the next interval, and return whether ``end`` must be called."""
@@ -122,18 +121,28 @@ class Bursts:
 
     @contextmanager
     def drained(self) -> Iterator[None]:
-        """End a burst, flush, and wait until no blob file is left. No burst begins during the block."""
-        self._is_suspended = True
+        """End a burst, flush, and wait until no blob file is left. No burst begins during the block.
+
+        Raises:
+            DiskFailed: A compaction failed meanwhile, so deleted values may remain in the files.
+        """
+        self._is_suspended, earlier = True, _failures(self.database)
         try:
             with self._lock:
                 self._switch(False)
             self.database.flush()
             while self.database.property_int_value("rocksdb.num-blob-files"):
-                check_background(self.database)
+                self._check_since(earlier)
                 sleep(_DRAIN_POLL_S)
             yield
+            self._check_since(earlier)
         finally:
             self._is_suspended = False
+
+    def _check_since(self, earlier: int) -> None:
+        check_background(self.database)
+        if failed := _failures(self.database) - earlier:
+            raise DiskFailed(f"the state engine reports {failed} failed background writes")
 
 
 def blob_bytes(database: Any) -> int:
@@ -142,6 +151,21 @@ def blob_bytes(database: Any) -> int:
 
 
 def check_background(database: Any) -> None:
-    """Raise ``DiskFailed`` if a flush or a compaction has failed."""
-    if failed := database.property_int_value("rocksdb.background-errors"):
-        raise DiskFailed(f"the state engine reports {failed} failed background writes")
+    """Raise RocksDB's error if a failed flush or compaction has stopped it, which only a write reveals.
+
+    A compaction that runs out of space does not stop it. RocksDB deletes the output, keeps the input, and
+    tries again once there is enough space.
+    """
+    if _failures(database):
+        database.write(WriteBatch(raw_mode=True), _without_log())
+
+
+def _without_log() -> Any:
+    options: Any = WriteOptions()
+    options.disable_wal = True
+    return options
+
+
+def _failures(database: Any) -> int:
+    """Return the number of flushes and compactions that have failed since the engine was opened."""
+    return int(database.property_int_value("rocksdb.background-errors") or 0)

@@ -1,0 +1,59 @@
+"""A failed compaction stops the node, unless it only lacked space (RC-8, RC-70)."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import closing
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvnode.config import Config
+from kvnode.disk.rocks import RocksEngine
+from kvnode.errors import CorruptLog, DiskFailed
+from tests.agent.small_volumes import volume
+from tests.support.engine_files import newest_file
+from tests.support.waiting import block_until
+
+CONFIG = Config(write_buffer_bytes=1 << 20)
+RANDOM = Random(0)
+ROWS = {RANDOM.randbytes(8).hex().encode(): RANDOM.randbytes(100_000) for _ in range(60)}
+
+
+def write_overlapping_tables(engine: RocksEngine) -> None:
+    engine._db.set_options({"disable_auto_compactions": "true"})
+    for row in ROWS.items():
+        engine.write([row])
+    engine._db.flush()
+
+
+def fail_compaction(engine: RocksEngine) -> None:
+    engine._db.set_options({"disable_auto_compactions": "false"})
+    block_until(lambda: engine._db.property_int_value("rocksdb.background-errors"))
+
+
+@pytest.mark.integration
+def test_compaction_without_space_fails_only_an_explicit_compaction(tmp_path: Path) -> None:
+    """A purge must not be reported as complete while the old tables remain."""
+    data = tmp_path / "data"
+    with volume(data), closing(RocksEngine(data / "state", CONFIG, create=True)) as engine:
+        write_overlapping_tables(engine)
+        (data / "ballast").write_bytes(bytes(shutil.disk_usage(data).free - (3 << 20)))
+        fail_compaction(engine)
+        block_until(lambda: shutil.disk_usage(data).free > 2 << 20, "the output is deleted")
+        engine.write([(b"later", b"1")])
+        engine.flush()
+        with pytest.raises(DiskFailed):
+            engine.compact(b"", b"z")
+        assert dict(engine.scan(b"", None)) == ROWS | {b"later": b"1"}
+
+
+def test_compaction_that_finds_corruption_fails_the_next_flush(tmp_path: Path) -> None:
+    with closing(RocksEngine(tmp_path / "state", CONFIG, create=True)) as engine:
+        write_overlapping_tables(engine)
+        with newest_file(engine.path, "*.sst").open("r+b") as file:
+            file.write(b"damaged")
+        fail_compaction(engine)
+        with pytest.raises(CorruptLog):
+            engine.flush()
