@@ -28,7 +28,7 @@ from yarl import URL
 from kvnode.client import background, runtime
 from kvnode.client.catalog_results import CheckStatus, parse_instances
 from kvnode.client.durations import Duration, positive_seconds
-from kvnode.client.holding import best_effort
+from kvnode.client.holding import CLEAN_UP_S, best_effort
 from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.client.requester import Requester
 from kvnode.client.resolver import resolve
@@ -37,10 +37,12 @@ from kvnode.client.runtime import LOG
 from kvnode.client.scope import Expired
 from kvnode.client.shared_instance import Heartbeat, SharedInstance
 from kvnode.client.watching import ATTEMPT_S, RETRY_S
-from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError, Timeout
+from kvnode.errors import BadRequest, KvnodeError, NotNow, Timeout
 
 _CLUSTER_NODE: Final = "_cluster"
 """The catalog node of the instances that were registered through the cluster's address."""
+_SEARCH_S: Final = CLEAN_UP_S / 2
+"""The time limit of a search for copies, so that it leaves time for the deregistration."""
 
 
 class Registration:
@@ -268,9 +270,10 @@ class Heartbeats:
         path = f"/v1/health/service/{path_segment(self._definition['Name'], 'service name')}"
         query = [("filter", f"Service.ID == {json.dumps(service_id, ensure_ascii=False)}")]
         try:
-            reply = await self._request("GET", path, query=query)
+            async with runtime.timeout(_SEARCH_S):
+                reply = await self._request("GET", path, query=query)
             instances = parse_instances(reply.body)
-        except (BadRequest, RemoteProtocolError):
+        except (KvnodeError, Expired):  # the heartbeat or the deregistration does not depend on it
             return False
         own, foreign = set[str](), set[str]()
         for instance in instances:

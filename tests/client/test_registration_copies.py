@@ -20,6 +20,10 @@ from tests.support.replicas import ObservedReplica
 
 TTL_S = 3
 FIRST, SECOND = "kvnode-0", "kvnode-1"
+READ_FAULTS = {
+    "denies reads": Reply(403, {}, b"Permission denied"),
+    "fails reads": Reply(503, {}, b"Service unavailable"),
+}
 
 
 class Nodes:
@@ -28,7 +32,7 @@ class Nodes:
     def __init__(self, addresses: list[str], stack: AsyncExitStack) -> None:
         self.addresses, self._stack = addresses, stack
         self.faults: dict[int, str] = {}
-        """By node: "down", "stalls registrations" or "denies reads". They do not affect ``direct``."""
+        """By node: "down", "stalls registrations" or a key of ``READ_FAULTS``. ``direct`` has none."""
         self.stalled: list[Outgoing] = []
         self.reads = 0
         self.direct = [KvnodeClient(address) for address in addresses]
@@ -48,8 +52,8 @@ class Nodes:
             if fault == "stalls registrations" and request.url.name == "register":
                 self.stalled.append(request)
                 raise Timeout("no response in time", took_effect="unknown")
-            if fault == "denies reads" and "health" in request.url.path:
-                return Reply(403, {}, b"Permission denied")
+            if fault in READ_FAULTS and "health" in request.url.path:
+                return READ_FAULTS[fault]
             self.reads += "health" in request.url.path
             return await send(request._replace(headers=headers), timeout_s)
 
@@ -164,6 +168,17 @@ async def test_instance_moves_without_access_to_the_catalog(nodes: Nodes) -> Non
         nodes.faults[0] = "down"
         await asyncio.sleep(TTL_S)
         assert await nodes.holders() == [SECOND]
+    assert await nodes.holders() == []
+
+
+async def test_failed_search_affects_neither_heartbeats_nor_the_deregistration(
+    nodes: Nodes,
+) -> None:
+    async with web(nodes.application()) as service:
+        nodes.faults = {0: "fails reads", 1: "fails reads"}
+        for _ in range(20 * TTL_S):
+            await asyncio.sleep(1)
+            assert service.error is None
     assert await nodes.holders() == []
 
 
