@@ -47,7 +47,10 @@ from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.engine import Row
 
 EVICTED_ROWS_MAX = 2000
-"""Maximum number of retained rows that one trim evicts by age. Later trims remove the rest."""
+"""Maximum number of retained rows that one trim evicts by age. Later trims remove the rest.
+
+It is not ``Final``, because tests could not change it in the compiled build.
+"""
 
 
 class Retainer:
