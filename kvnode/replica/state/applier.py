@@ -179,7 +179,8 @@ class Applier:
     def abandon(self) -> None:
         """Discard the remaining work, because the store is being replaced or the node is stopping.
 
-        A batch that has not completed leaves no changes behind.
+        An uncommitted batch leaves no changes behind. A committed one may not have notified its listeners
+        yet, but ``Store.replace`` notifies all of them.
         """
         work, self._work, self._waits_for_worker = self._work, None, False
         if work is not None:

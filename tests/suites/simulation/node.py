@@ -361,9 +361,10 @@ class SimNode(Machine):
         if self._has_unreported_applies:
             applier = replica.storage.applier
             is_restoring = replica.node.life.is_restoring if is_current else applier.rebuilding
-            if is_restoring or not getattr(applier, "is_busy", False):
-                # Wait until the applier is idle, because notifying watchers can take several
-                # iterations.
+            is_replaced = is_current and not replica.node.life.may_apply
+            if is_restoring or not (is_replaced or getattr(applier, "is_busy", False)):
+                # Notifying watchers can take several iterations. If a snapshot interrupts that, they are
+                # notified once it is loaded.
                 self._has_unreported_applies = False
                 self.notify("applied", self)
         pending = replica.requests.pending

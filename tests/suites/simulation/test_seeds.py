@@ -147,15 +147,23 @@ def test_invariants_hold_with_random_settings(number: int) -> None:
     run_seed(BASE_SEED + number)
 
 
+def with_full_volumes(seed: int) -> Swarm:
+    faults = {"full_volume": 4.0, "power": 1.0, "cut_isolate": 1.0}
+    return replace(draw(seed, mixed=False, by_lease=False), faults=faults, pace_s=2.0, seconds=20.0)
+
+
+@pytest.mark.slow
+def test_watch_is_woken_after_a_snapshot_has_interrupted_the_notifications() -> None:
+    seed = 492216883
+    run_seed(seed, swarm=with_full_volumes(seed))
+
+
 @pytest.mark.slow
 @sized("seeds", 1, 10)
 def test_full_volume_loses_nothing(seeds: int) -> None:
     """Such a node acknowledges no entries, still votes, and catches up when space is freed."""
-    faults = {"full_volume": 4.0, "power": 1.0, "cut_isolate": 1.0}
     cover(
-        lambda seed: replace(
-            draw(seed, mixed=False, by_lease=False), faults=faults, pace_s=2.0, seconds=20.0
-        ),
+        with_full_volumes,
         ["event volume_full", "event volume_nearly_full", "event volume_handed_over"],
         seeds,
     )
