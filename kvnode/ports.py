@@ -128,7 +128,10 @@ class Journal(Protocol):
         ...
 
     def compact(self, base: LogBase, done: Callable[[KvnodeError | None], None]) -> None:
-        """Discard the entries up to ``base.last``, which must be in the log."""
+        """Discard the entries up to ``base.last``, which must be in the log.
+
+        A full disk postpones this without an error, so a restart may find the entries again.
+        """
         ...
 
     def roll(self, done: Callable[[KvnodeError | None], None]) -> None:

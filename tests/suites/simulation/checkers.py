@@ -182,6 +182,8 @@ class Invariants:
         disk = self.disk(node)
         if base.index > self.frontier or self.committed[base.index].term != base.term:
             raise Violation(f"{node}: log starts at {base}, which is not committed")
+        if not reset and base.index < disk.base.index:
+            return  # a restart has undone a later compaction, which was postponed for lack of space
         keep = 0 if reset else max(0, disk.last_index - base.index)
         disk.terms = disk.terms[len(disk.terms) - keep :] if keep else []
         disk.base = base
