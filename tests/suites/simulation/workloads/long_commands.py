@@ -7,6 +7,9 @@ keys.
 Without other faults, these commands must not cause an election (RC-69). Mixed-version clusters are
 exempt, because version 0.1.0 applies each command in one event-loop iteration.
 
+The writes end with the faults. They keep every node busy, each restore ends the running snapshot streams, and
+more of them arrive during one stream than a short log retains (RC-39). A lagging node might never catch up.
+
 A restore replaces the state that other workloads depend on, so this workload only runs on its own. See
 ``tests/suites/simulation/test_seeds.py``.
 """
@@ -53,6 +56,9 @@ class LongCommands(Workload):
     def turn(self, client: Client) -> None:
         rng = client.rng
         node = rng.choice(self.bench.up())
+        if self.bench.now > self.bench.swarm.seconds:
+            self.bench.read(client, node, "index", lambda store: store.kv_index())
+            return
         if self._planner is None:
             self._planner = client
         if client is not self._planner:
