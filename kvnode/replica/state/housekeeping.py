@@ -25,6 +25,8 @@ HOLD_FACTOR = 4
 """A snapshot stream delays compaction only until the log reaches this multiple of its limits, because
 the retained log is kept in memory (RC-39, RC-67).
 """
+ENTRY_OVERHEAD = 160
+"""The bytes of memory that an entry of the log uses in addition to its data."""
 _SHORT_LOG_DIVISOR = 4
 """While a restore waits for disk space, the log's size limit is divided by this. The log holds a second copy
 of the latest pieces, and would not be compacted before more of them arrive.
@@ -124,16 +126,26 @@ class Housekeeper:
 
     def is_overloaded(self) -> bool:
         """Whether the apply backlog is too large for further proposals."""
-        return self._applier.is_busy and self.log_is_crowded
+        return self._applier.is_busy and self._is_crowded(self._node.store.applied_index)
 
-    @property
-    def log_is_crowded(self) -> bool:
-        """Whether the log exceeds ``HOLD_FACTOR`` times its limits."""
+    def _is_crowded(self, after: int) -> bool:
+        """Whether the log's size, or its entries after an index, exceed ``HOLD_FACTOR`` times the limit."""
         log, settings = self._node.raft.log, self._node.settings
         return (
-            log.last_index - log.base.index > HOLD_FACTOR * settings.log_entries_max
+            log.last_index - after > HOLD_FACTOR * settings.log_entries_max
             or log.bytes > HOLD_FACTOR * settings.log_bytes_max
         )
+
+    def _may_hold(self) -> bool:
+        """Whether the log may keep the entries that the receiver of a snapshot needs next.
+
+        Without them it needs another snapshot. So short entries may use as much memory as long ones.
+        """
+        node, log = self._node, self._node.raft.log
+        if not self._is_crowded(log.base.index):
+            return True
+        memory = log.bytes + ENTRY_OVERHEAD * (log.last_index - log.base.index)
+        return memory <= HOLD_FACTOR * node.settings.log_bytes_max and not node.write_refusal
 
     def _oversized_part(self) -> int:
         """Return the last index of the older half of an oversized log, or 0."""
@@ -149,7 +161,7 @@ class Housekeeper:
             return 0
         half = min(node.store.applied_index, log.base.index + max(1, count // 2))
         purge = self.purges.retained_from
-        if purge is None or self.log_is_crowded or node.is_volume_full:
+        if purge is None or self._is_crowded(log.base.index) or node.is_volume_full:
             return half
         return min(half, purge - 1)
 
@@ -160,7 +172,7 @@ class Housekeeper:
             return
         target = self.purges.advance(now) or Index(self._oversized_part())
         hold = self._sender.hold_index(now)
-        if hold is not None and not self.log_is_crowded:
+        if hold is not None and self._may_hold():
             target = min(target, hold)
         if target <= log.base.index:
             return

@@ -96,7 +96,7 @@ def test_unapplied_entries_are_not_compacted() -> None:
 
 def test_snapshot_stream_delays_compaction_up_to_a_size_limit() -> None:
     """RC-39: the entries that it needs are retained, but a slow receiver cannot exhaust the memory."""
-    cluster, node = start(snapshot_hold_s=5.0)
+    cluster, node = start(snapshot_hold_s=60.0, log_bytes_max=1 << 16)
     sender = node.replica.storage.sender
     fill(cluster, node, 5)
     held = Index(node.replica.store.applied_index)
@@ -104,9 +104,36 @@ def test_snapshot_stream_delays_compaction_up_to_a_size_limit() -> None:
     fill(cluster, node, 40)
     cluster.run(3.0)
     assert 0 < node.replica.raft.log.base.index <= held
-    fill(cluster, node, 60)
+    for _ in range(10):
+        fill(cluster, node, 100)
     cluster.run(1.5)
-    assert node.replica.raft.log.base.index > held, "compacted at four times the limit"
+    assert node.replica.raft.log.base.index <= held, "short entries use little memory"
+    for _ in range(6):
+        fill(cluster, node, 100)
+    cluster.run(1.5)
+    assert node.replica.raft.log.base.index > held, "compacted at four times the size limit"
+
+
+def test_snapshot_stream_retains_fewer_entries_on_a_nearly_full_volume() -> None:
+    cluster, node = start(snapshot_hold_s=60.0)
+    held = Index(node.replica.store.applied_index)
+    node.replica.storage.sender._holds["follower"] = (held, cluster.world.now)
+    fill(cluster, node, 200)
+    cluster.run(1.5)
+    assert node.replica.raft.log.base.index <= held
+    cluster.fill(node)
+    cluster.run(1.5)
+    assert node.replica.raft.log.base.index > held
+
+
+def test_entries_that_are_retained_for_a_snapshot_are_no_backlog() -> None:
+    cluster, node = start(snapshot_hold_s=60.0)
+    storage = node.replica.storage
+    storage.sender._holds["follower"] = (Index(0), cluster.world.now)
+    fill(cluster, node, 200)
+    storage.applier._work = iter(())  # type: ignore[assignment]
+    assert storage.applier.is_busy
+    assert not storage.housekeeper.is_overloaded()
 
 
 def test_slow_snapshot_stream_stops_delaying_compaction() -> None:

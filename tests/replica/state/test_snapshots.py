@@ -73,6 +73,18 @@ def test_follower_behind_the_log_catches_up_by_snapshot(
     assert late.snapshots.complete() is None
 
 
+def test_one_slow_snapshot_suffices_while_short_writes_continue() -> None:
+    """RC-39. Each transfer outlasts four times ``log_entries_max``."""
+    cluster, leader, late = behind()
+    cluster.network.snapshot_delays[late.name] = 2.0
+    cluster.network.heal()
+    for number in range(600):
+        leader.write(b"%d" % number)
+        cluster.run(0.02)
+    assert late.replica.store.get(b"590") is not None
+    assert len(late.events("snapshot_loaded")) == 1
+
+
 def test_nothing_is_applied_and_no_read_is_released_while_a_snapshot_is_loaded() -> None:
     """RC-38. Stale reads continue from the old engine."""
     cluster, _leader, late = behind()

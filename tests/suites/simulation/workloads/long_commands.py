@@ -7,8 +7,8 @@ keys.
 Without other faults, these commands must not cause an election (RC-69). Mixed-version clusters are
 exempt, because version 0.1.0 applies each command in one event-loop iteration.
 
-The writes end with the faults. They keep every node busy, each restore ends the running snapshot streams, and
-more of them arrive during one stream than a short log retains (RC-39). A lagging node might never catch up.
+The writes end with the faults. They keep every node busy, so there might never be a moment at which all nodes
+have applied nearly every committed entry.
 
 A restore replaces the state that other workloads depend on, so this workload only runs on its own. See
 ``tests/suites/simulation/test_seeds.py``.
