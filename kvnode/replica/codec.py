@@ -44,6 +44,7 @@ MAY_BE_NEW: Final = frozenset(filter(may_need_level, _NUMBERS))
 """Command types whose instances may require a feature level above 0."""
 _SET: Final = _NUMBERS[KvSet]
 """Most entries are of this type, so it has a fast path."""
+_SET_HEAD: Final[Any] = (_SET,)
 _SET_PARTS: Final = 1 + len(KvSet._fields)
 assert KvSet not in MAY_BE_NEW, "the fast path encodes all fields"
 
@@ -63,7 +64,7 @@ _CONSTRUCTORS: Final = {number: constructor(kind) for number, kind in KINDS.item
 
 def encode(command: Command) -> bytes:
     """Encode a command as the data of a log entry."""
-    data: bytes = _pack((_SET, *command) if type(command) is KvSet else _parts(command))
+    data: bytes = _pack(_SET_HEAD + command if type(command) is KvSet else _parts(command))
     return data
 
 

@@ -100,8 +100,10 @@ class RetentionPolicy:
     """Plans the trims of one leader."""
 
     def __init__(self) -> None:
-        self._busy: set[bytes] = set()
-        """The keys whose changes are dropped without a lookup, until a value outlives the window."""
+        self._busy: dict[bytes, int] = {}
+        """The keys whose changes are dropped without a lookup, until a value outlives the window. Each has
+        the index of its latest dropped change.
+        """
         self._spent = [0.0] * len(Worth)
         """The rows of each worth that were retained recently."""
         self._planned_at = 0.0
@@ -181,12 +183,15 @@ class _Trim:
         entries: Those of its entries that are worth retaining.
     """
 
-    def __init__(self, engine: Engine, meta: Meta, busy: set[bytes], has_room: list[bool]) -> None:
+    def __init__(
+        self, engine: Engine, meta: Meta, busy: dict[bytes, int], has_room: list[bool]
+    ) -> None:
         """``has_room`` states for each worth whether a change could be retained."""
         self._has_room = has_room
         self._engine = engine
         self._meta = meta
         self._busy = busy
+        self._window = meta.data_index - meta.history_base
         self._bursts: dict[bytes, int] = {}
         """For each key that has stopped changing, the index of the first of its last ten changes."""
         self._reader = RevisionReader(engine)
@@ -203,9 +208,14 @@ class _Trim:
             rows = list(islice(chain(oldest, found), TRIM_ROWS_MAX))
         entry = _Entry(0, b"", 0)
         sampled_us = last_us = last_index = 0
+        # Only the first and the last row of a brief trim are sampled, so others need not be read.
+        is_brief = self._summary(*rows[-1])[2] - self._summary(*rows[0])[2] < _SAMPLE_PAUSE_US
+        indexes = [decode_change_key(raw)[0] for raw, _ in rows] if is_brief else []
         for number, (raw, row) in enumerate(rows):
             index, key = decode_change_key(raw)
-            cause, written_at, time_us = inline_summary(row) or self._indexed_summary(key, index)
+            if _is_whole_entry(indexes, number) and self._stays_busy(key, index):
+                continue
+            cause, written_at, time_us = self._summary(raw, row)
             if index != entry.index:
                 entry = _Entry(index, key, cause)
                 if time_us - sampled_us >= _SAMPLE_PAUSE_US:
@@ -227,7 +237,18 @@ class _Trim:
         entry.is_counted = len(rows) < TRIM_ROWS_MAX
         self._sample(last_index, last_us)
 
-    def _indexed_summary(self, key: bytes, index: int) -> tuple[int, int, int]:
+    def _stays_busy(self, key: bytes, index: int) -> bool:
+        """Drop a change unread if its key is busy and has changed recently. Return whether that is so."""
+        previous = self._busy.get(key, 0)
+        if previous <= self._hour_index or index - previous >= self._window:
+            return False
+        self._busy[key] = index
+        return True
+
+    def _summary(self, raw: bytes, row: bytes) -> tuple[int, int, int]:
+        return inline_summary(row) or self._indexed_summary(*decode_change_key(raw))
+
+    def _indexed_summary(self, index: int, key: bytes) -> tuple[int, int, int]:
         raw = revision_key(key, index)
         stored = self._engine.get(raw)
         if stored is None:  # an earlier leader's trim was applied meanwhile
@@ -242,12 +263,13 @@ class _Trim:
         if not written_at or cause in _AUTOMATIC:
             return _DROP if key in self._busy else _INCIDENTAL
         if written_at <= self._hour_index:
-            self._busy.discard(key)
+            self._busy.pop(key, 0)
             return _DAY if written_at <= self._day_index else _HOUR
         if key in self._busy and cause != _DELETE_TREE:
-            if index - written_at < self._meta.data_index - self._meta.history_base:
+            if index - written_at < self._window:
+                self._busy[key] = index
                 return _DROP
-            self._busy.discard(key)
+            del self._busy[key]
         if (
             index < self._bursts.get(key, 0)
             or known >= _LATEST
@@ -263,7 +285,7 @@ class _Trim:
         if len(later) < needed:
             return _BRIEF
         if is_recent:
-            self._busy.add(key)
+            self._busy[key] = index
         else:
             self._bursts[key] = later[-1]
         return _DROP
@@ -357,6 +379,11 @@ class _Trim:
             dropped = {at for _, at in sorted(spans)[: len(samples) - SAMPLES_MAX * 7 // 8]}
             samples = [sample for at, sample in enumerate(samples) if at not in dropped]
         return b"".join([SAMPLE.pack(index, time_us) for index, time_us in samples])
+
+
+def _is_whole_entry(indexes: list[int], at: int) -> bool:
+    """Whether the neighbors of a change show that its entry has no other. A tree delete stays together."""
+    return 0 < at < len(indexes) - 1 and indexes[at - 1] < indexes[at] < indexes[at + 1]
 
 
 def _evictions(

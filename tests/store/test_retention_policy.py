@@ -200,6 +200,35 @@ def test_time_finds_the_state_long_after_its_changes_have_left_the_window(leader
     assert past.record(b"shop/0199", WriteLog(past).at_time(between_us))
 
 
+def test_flood_of_busy_keys_is_dropped_without_reading_most_changes(leader, monkeypatch):
+    leader.churn()
+    read, summary = [], retention_policy.inline_summary
+    monkeypatch.setattr(
+        retention_policy, "inline_summary", lambda row: read.append(row) or summary(row)
+    )
+    leader.churn(LIMIT)
+    assert 0 < len(read) < LIMIT // 4
+
+
+def test_formerly_busy_key_keeps_a_value_that_has_outlived_the_window(leader):
+    leader.churn(keys=11)
+    lasting = leader.write(KvSet(b"busy/10", b"lasting"))
+    leader.churn()
+    leader.write(KvSet(b"busy/10", b"mistake"))
+    leader.churn()
+    assert leader.store.as_of(b"busy/10", lasting).value == b"lasting"
+
+
+def test_tree_delete_of_busy_keys_is_retained(leader):
+    leader.churn()
+    before = leader.write(KvSet(b"busy/3", b"last"))
+    deleted = leader.write(KvDeleteTree(b"busy/"))
+    for number in range(3 * LIMIT):
+        leader.write(KvSet(b"other", b"%d" % number))
+    assert leader.has(deleted)
+    assert leader.store.as_of(b"busy/3", before).value == b"last"
+
+
 def test_purge_erases_retained_values(leader):
     before = leader.write(KvSet(b"secret", b"hunter2"))
     leader.write(KvDelete(b"secret"))
