@@ -1,9 +1,11 @@
-"""Adds rows to RocksDB write batches."""
+"""Builds RocksDB write batches and their options."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any, Final
+
+from rocksdict import WriteOptions
 
 from kvnode.store.engine import Write
 
@@ -26,3 +28,10 @@ def add_rows(writes: Any, batch: Iterable[Write]) -> int:
             size += len(value)
         size += len(key) + WRITE_OVERHEAD
     return size
+
+
+def without_log() -> Any:
+    """Return the options for a write that skips the write-ahead log."""
+    options: Any = WriteOptions()
+    options.disable_wal = True
+    return options

@@ -21,8 +21,8 @@ from threading import Lock
 from time import sleep
 from typing import Any, Final
 
-from rocksdict import WriteBatch, WriteOptions
-
+from kvnode.disk.rocks.batches import without_log
+from kvnode.disk.rocks.errors import background_failures, check_background
 from kvnode.errors import DiskFailed
 
 BLOB_BYTES_MIN: Final = 4096
@@ -86,7 +86,7 @@ class Bursts:
         flags = {"enable_blob_files": is_on, "enable_blob_garbage_collection": not is_on}
         self.database.set_options({name: str(flag).lower() for name, flag in flags.items()})
         if is_on:
-            self.unlogged, self.must_resume_log = _without_log(), False
+            self.unlogged, self.must_resume_log = without_log(), False
 
     def review(self, *, is_allowed: bool) -> bool:
         """Start the next interval, and return whether ``end`` must be called."""
@@ -126,7 +126,7 @@ class Bursts:
         Raises:
             DiskFailed: A compaction failed meanwhile, so deleted values may remain in the files.
         """
-        self._is_suspended, earlier = True, _failures(self.database)
+        self._is_suspended, earlier = True, background_failures(self.database)
         try:
             with self._lock:
                 self._switch(False)
@@ -141,31 +141,10 @@ class Bursts:
 
     def _check_since(self, earlier: int) -> None:
         check_background(self.database)
-        if failed := _failures(self.database) - earlier:
+        if failed := background_failures(self.database) - earlier:
             raise DiskFailed(f"the state engine reports {failed} failed background writes")
 
 
 def blob_bytes(database: Any) -> int:
     """Return the size of the blob files."""
     return int(database.property_int_value("rocksdb.total-blob-file-size") or 0)
-
-
-def check_background(database: Any) -> None:
-    """Raise RocksDB's error if a failed flush or compaction has stopped it, which only a write reveals.
-
-    A compaction that runs out of space does not stop it. RocksDB deletes the output, keeps the input, and
-    tries again once there is enough space.
-    """
-    if _failures(database):
-        database.write(WriteBatch(raw_mode=True), _without_log())
-
-
-def _without_log() -> Any:
-    options: Any = WriteOptions()
-    options.disable_wal = True
-    return options
-
-
-def _failures(database: Any) -> int:
-    """Return the number of flushes and compactions that have failed since the engine was opened."""
-    return int(database.property_int_value("rocksdb.background-errors") or 0)

@@ -37,9 +37,15 @@ from rocksdict import DbClosedError, IngestExternalFileOptions, ReadOptions, Wri
 from kvnode.config import Config
 from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
 from kvnode.disk.rocks.bulk import SstBulkWriter
-from kvnode.disk.rocks.bursts import BLOB_BYTES_MIN, Bursts, blob_bytes, check_background
+from kvnode.disk.rocks.bursts import BLOB_BYTES_MIN, Bursts, blob_bytes
 from kvnode.disk.rocks.deleted_ranges import DeletedRanges
-from kvnode.disk.rocks.errors import OnCorrupt, ignore_corruption, translate, translating
+from kvnode.disk.rocks.errors import (
+    OnCorrupt,
+    check_background,
+    ignore_corruption,
+    translate,
+    translating,
+)
 from kvnode.disk.rocks.file_check import check_records
 from kvnode.disk.rocks.iterators import read_rows, seek
 from kvnode.disk.rocks.lock import open_anywhere

@@ -1,12 +1,14 @@
-"""Translates the exceptions of ``rocksdict`` to those of ``kvnode.errors``."""
+"""Finds the errors of ``rocksdict``, and translates them to those of ``kvnode.errors``."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Any
 
-from rocksdict import DbClosedError
+from rocksdict import DbClosedError, WriteBatch
 
+from kvnode.disk.rocks.batches import without_log
 from kvnode.errors import (
     CorruptLog,
     DirectoryInUse,
@@ -50,3 +52,18 @@ def translating(failed: Failed, participle: str) -> Iterator[None]:
         raise
     except Exception as error:
         raise failed(error, f"the state engine could not be {participle}") from error
+
+
+def check_background(database: Any) -> None:
+    """Raise RocksDB's error if a failed flush or compaction has stopped it, which only a write reveals.
+
+    A compaction that runs out of space does not stop it. RocksDB deletes the output, keeps the input, and
+    tries again once there is enough space.
+    """
+    if background_failures(database):
+        database.write(WriteBatch(raw_mode=True), without_log())
+
+
+def background_failures(database: Any) -> int:
+    """Return the number of flushes and compactions that have failed since the engine was opened."""
+    return int(database.property_int_value("rocksdb.background-errors") or 0)
