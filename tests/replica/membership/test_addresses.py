@@ -99,3 +99,15 @@ def test_recently_seen_nodes_are_limited_and_filtered_by_cluster() -> None:
         book.learn(hello(number, "h:1")._replace(cluster_id=theirs))
     assert len(book.recently_seen("c")) == len(book.recently_seen("d")) == RECENTLY_SEEN_MAX // 2
     assert book.recently_seen("") == frozenset()
+
+
+def test_recovered_copy_does_not_erase_the_address_of_its_original() -> None:
+    """A node that joins could otherwise not respond to the leader."""
+    book = AddressBook()
+    leader = hello(1, "leader:1")._replace(cluster_id="ours")
+    other = hello(2, "other:1")._replace(cluster_id="copy")
+    for each in (leader, leader._replace(cluster_id="copy", address="copy:1"), other):
+        book.learn(each)
+    book.forget_other_clusters("ours")
+    assert book.hello_of(leader.node_id) == leader
+    assert book.hello_of(other.node_id) is None

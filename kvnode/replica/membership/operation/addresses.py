@@ -40,6 +40,8 @@ class AddressBook:
         self._heard: OrderedDict[NodeId, Hello] = OrderedDict()
         self._relayed: OrderedDict[NodeId, tuple[int, str]] = OrderedDict()
         """Boot numbers and addresses relayed by other nodes, if they are newer than ``_heard``."""
+        self._displaced: dict[tuple[NodeId, str], Hello] = {}
+        """Each ``Hello`` that another cluster's node with the same ID has replaced, by node and cluster."""
         self.seeds: list[str] = []
         """The latest addresses from discovery, in their original order."""
 
@@ -51,6 +53,9 @@ class AddressBook:
         """Record a peer's ``Hello`` and return whether it differs from the previous one."""
         known = self._heard.pop(hello.node_id, None)
         self._heard[hello.node_id] = hello
+        has_room = len(self._displaced) < KNOWN_MAX
+        if known is not None and has_room and are_different(known.cluster_id, hello.cluster_id):
+            self._displaced[known.node_id, known.cluster_id] = known
         if len(self._heard) > KNOWN_MAX:
             self._heard.popitem(last=False)
         relayed = self._relayed.get(hello.node_id)
@@ -61,11 +66,15 @@ class AddressBook:
     def forget_other_clusters(self, cluster_id: str) -> None:
         """Drop the nodes of other clusters, which an empty node accepts.
 
-        A recovered copy has the ID of a member, so its address would pass for that member's (RC-76).
+        A recovered copy has the ID of a member, so its address would pass for that member's (RC-76). The
+        member's own ``Hello`` is restored, because a connected member does not repeat it.
         """
+        displaced, self._displaced = self._displaced, {}
         for node_id, hello in list(self._heard.items()):
             if are_different(hello.cluster_id, cluster_id):
                 del self._heard[node_id]
+                if (member := displaced.get((node_id, cluster_id))) is not None:
+                    self._heard[node_id] = member
 
     def learn_address(self, node_id: NodeId, boot: int, address: str) -> bool:
         """Record an address relayed by another node, and return whether it is newer than the known one."""
