@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvnode.errors import KvnodeError
@@ -25,6 +26,8 @@ class SpaceFaults:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self._is_writing = False
+        self._unfinished: list[object] = []
+        """The replica of each put that has not completed."""
         self._agent: SimNode | None = None
 
     def write_large_values(self) -> None:
@@ -48,12 +51,23 @@ class SpaceFaults:
             self._sim.world.after(1.0, self._delete_excess)
 
     def _submit(self, command: Command) -> None:
+        if (leader := self._sim.leader()) is not None:
+            self._sim.bench.in_process(leader, 0.0, partial(self._write, leader, command))
+
+    def _write(self, leader: SimNode, command: Command) -> None:
+        replica = leader.replica
+        # A delete can overtake large writes that are still queued, and must then be repeated.
+        may_overtake = any(node.replica in self._unfinished for node in self._sim.up())
+
         def done(_result: object, error: KvnodeError | None) -> None:
-            if error is None and isinstance(command, KvDeleteTree):
+            if isinstance(command, KvSet):
+                self._unfinished.remove(replica)
+            elif error is None and not may_overtake:
                 self._is_writing = False
 
-        if (leader := self._sim.leader()) is not None:
-            self._sim.bench.in_process(leader, 0.0, lambda: leader.replica.write(command, done))
+        if isinstance(command, KvSet):
+            self._unfinished.append(replica)
+        replica.write(command, done)
 
     def join_slow_agent(self) -> None:
         """Start an empty read replica whose snapshots take seconds per chunk. Clients do not use it."""
