@@ -200,6 +200,7 @@ def test_time_finds_the_state_long_after_its_changes_have_left_the_window(leader
     assert past.record(b"shop/0199", WriteLog(past).at_time(between_us))
 
 
+@pytest.mark.interpreted
 def test_flood_of_busy_keys_is_dropped_without_reading_most_changes(leader, monkeypatch):
     leader.churn()
     read, summary = [], retention_policy.inline_summary
