@@ -17,4 +17,4 @@ labels:
 images:
   - name: kvnode
     newName: kvnode
-    newTag: 0.5.0-dev
+    newTag: 0.6.0-dev
