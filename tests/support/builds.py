@@ -144,10 +144,11 @@ def _released_replica(build: Build) -> Callable[..., Replica]:
     old: type[Any] = build.module("replica.replica").Replica
     old_store: type[Any] = build.module("store.store").Store
     # Workloads use these under their current names.
-    for subsystem in ("requests", "members", "storage", "timers", "dispatch"):
-        assert not hasattr(old, subsystem)
-        setattr(old, subsystem, property(lambda replica: replica))
-    old.shutdown = property(lambda replica: replica.departure)
+    if build.level < 4:
+        for subsystem in ("requests", "members", "storage", "timers", "dispatch"):
+            assert not hasattr(old, subsystem)
+            setattr(old, subsystem, property(lambda replica: replica))
+        old.shutdown = property(lambda replica: replica.departure)
     if build.level < 2:
         old_store.catalog = old_store.registry
     if build.level < 1:

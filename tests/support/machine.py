@@ -21,7 +21,6 @@ from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
 from kvnode.raft.messages import Message
 from kvnode.raft.types import Entry, HardState, Member, NodeId, Term
 from kvnode.replica.facade import Consistency
-from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.joining.bootstrap import first_entries
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
@@ -170,7 +169,8 @@ class Machine:
         assert not self.is_up, "started twice"
         self.life += 1
         self.fatal, self.traces = None, []
-        disk, build = self.disk, self.build
+        disk = self.disk
+        build = self._running_build = self.build
         rng = self._process_rng = derive(self.cluster.seed, f"life/{self.name}/{self.life}")
         build.module("disk.quarantine").check_corruption_marker(disk, DATA)
         identities = build.module("disk.identity")
@@ -227,7 +227,7 @@ class Machine:
                 trace=self.on_event,
                 **(
                     {"wall_clock": self.wall_clock, "volume": self._volume()}
-                    if build.is_current
+                    if build.level >= 4
                     else {}
                 ),
             )
@@ -242,7 +242,9 @@ class Machine:
     def _volume(self) -> Volume:
         """Return the volume of a new process. Its checks do not wait for a ``worker`` that a test holds."""
         poller, sweeper = (SimWorker(self, is_instant=True) for _ in range(2))
-        return Volume(self.disk, DATA, self.thresholds, lambda: self.free_bytes(), poller, sweeper)
+        volume = self.build.module("space.volume").Volume
+        thresholds = self.build.module("space.thresholds").Thresholds(self.thresholds.reserve)
+        return volume(self.disk, DATA, thresholds, lambda: self.free_bytes(), poller, sweeper)
 
     def kill(self) -> None:
         """Kill the process, losing all journal writes that have not completed."""
@@ -255,8 +257,10 @@ class Machine:
 
     def freeze(self) -> None:
         """Guarantee that no more code of the process runs."""
-        if isinstance(self.replica, Replica):
-            self.replica.node.life.handle(Event.STOP)
+        if hasattr(self.replica, "node"):  # since 0.5.0
+            self.replica.node.life.handle(
+                self._running_build.module("replica.lifecycle").Event.STOP
+            )
         else:
             self.replica.stopped = True
 

@@ -360,8 +360,9 @@ class SimNode(Machine):
             self._has_unreported_applies = True
         if self._has_unreported_applies:
             applier = replica.storage.applier
-            is_restoring = replica.node.life.is_restoring if is_current else applier.rebuilding
-            is_replaced = is_current and not replica.node.life.may_apply
+            has_life = hasattr(replica, "node")  # since 0.5.0
+            is_restoring = replica.node.life.is_restoring if has_life else applier.rebuilding
+            is_replaced = has_life and not replica.node.life.may_apply
             if is_restoring or not (is_replaced or getattr(applier, "is_busy", False)):
                 # Notifying watchers can take several iterations. If a snapshot interrupts that, they are
                 # notified once it is loaded.

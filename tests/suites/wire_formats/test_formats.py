@@ -18,6 +18,7 @@ RELEASED_DIGESTS = {
     1: "28ea47aa5feef93a",
     2: "d9e892a90377565c",
     3: "96a3c61dbca312ef",
+    4: "4890ec056da1d301",
 }
 """The digest of the lines of each released feature level. These lines never change."""
 
