@@ -23,10 +23,10 @@ from prometheus_client.registry import Collector
 
 from kvnode.agent.checks import slots
 from kvnode.agent.checks.alias import AliasEvaluator
-from kvnode.agent.checks.assignment import prober_of
 from kvnode.agent.checks.prober import PROBED_TYPES, Prober, no_response
 from kvnode.agent.checks.recorder import ResultRecorder
 from kvnode.agent.checks.results import ProbeResult, ResultCounter
+from kvnode.catalog.assignment import prober_of
 from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.deadlines import Deadlines
