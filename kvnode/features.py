@@ -102,6 +102,9 @@ class Feature(Enum):
     REQUESTS_IN_TERM = 4
     """A follower's reads and renewals carry its term, which confirms the leader (RC-33)."""
 
+    CONFIRMED_PROBES = 5, "rejecting outdated results of the cluster's health checks"
+    """Servers also repeat each other's probes, and report to the leader which checks they run."""
+
 
 def with_table(page: str) -> str:
     """Return the page on upgrades with a current table of levels."""

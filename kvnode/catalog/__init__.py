@@ -5,6 +5,7 @@ files.
 - ``validation`` checks one node, service or check on its own: field sizes and reserved IDs.
 - ``growth`` checks a write against the stored catalog and the writes that are in flight.
 - ``ownership`` decides whether a request means this node's services or the cluster's.
+- ``assignment`` decides which server runs each of the cluster's checks.
 - ``filters`` evaluates filter expressions, and ``filter_fields`` defines their selectors.
 - ``prepared_queries`` stores and resolves prepared queries, and ``query_definitions`` parses them.
 - ``serializers`` encodes nodes, services and checks as Consul's JSON.

@@ -8,8 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
+from typing import Final
 
-from kvnode.store.encoding.catalog import Check, fold
+from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, fold
+
+PROBED_TYPES: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping"})
+
+
+def is_run(check: Check) -> bool:
+    """Whether a node must run a check, as opposed to a client that reports its status."""
+    return check.is_local and (check.type in PROBED_TYPES or check.type in ("alias", "script"))
+
+
+def is_confirmable(check: Check) -> bool:
+    """Whether any server can probe a check. The target of a node's own check may be local to that node."""
+    return check.is_local and check.node == CLUSTER_NODE and check.type in PROBED_TYPES
 
 
 def prober_of(check: Check, probers: Sequence[str]) -> str:

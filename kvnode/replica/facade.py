@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.isolation import Isolation
+from kvnode.replica.probing import Probing
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import AutopilotConfiguration
@@ -251,6 +252,8 @@ class ReplicaFacade(Protocol):
     """Watches on user events. Watch the empty prefix."""
     isolation: Isolation
     """Reports when the watches stop firing because new entries no longer reach this node."""
+    probing: Probing
+    """Connects the health checks that this node runs with its peers."""
 
     @property
     def wall_clock(self) -> TimeOfDay:

@@ -168,6 +168,7 @@ class Replica:
         self.event_watches, self.query_watches = watchers.events, watchers.queries
         self.write, self.write_internal = intake.write_for_client, intake.write
         self.read, self.read_now = intake.read, intake.read_now
+        self.probing = self.timers.probing
         self.renew_session = self.timers.renewals.renew
         self.await_restore_prepared = self.storage.restore_readiness.await_members
         self.pods = partial(pods.query, node, members.book, intake.read)

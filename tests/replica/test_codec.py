@@ -33,6 +33,7 @@ from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.permissions import Access
+from kvnode.store.commands.probe_report import ReportProbe
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
@@ -87,6 +88,7 @@ COMMANDS: list[Command] = [
     RecordUse("cluster+1"),
     TrimHistory(7, plan=RetentionPlan(((5, 2),), ((0, 3),), (4,), 1, bytes(16))),
     SetProbers(("a", "b")),
+    ReportProbe("c", "critical", "down", "a", 7),
     HandOver("a", ("web",), (ID,), is_last=True),
     TakeBack("a", "web"),
     RecordBackup(1_800_000_000_000),
@@ -158,6 +160,7 @@ def test_command_numbers_are_never_reused() -> None:
         9: "ReapLockDelays",
         10: "Txn",
         50: "SetQuota",
+        17: "ReportProbe",
         20: "AutopilotSet",
         21: "EventFire",
         22: "RaiseLevel",
@@ -346,5 +349,5 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
         *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
-        *(SetProbers, HandOver),
+        *(SetProbers, ReportProbe, HandOver),
     }, "only nodes propose these"

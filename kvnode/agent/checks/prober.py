@@ -17,7 +17,6 @@ from kvnode.catalog.definitions import OUTPUT_MAX
 from kvnode.catalog.local_health import probe_key
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, Check
 
-PROBED_TYPES: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping"})
 OUTPUT_LENGTH_MAX: Final = 2 * OUTPUT_MAX
 """Characters of output that are stored: ``OUTPUT_MAX`` for a response body, and as many for the rest."""
 _EGRESS_NOTE: Final = (
@@ -47,8 +46,9 @@ def describe(check: Check) -> str:
 def no_response(check: Check, waited_s: float, note: str = "") -> ProbeResult:
     """Return the result of a probe that has timed out."""
     if check.type == "udp":  # servers need not respond to an empty datagram
-        return _truncated(PASSING, f"{describe(check)}: Success")
-    return _truncated(CRITICAL, f"{describe(check)}: no response within {waited_s:g} s{note}")
+        return _truncated(PASSING, f"{describe(check)}: Success", has_response=False)
+    output = f"{describe(check)}: no response within {waited_s:g} s{note}"
+    return _truncated(CRITICAL, output, has_response=False)
 
 
 def _reason(error: Exception) -> str:
@@ -65,8 +65,8 @@ def _reason(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 
-def _truncated(status: str, output: str) -> ProbeResult:
-    return ProbeResult(status, output[:OUTPUT_LENGTH_MAX])
+def _truncated(status: str, output: str, has_response: bool) -> ProbeResult:
+    return ProbeResult(status, output[:OUTPUT_LENGTH_MAX], has_response)
 
 
 class Prober:
@@ -101,7 +101,8 @@ class Prober:
             note = _EGRESS_NOTE if self._may_be_blocked(error) else ""
             if deadline.expired():
                 return no_response(check, limit_s, note)
-            return _truncated(CRITICAL, f"{describe(check)}: {_reason(error)}{note}")
+            output = f"{describe(check)}: {_reason(error)}{note}"
+            return _truncated(CRITICAL, output, has_response=not isinstance(error, OSError))
 
     def _may_be_blocked(self, error: Exception) -> bool:
         """Whether a NetworkPolicy can explain a failure. Network plugins drop or reject the connection."""

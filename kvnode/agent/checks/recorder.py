@@ -14,11 +14,13 @@ from typing import Final
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
+from kvnode.features import Feature
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import write_internal
 from kvnode.scheduling.tasks import cancel_all
 from kvnode.store.commands.catalog import UpdateCheck
-from kvnode.store.encoding.catalog import Check
+from kvnode.store.commands.probe_report import ReportProbe
+from kvnode.store.encoding.catalog import CLUSTER_NODE, Check
 
 OUTPUT_PAUSE_S: Final = 300.0
 """Minimum time between two writes of a new output with an unchanged status."""
@@ -31,7 +33,8 @@ APPLY_POLL_S: Final = 0.05
 class ResultRecorder:
     """Records the results of one node's checks, with at most one write in flight per check."""
 
-    def __init__(self, replica: ReplicaFacade, local: LocalHealth) -> None:
+    def __init__(self, replica: ReplicaFacade, node: str, local: LocalHealth) -> None:
+        self._node = node
         self._replica = replica
         self._unsaved = local.unsaved
         self._changed_at: dict[str, float] = {}
@@ -71,23 +74,35 @@ class ResultRecorder:
         try:
             while key in self._unsaved:
                 try:
-                    async with self._writes:
-                        await self._write_latest(key)
+                    await self._write_latest(key)
                 except KvnodeError:
                     await asyncio.sleep(RETRY_S)
         finally:
             del self._tasks[key]
 
     async def _write_latest(self, key: str) -> None:
-        check = self._unsaved.get(key)
-        if check is None:
-            return
-        if self._stored(check) is not None:
-            command = UpdateCheck(
-                check.node, check.check_id, check.type, check.status, check.output
-            )
-            result = await write_internal(self._replica, command)
-            while self._replica.store.data_index < result.index:  # noqa: ASYNC110  # a follower lags
-                await asyncio.sleep(APPLY_POLL_S)
+        async with self._writes:
+            check = self._unsaved.get(key)
+            stored = None if check is None else self._stored(check)
+            if check is None or stored is None:
+                self._unsaved.pop(key, None)
+                return
+            result = await write_internal(self._replica, self._command(check, stored))
+        while self._replica.store.data_index < result.index:
+            # No other node can take over a node's own check, so its next result must not wait for a disk
+            # that is full or hung. A report on one of the cluster's checks needs the check's new index.
+            if check.node != CLUSTER_NODE and self._unsaved.get(key) is not check:
+                return
+            await asyncio.sleep(APPLY_POLL_S)
+            if key not in self._unsaved:
+                return
         if self._unsaved.get(key) is check:
             del self._unsaved[key]
+
+    def _command(self, check: Check, stored: Check) -> ReportProbe | UpdateCheck:
+        level = self._replica.store.level()
+        if check.node == CLUSTER_NODE and level >= Feature.CONFIRMED_PROBES.level:
+            return ReportProbe(
+                check.check_id, check.status, check.output, self._node, stored.modify_index
+            )
+        return UpdateCheck(check.node, check.check_id, check.type, check.status, check.output)

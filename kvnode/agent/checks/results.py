@@ -12,6 +12,8 @@ class ProbeResult(NamedTuple):
 
     status: str
     output: str
+    has_response: bool = True
+    """False after a connection error or a timeout, which may be the prober's fault."""
 
 
 class ResultCounter:
@@ -24,8 +26,10 @@ class ResultCounter:
     def __init__(self, check: Check) -> None:
         """Start from the check's status in the catalog."""
         self._definition = check.definition
-        self._successes = check.definition.success_before_passing
         is_critical = check.status == CRITICAL
+        # A new check has no output, and passes with its first success, as in Consul.
+        has_failed = is_critical and bool(check.output)
+        self._successes = 0 if has_failed else check.definition.success_before_passing
         self._failures = check.definition.failures_before_critical if is_critical else 0
 
     def count(self, result: ProbeResult) -> ProbeResult | None:

@@ -1,6 +1,6 @@
 """Schedules the checks that one node runs, and exports how punctually they run.
 
-These are the node's own checks, and its share of the cluster's (``assignment``).
+These are the node's own checks, and its share of the cluster's (``kvnode.catalog.assignment``).
 
 The checks are defined in the replicated catalog. One task follows the definitions, another starts the
 probes that are due, and each probe runs in a task of its own.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -23,17 +23,18 @@ from prometheus_client.registry import Collector
 
 from kvnode.agent.checks import slots
 from kvnode.agent.checks.alias import AliasEvaluator
-from kvnode.agent.checks.prober import PROBED_TYPES, Prober, no_response
+from kvnode.agent.checks.confirmation import Confirmation, Witness
+from kvnode.agent.checks.prober import Prober, no_response
 from kvnode.agent.checks.recorder import ResultRecorder
 from kvnode.agent.checks.results import ProbeResult, ResultCounter
-from kvnode.catalog.assignment import prober_of
+from kvnode.catalog.assignment import is_confirmable, is_run, prober_of
 from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.tasks import cancel_all
 from kvnode.store.commands.cluster_node import read_probers
-from kvnode.store.encoding.catalog import CHECK_INDEX, CLUSTER_NODE, Check
+from kvnode.store.encoding.catalog import CHECK_INDEX, CLUSTER_NODE, CRITICAL, Check
 
 _LOG = structlog.get_logger("kvnode.checks")
 
@@ -51,6 +52,8 @@ REST_S: Final = 0.05
 """The minimum pause before checks are read again, per page that was read. Any check change in the
 cluster triggers a reread, which would otherwise take much of this node's time.
 """
+LOG_PAUSE_S: Final = 60.0
+"""The minimum time between two log events about failures that no other server confirms."""
 _LATENESS_BUCKETS_S: Final = (0.1, 0.25, 0.5, 1, 2.5, 10, 60)
 _ABORTED: Final = " (aborted early, because the node's limit on concurrent probes was reached)"
 
@@ -65,6 +68,14 @@ class _Scheduled:
     """The time at which the next or the current probe should start."""
     is_slow: bool = False
     """Whether the previous probe took longer than ``slots.QUICK_S``."""
+    had_response: bool = True
+    """Whether the previous probe from this node got a response, if other servers can repeat it."""
+    is_failing: bool = False
+    """Whether the previous probe counted as a failure."""
+    is_unconfirmed: bool = False
+    """Whether the previous probe failed on this node, and no other server confirmed that."""
+    confirming_s: float = 0.0
+    """The time for which the current probe has waited for other servers."""
     task: asyncio.Task[None] | None = None
 
 
@@ -84,7 +95,9 @@ class CheckRunner(Collector):
         self._prober = Prober()
         self.scripts = self._prober.scripts
         self._slots = slots.ProbeSlots(probes_max)
-        self._recorder = ResultRecorder(replica, self.local)
+        self._recorder = ResultRecorder(replica, node, self.local)
+        self._witness = Witness(self._slots, self._repeat_probe)
+        self._logged_at = -inf
         self._aliases = AliasEvaluator(node, self.local)
         self._scheduled: dict[str, _Scheduled] = {}
         self._deadlines = Deadlines[str]()
@@ -104,13 +117,16 @@ class CheckRunner(Collector):
         )
 
     def start(self) -> None:
-        """Start to schedule checks."""
+        """Start to schedule checks, and to serve the requests of peers."""
+        self._replica.probing.attach(self)
         self._tasks.add(asyncio.create_task(self._follow_catalog(), name="check definitions"))
         self._tasks.add(asyncio.create_task(self._start_probes(), name="checks"))
 
     async def close(self) -> None:
         """Cancel all probes. Idempotent."""
+        self._replica.probing.attach(None)
         await cancel_all(self._tasks)
+        await self._witness.close()
         await self._recorder.close()
 
     def collect(self) -> Iterator[Metric]:
@@ -124,6 +140,28 @@ class CheckRunner(Collector):
             ("results_unsaved", "Check results not yet in the catalog.", len(self.local.unsaved)),
         ):  # fmt: skip
             yield GaugeMetricFamily(f"kvnode_check_{name}", text, value=value)
+
+    # -- ``LocalChecks``, for the replica -----------------------------------------------------------
+
+    def probe_for_peer(self, check: Check, respond: Callable[[object], None]) -> None:
+        """Repeat the probe of another server; see ``Witness.serve``."""
+        self._witness.serve(check, respond)
+
+    def is_failing(self, check: Check) -> bool:
+        """Whether this node runs the check, and its latest probe has failed."""
+        entry = self._scheduled.get(probe_key(check))
+        return entry is not None and entry.is_failing and entry.check.definition == check.definition
+
+    @property
+    def warning(self) -> str:
+        """A message for the operator while probes fail only on this node; otherwise empty."""
+        count = sum(entry.is_unconfirmed for entry in self._scheduled.values())
+        if not count:
+            return ""
+        return (
+            f"it gets no response for {count} of its health checks, and no other server confirms the "
+            "failure; check its network path to the applications"
+        )
 
     # -- definitions --------------------------------------------------------------------------------
 
@@ -141,8 +179,8 @@ class CheckRunner(Collector):
     async def _refresh(self, now: float) -> None:
         """Reread the checks if any has changed. The next call picks up changes made during the read."""
         index = self._replica.store.catalog().index(CHECK_INDEX)
-        # The leader gives the share of a node that is cut off to the others.
-        probers = () if self.local.is_isolated else read_probers(self._replica.store.engine.get)
+        can_probe = self._replica.probing.can_probe  # if not, the leader moves this node's share
+        probers = read_probers(self._replica.store.engine.get) if can_probe else ()
         if probers == self._probers and (index == self._checks_index or now < self._next_refresh):
             return
         removed, rest_s = set(self._scheduled), 0.0
@@ -150,7 +188,7 @@ class CheckRunner(Collector):
             last = None
             while True:
                 page = self._replica.store.catalog().checks_after(last, PAGE_SIZE, node)
-                for check in filter(_is_run, page):
+                for check in filter(is_run, page):
                     if node == self._node or prober_of(check, probers) == self._node:
                         removed.discard(probe_key(check))
                         self._schedule(check)
@@ -208,21 +246,48 @@ class CheckRunner(Collector):
         if not task.cancelled() and task.exception() is not None:
             _LOG.error("check_failed", check=entry.check.check_id, exc_info=task.exception())
         if self._scheduled.get(key) is entry:
-            interval_s, elapsed_s = _interval_s(entry.check), task.get_loop().time() - entry.due
+            interval_s = _interval_s(entry.check)
+            # A confirmation must not cost a probe, because that would delay a threshold by a whole interval.
+            elapsed_s = max(0.0, task.get_loop().time() - entry.due - entry.confirming_s)
+            entry.confirming_s = 0.0
             entry.due += (elapsed_s // interval_s + 1) * interval_s
             self._deadlines.set(key, entry.due)
 
     async def _run_once(self, entry: _Scheduled) -> None:
         check = entry.check
+        result: ProbeResult | None
         if check.type == "alias":
             result = self._aliases.evaluate(check, self._replica.store.catalog())
+        elif is_confirmable(check):
+            result = await self._probe_and_confirm(entry)
         else:
-            try:
-                result = await self._slots.run(partial(self._probe, entry), is_slow=entry.is_slow)
-            except TimeoutError:
-                result = no_response(check, slots.LONG_S, _ABORTED)
-        if (accepted := entry.counter.count(result)) is not None:
+            result = await self._probe_in_slot(entry)
+        entry.is_failing = result is not None and result.status == CRITICAL
+        if result is not None and (accepted := entry.counter.count(result)) is not None:
             self._recorder.record(check, accepted)
+
+    async def _probe_and_confirm(self, entry: _Scheduled) -> ProbeResult | None:
+        """Probe one of the cluster's checks. Return None if the result must not count."""
+        loop = asyncio.get_running_loop()
+        confirm = partial(Confirmation, self._replica.probing, entry.check)
+        # During a series of failures all servers probe concurrently, so only the first takes two timeouts.
+        confirmation = None if entry.had_response else confirm()
+        own = await self._probe_in_slot(entry)
+        entry.had_response = own.has_response
+        probed_at = loop.time()
+        result = own if own.has_response else await (confirmation or confirm()).decide(own)
+        entry.confirming_s = loop.time() - probed_at
+        entry.is_unconfirmed = own.status == CRITICAL and result is not own
+        if entry.is_unconfirmed and probed_at >= self._logged_at + LOG_PAUSE_S:
+            self._logged_at = probed_at
+            _LOG.warning("check_failure_unconfirmed", check=entry.check.check_id, error=own.output)
+        return result
+
+    async def _probe_in_slot(self, entry: _Scheduled) -> ProbeResult:
+        try:
+            return await self._slots.run(partial(self._probe, entry), is_slow=entry.is_slow)
+        except TimeoutError:
+            return no_response(entry.check, slots.LONG_S, _ABORTED)
 
     async def _probe(self, entry: _Scheduled) -> ProbeResult:
         loop = asyncio.get_running_loop()
@@ -235,9 +300,13 @@ class CheckRunner(Collector):
             self._probing -= 1
             entry.is_slow = loop.time() - started_at >= slots.QUICK_S
 
-
-def _is_run(check: Check) -> bool:
-    return check.is_local and (check.type in PROBED_TYPES or check.type in ("alias", "script"))
+    async def _repeat_probe(self, check: Check) -> ProbeResult:
+        self._probing += 1
+        try:
+            return await self._prober.probe(check)
+        finally:
+            self._probing -= 1
+            self._prober.forget(probe_key(check))
 
 
 def _interval_s(check: Check) -> float:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from kvnode.agent.tasks.security import Security
 from kvnode.http.request_counters import RequestCounters
 from kvnode.process.histogram import Histogram
-from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.replica import Replica
 from kvnode.space.monitor import DiskSpaceMonitor
 
 
 def report(
-    replica: ReplicaFacade,
+    replica: Replica,
     security: Security,
     space: DiskSpaceMonitor,
     volume_bytes: int,
@@ -22,9 +22,14 @@ def report(
         latency.add(durations)
     # Slower requests count in the last bucket, because JSON has no infinity.
     counts = [*latency.counts[:-2], sum(latency.counts[-2:])]
+    warnings = (
+        security.warning,
+        replica.timers.probers.warning,
+        replica.probing.warning,
+    )
     return {
         "problem": status.reason or status.behind,
-        "warning": security.warning,
+        "warning": "; ".join(filter(None, warnings)),
         "free_bytes": space.free or 0,
         "volume_bytes": 0 if space.free is None else max(volume_bytes, space.free),
         "reads": traffic.requests["read"],

@@ -3,13 +3,17 @@
 Each applied update restarts a check's TTL. A check does not expire while an update to it is in the log
 but unapplied. An expiry is appended immediately, so it never overwrites an update that arrived in time
 (RC-61).
+
+A probed check deregisters its service only if the node that runs it reports a failure (RC-86).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
+from kvnode.catalog.assignment import is_run
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
@@ -19,6 +23,8 @@ from kvnode.store.store import Store
 
 RETRY_S: Final = 1.0
 """The delay before a failed expiry or deregistration is proposed again."""
+UNVERIFIED_S: Final = 5.0
+"""The delay before a deregistration is considered again, if no node has reported that its check fails."""
 UNAPPLIED_S: Final = 0.1
 """The delay before a due check with an unapplied update is evaluated again."""
 SCAN_BATCH_MAX: Final = 200
@@ -37,7 +43,12 @@ class CheckTimers:
     """The deadlines of all local checks. Empty unless this node is the leader."""
 
     def __init__(
-        self, store: Store, clock: LeaderClock, propose: Propose, notified_index: Callable[[], int]
+        self,
+        store: Store,
+        clock: LeaderClock,
+        propose: Propose,
+        notified_index: Callable[[], int],
+        verify_failure: Callable[[Check, Callable[[bool], None]], None],
     ) -> None:
         """Create the timers, which are idle until ``begin``.
 
@@ -47,11 +58,13 @@ class CheckTimers:
             propose: Appends a command to the log immediately.
             notified_index: Returns the log index up to which ``changed`` has received all changes. The
                 store may be further ahead, because it reports a large batch over several iterations.
+            verify_failure: Reports whether a node runs a check and sees it fail.
         """
         self._store = store
         self._clock = clock
         self._propose = propose
         self._notified_index = notified_index
+        self._verify_failure = verify_failure
         self._ttl = Deadlines[bytes]()
         self._critical = Deadlines[bytes]()
         self._reported_at: dict[bytes, int] = {}
@@ -133,9 +146,22 @@ class CheckTimers:
                 self._end(self._ttl, key, command)
         for key in self._critical.take_due(self._clock.now, EXPIRY_BATCH_MAX):
             check = self._find(key)
-            if check is not None and check.service_id:
-                deregister = Deregister(check.node, check.service_id, if_critical=check.check_id)
-                self._end(self._critical, key, deregister)
+            if check is None or not check.service_id:
+                continue
+            if is_run(check):
+                self._verify_failure(check, partial(self._deregister, key, check))
+            else:
+                self._deregister(key, check, is_failing=True)
+
+    def _deregister(self, key: bytes, check: Check, is_failing: bool) -> None:
+        self._clock.follow()
+        if not self._critical.is_taken(key):
+            return  # the check or the leader has changed during the verification
+        if is_failing:
+            deregister = Deregister(check.node, check.service_id, if_critical=check.check_id)
+            self._end(self._critical, key, deregister)
+        else:
+            self._critical.retry(key, self._clock.now + UNVERIFIED_S)
 
     def _find(self, key: bytes) -> Check | None:
         node, _, check_id = key.decode("utf-8", "surrogateescape").partition("\0")

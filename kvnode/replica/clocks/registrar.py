@@ -20,7 +20,7 @@ Both are undone after a short period of continuous contact.
 A member that leaves is deregistered, which invalidates its sessions that have the default check.
 Sessions without checks do not depend on a node, and survive.
 
-The same observations decide which voters run the probes of the cluster's own checks (``SetProbers``).
+These observations and those of ``probers`` decide which voters run the cluster's own checks (``SetProbers``).
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from kvnode.features import Feature
 from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
+from kvnode.replica.clocks.probers import ProberMonitor
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.node import NodeContext
 from kvnode.store.catalog_reads import CatalogReader
@@ -95,13 +96,19 @@ class Registrar:
     """Keeps the members registered in the catalog while this node is the leader."""
 
     def __init__(
-        self, node: NodeContext, clock: LeaderClock, book: AddressBook, propose: Propose
+        self,
+        node: NodeContext,
+        clock: LeaderClock,
+        book: AddressBook,
+        probers: ProberMonitor,
+        propose: Propose,
     ) -> None:
         """``propose`` must append to the log immediately."""
         self._node = node
         self._clock = clock
         self._propose_now = propose
         self._book = book
+        self._probers = probers
         self._contacts: dict[str, _Contact] = {}
         self._pending: set[str] = set()
         """The names of nodes for which a proposal is in flight."""
@@ -174,17 +181,19 @@ class Registrar:
             self._propose(CLUSTER_NODE, Register(CLUSTER_NODE, checks=(CLUSTER_HEALTH,)))
         before = read_probers(self._node.store.engine.get)
         names = [name for name in named if self._can_probe(named[name], is_prober=name in before)]
-        if names and tuple(names) != before:
+        if names and tuple(names) != before and CLUSTER_NODE not in self._pending:
+            self._node.trace("probers_changed", {"probers": ",".join(names)})
             self._propose(CLUSTER_NODE, SetProbers(tuple(names)))
 
     def _can_probe(self, members: list[Member], *, is_prober: bool) -> bool:
-        """Whether a voter is live. To become a prober, it must also have recovered and caught up."""
+        """Whether a voter is live and keeps up. To become a prober, it must also have recovered."""
         raft, member = self._node.raft, self._preferred_member(members)
         contact = self._contacts[member.name]
         if (
             member.node_id not in raft.membership.voters
             or contact.silent_s
             or contact.is_restarting
+            or not self._probers.is_eligible(member.node_id)
         ):
             return False
         if is_prober or member.node_id == raft.id:

@@ -11,10 +11,12 @@ from kvnode.ports import (
 from kvnode.replica.clocks.check_timers import CheckTimers
 from kvnode.replica.clocks.key_timers import KeyTimers
 from kvnode.replica.clocks.leader_clock import LeaderClock
+from kvnode.replica.clocks.probers import ProberMonitor
 from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.node import NodeContext
+from kvnode.replica.probing import Probing
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.watchers import Watchers
@@ -44,14 +46,17 @@ class Timers:
             renew=self.sessions.timers.renew,
             confirmations=requests.confirmations,
         )
+        self.probing = Probing(node, watchers.isolation, members.book.hello_of)
+        self.probers = ProberMonitor(node, clock, members.book, self.probing)
         self.check_timers = CheckTimers(
             node.store,
             clock,
             propose_now,
             lambda: watchers.keys.settled - node.store.meta.index_offset,
+            self.probers.verify_failure,
         )
-        self.registrar = Registrar(node, clock, members.book, propose_now)
-        clock.drive(self.check_timers, self.registrar, self.sessions, self.key_timers)
+        self.registrar = Registrar(node, clock, members.book, self.probers, propose_now)
+        clock.drive(self.probers, self.check_timers, self.registrar, self.sessions, self.key_timers)
 
     def tick(self) -> None:
         """Advance the leader's clock, which expires everything that is due."""

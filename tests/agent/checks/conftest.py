@@ -12,6 +12,7 @@ import pytest
 from kvnode.agent.checks import runner as runner_module
 from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.runner import CheckRunner
+from kvnode.replica.clocks import check_timers, probers
 from kvnode.store.commands.base import Command
 from kvnode.store.encoding.catalog import Check, CheckDefinition
 from tests.support.replicas import ObservedReplica
@@ -74,6 +75,14 @@ async def target() -> AsyncIterator[Target]:
     async with await asyncio.start_server(target.serve, "127.0.0.1", 0) as server:
         target.port = server.sockets[0].getsockname()[1]
         yield target
+
+
+@pytest.fixture
+def deregister_s(monkeypatch: pytest.MonkeyPatch) -> float:
+    """Shorten the time for which a critical service stays registered."""
+    for module in (check_timers, probers):
+        monkeypatch.setattr(module, "DEREGISTER_MIN_S", 12.0)
+    return 12.0
 
 
 @pytest.fixture

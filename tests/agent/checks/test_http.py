@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.agent.checks.http import BODY_BYTES_MAX, HEAD_BYTES_MAX, _Request, _Response
 from kvnode.agent.checks.prober import Prober
+from kvnode.agent.checks.results import ProbeResult
 from tests.agent.checks.conftest import FAILED, OK, Target, check
 
 
@@ -21,7 +22,7 @@ async def test_status_code_determines_the_check_status(
 ) -> None:
     target.response = b"HTTP/1.1 %d X\r\n\r\n" % code
     result = await prober.probe(check("http", target.url))
-    assert result == (status, f"HTTP GET {target.url}: {code} X Output: ")
+    assert result == ProbeResult(status, f"HTTP GET {target.url}: {code} X Output: ")
 
 
 async def test_request_is_the_one_that_consul_sends(prober: Prober, target: Target) -> None:
@@ -51,7 +52,7 @@ async def test_url_password_is_hidden_and_yields_to_a_header(
     result = await prober.probe(
         check("http", target.url.replace("//", "//u:p%40ss@"), header=header)
     )
-    assert result == (
+    assert result == ProbeResult(
         "passing",
         f"HTTP GET http://u:***@127.0.0.1:{target.port}/: 200 OK Output: ok",
     )
@@ -64,7 +65,7 @@ async def test_unescaped_password_is_hidden_and_reported(
     prober: Prober, target: Target, password: str
 ) -> None:
     result = await prober.probe(check("http", target.url.replace("//", f"//u:{password}@")))
-    assert result == (
+    assert result == ProbeResult(
         "critical",
         f"HTTP GET http://u:***@127.0.0.1:{target.port}/: "
         "write /, ? and # in the URL's password as %2F, %3F and %23",
@@ -73,7 +74,7 @@ async def test_unescaped_password_is_hidden_and_reported(
 
 async def test_at_sign_in_the_path_is_not_a_password(prober: Prober, target: Target) -> None:
     url = f"http://127.0.0.1:{target.port}/users/@me"
-    assert await prober.probe(check("http", url)) == (
+    assert await prober.probe(check("http", url)) == ProbeResult(
         "passing",
         f"HTTP GET {url}: 200 OK Output: ok",
     )
@@ -116,7 +117,7 @@ async def test_output_is_the_end_of_the_decoded_body(
 ) -> None:
     target.response, target.rest = b"HTTP/1.1 200 OK\r\n%b\r\n%b" % (headers, first), rest
     result = await prober.probe(check("http", target.url))
-    assert result == ("passing", f"HTTP GET {target.url}: 200 OK Output: {output}")
+    assert result == ProbeResult("passing", f"HTTP GET {target.url}: 200 OK Output: {output}")
 
 
 async def test_invalid_bytes_in_the_status_line_are_replaced(
@@ -132,10 +133,12 @@ async def test_timeout_is_critical_only_before_the_status_code(
 ) -> None:
     target.hangs, target.response = True, b"HTTP/1.1 200 OK\r\n\r\npart"
     result = await prober.probe(check("http", target.url, timeout_ns=10**10))
-    assert result == ("passing", f"HTTP GET {target.url}: 200 OK Output: part")
+    assert result == ProbeResult("passing", f"HTTP GET {target.url}: 200 OK Output: part")
     target.response = b""
     result = await prober.probe(check("http", target.url, timeout_ns=50_000_000))
-    assert result == ("critical", f"HTTP GET {target.url}: no response within 0.05 s")
+    assert result == ProbeResult(
+        "critical", f"HTTP GET {target.url}: no response within 0.05 s", has_response=False
+    )
 
 
 async def test_cookies_are_not_passed_to_other_checks(prober: Prober, target: Target) -> None:
@@ -150,9 +153,9 @@ async def test_cookies_are_not_passed_to_other_checks(prober: Prober, target: Ta
 async def test_redirects_are_followed_unless_disabled(prober: Prober, target: Target) -> None:
     target.response = b"HTTP/1.1 302 Found\r\nLocation: /x\r\nContent-Length: 0\r\n\r\n"
     result = await prober.probe(check("http", target.url, disable_redirects=True))
-    assert result == ("critical", f"HTTP GET {target.url}: 302 Found Output: ")
+    assert result == ProbeResult("critical", f"HTTP GET {target.url}: 302 Found Output: ")
     result = await prober.probe(check("http", target.url))
-    assert result == ("critical", f"HTTP GET {target.url}: stopped after 10 redirects")
+    assert result == ProbeResult("critical", f"HTTP GET {target.url}: stopped after 10 redirects")
     assert len(target.requests) == 11
 
 

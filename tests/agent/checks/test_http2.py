@@ -12,6 +12,7 @@ from hpack import Encoder
 from hyperframe.frame import DataFrame, GoAwayFrame, HeadersFrame, SettingsFrame
 
 from kvnode.agent.checks.prober import Prober
+from kvnode.agent.checks.results import ProbeResult
 from tests.agent.checks.conftest import Target, check
 
 
@@ -46,7 +47,7 @@ async def test_only_a_serving_grpc_service_passes(
     prober: Prober, addresses: list[str], service: str, status: str, output: str
 ) -> None:
     target = addresses[0] + service
-    assert await prober.probe(check("grpc", target)) == (status, output.format(target))
+    assert await prober.probe(check("grpc", target)) == ProbeResult(status, output.format(target))
 
 
 @pytest.mark.integration

@@ -11,7 +11,9 @@ from pathlib import Path
 import pytest
 
 from kvnode.agent.checks import dialer
-from kvnode.agent.checks.prober import PROBED_TYPES, Prober
+from kvnode.agent.checks.prober import Prober
+from kvnode.agent.checks.results import ProbeResult
+from kvnode.catalog.assignment import PROBED_TYPES
 from kvnode.net.addresses import Address
 from kvnode.tls.authority import make_ca, make_certificate
 from kvnode.tls.ssl_context import trusting_context
@@ -33,7 +35,7 @@ async def test_closed_port_and_invalid_address_are_critical(prober: Prober, kind
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", ""])
 async def test_open_tcp_port_passes(prober: Prober, target: Target, host: str) -> None:
     address = f"{host}:{target.port}"
-    assert await prober.probe(check("tcp", address)) == (
+    assert await prober.probe(check("tcp", address)) == ProbeResult(
         "passing",
         f"TCP connect {address}: Success",
     )
@@ -64,7 +66,7 @@ async def test_open_udp_port_passes_even_without_a_response(prober: Prober, resp
         _, client = await asyncio.get_running_loop().sock_recvfrom(server, 1)
         if responds:
             server.sendto(b"hello", client)
-        assert await probe == ("passing", f"UDP connect {address}: Success")
+        assert await probe == ProbeResult("passing", f"UDP connect {address}: Success", responds)
 
 
 @pytest.mark.parametrize("kind", ["tcp", "http"])
@@ -91,7 +93,8 @@ async def test_certificate_is_verified_against_the_configured_name(
     assert await status(tls_server_name="db.example.") == "passing"
     assert await status(tls_skip_verify=True) == "passing"
     rejected = check(kind, address, tcp_use_tls=True, tls_server_name="other.example")
-    result, output = await prober.probe(rejected)
+    result, output, has_response = await prober.probe(rejected)
+    assert not has_response, "the prober's clock or trust store may be at fault"
     assert (result, output.endswith("is not valid for 'other.example'.")) == ("critical", True)
     server.close()
 

@@ -23,7 +23,7 @@ async def test_latest_result_is_reported_locally_and_written_once_a_leader_retur
     stored, local = check("tcp", "h:1")._replace(status="passing"), LocalHealth()
     write(replica, Register(NODE, checks=(stored,)))
     await until(lambda: status(replica))
-    results = recorder.ResultRecorder(replica, local)
+    results = recorder.ResultRecorder(replica, NODE, local)
     replica.write_error = NoLeader("No cluster leader")
     results.record(stored, ProbeResult("warning", "slow"))
     await until(lambda: len(replica.commands) > 2)

@@ -6,6 +6,7 @@ import pytest
 
 from kvnode.agent.checks.results import ProbeResult, ResultCounter
 from kvnode.store.encoding.catalog import Check, CheckDefinition
+from tests.agent.checks import conftest
 
 
 @pytest.mark.parametrize(
@@ -31,3 +32,9 @@ def test_a_status_changes_at_its_thresholds(
     counter = ResultCounter(Check("n", "c", "c", began, definition=definition))
     results = [counter.count(ProbeResult(names[letter], "")) for letter in found]
     assert [result.status[0] if result else "-" for result in results] == list(became)
+
+
+@pytest.mark.parametrize(("output", "passes"), [("", True), ("connection refused", False)])
+def test_failed_check_needs_its_successes_after_it_has_moved(output: str, passes: bool) -> None:
+    stored = conftest.check("tcp", "h:1", success_before_passing=2)._replace(output=output)
+    assert (ResultCounter(stored).count(ProbeResult("passing", "")) is not None) == passes

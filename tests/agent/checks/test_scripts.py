@@ -39,25 +39,29 @@ def has_ended(pid: str) -> bool:
     [("exit 0", "passing"), ("exit 1", "warning"), ("exit 2", "critical"), ("kill $$", "critical")],
 )
 async def test_exit_code_decides_the_status(end: str, status: str) -> None:
-    assert await run("sh", "-c", f"echo out; echo err >&2; {end}") == (status, "out\nerr\n")
+    assert await run("sh", "-c", f"echo out; echo err >&2; {end}") == ProbeResult(
+        status, "out\nerr\n"
+    )
 
 
 async def test_arguments_do_not_pass_through_a_shell() -> None:
-    assert await run("echo", "$HOME; a") == ("passing", "$HOME; a\n")
+    assert await run("echo", "$HOME; a") == ProbeResult("passing", "$HOME; a\n")
 
 
 async def test_output_keeps_its_last_4096_bytes() -> None:
-    _, output = await run("sh", "-c", "yes | head -c 100000; printf end")
+    _, output, _ = await run("sh", "-c", "yes | head -c 100000; printf end")
     assert output == "Captured 4096 of 100003 bytes\n...\n\n" + "y\n" * 2046 + "end"
 
 
 async def test_missing_program_is_critical() -> None:
-    assert await run("/no/such") == ("critical", "cannot run /no/such: No such file or directory")
+    assert await run("/no/such") == ProbeResult(
+        "critical", "cannot run /no/such: No such file or directory"
+    )
 
 
 @pytest.mark.parametrize("script", ["sleep 600", "exec >&- 2>&-; sleep 600", "sleep 600 &"])
 async def test_slow_script_times_out(script: str) -> None:
-    expected = ("critical", "Timed out (100ms) running check")
+    expected = ProbeResult("critical", "Timed out (100ms) running check")
     assert await run("sh", "-c", script, timeout="100ms") == expected
 
 

@@ -21,6 +21,10 @@ CHECK = Check(
 )
 
 
+def never_verify(_check: Check, _done: object) -> None:
+    raise AssertionError("no node runs a TTL check")
+
+
 def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     """The store applies a large batch first, and reports its changes over several later iterations."""
     now, notified_index = 100.0, 0
@@ -31,7 +35,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
 
     store = Store(MemoryEngine())
     clock = FakeLeaderClock(lambda: now)
-    timers = CheckTimers(store, clock, propose, lambda: notified_index)
+    timers = CheckTimers(store, clock, propose, lambda: notified_index, never_verify)
     store.listeners[CheckChange] = timers.changed
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
     notified_index = 1
@@ -68,7 +72,11 @@ def test_new_leader_applies_inherited_updates_before_it_expires_a_check() -> Non
     store = Store(MemoryEngine())
     clock = FakeLeaderClock(lambda: now)
     timers = CheckTimers(
-        store, clock, lambda command, _done: proposed.append(command), lambda: store.applied_index
+        store,
+        clock,
+        lambda command, _done: proposed.append(command),
+        lambda: store.applied_index,
+        never_verify,
     )
     store.listeners[CheckChange] = timers.changed
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
@@ -98,7 +106,7 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=checks))])
     clock = FakeLeaderClock(lambda: now)
-    timers = CheckTimers(store, clock, propose, lambda: 1)
+    timers = CheckTimers(store, clock, propose, lambda: 1, never_verify)
     clock.lead(timers)
     timers.appended(UpdateCheck("n", names[-1], "ttl", "passing", ""), 2)
     for known in (SCAN_BATCH_MAX, 2 * SCAN_BATCH_MAX, len(names)):

@@ -2,6 +2,7 @@
 
 - A move ends no session and loses no address, unless another instance with that ID has the same address.
 - Every session's node and checks exist, and every check's service does.
+- Only a current prober can report on one of the cluster's checks.
 - After faults stop, exactly the running voters run the cluster's probes.
 """
 
@@ -12,6 +13,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.commands.cluster_node import SetProbers, read_probers
 from kvnode.store.commands.handover import HandOver, TakeBack
+from kvnode.store.commands.probe_report import ReportProbe
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
@@ -35,7 +37,7 @@ class Handovers(Workload):
     """Checks that moves between catalog nodes lose nothing."""
 
     name = "handovers"
-    commands = (HandOver, TakeBack, SetProbers)
+    commands = (HandOver, TakeBack, SetProbers, ReportProbe)
     weights = (0.0, 0.0, 0.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
@@ -70,6 +72,10 @@ class Handovers(Workload):
                 )  # fmt: skip
             case "hand":
                 command = HandOver(owner, IDS, tuple(sorted(self._state[0])[-10:]))
+            case "back" if via_cluster and node.level >= Feature.CONFIRMED_PROBES.level:
+                stored = bench.oracle.catalog().check(CLUSTER_NODE, service_id)
+                modify_index = stored.modify_index if stored else 0
+                command = ReportProbe(service_id, PASSING, owner, owner, modify_index)
             case "back":
                 command = TakeBack(owner, service_id)
             case _:
@@ -77,6 +83,12 @@ class Handovers(Workload):
         bench.write(client, node, command)
 
     def committed(self, index: int, command: Command, value: Value) -> None:
+        if (
+            isinstance(command, ReportProbe)
+            and value is True
+            and command.prober not in read_probers(self.bench.oracle.engine.get)
+        ):
+            raise Violation(f"{index}: {command} was stored, although its sender is not a prober")
         if not self._numbers and not isinstance(command, (Register, Deregister, HandOver)):
             return
         oracle = self.bench.oracle

@@ -1,0 +1,53 @@
+"""Stores the result of one of the cluster's checks, unless it is outdated (RC-86)."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from kvnode.feature_levels import since
+from kvnode.features import Feature
+from kvnode.scheduling.steps import Steps
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.base import INTERNAL, applies
+from kvnode.store.commands.catalog_apply import set_check
+from kvnode.store.commands.cluster_node import read_probers
+from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, fold
+from kvnode.store.encoding.validation import NonEmptyName, Signed
+from kvnode.store.results import Result
+
+
+@since(Feature.CONFIRMED_PROBES)
+class ReportProbe(NamedTuple):
+    """Set the status and output of one of the cluster's checks. Result: whether they were stored.
+
+    A server that lags or was cut off may report on an instance's previous address, or after another server
+    has taken over. It cannot know that, so the report states what it is based on.
+    """
+
+    check_id: NonEmptyName
+    status: str
+    output: str
+    prober: NonEmptyName
+    """The reporting server, which must still be a prober."""
+    modify_index: Signed
+    """The index that the check must still have."""
+
+
+@applies(
+    ReportProbe,
+    17,
+    INTERNAL,
+    ends_sessions=lambda new, _: (
+        [fold(CLUSTER_NODE, new.check_id)] if new.status == CRITICAL else []
+    ),
+)
+def report_probe(batch: Batch, index: int, command: ReportProbe) -> Steps[Result]:
+    """Store a current prober's result for an unchanged check."""
+    check = CatalogReader(batch).check(CLUSTER_NODE, command.check_id)
+    if check is None or check.modify_index != command.modify_index:
+        return Result(False, index)
+    if command.prober not in read_probers(batch.get):
+        return Result(False, index)
+    yield from set_check(batch, index, check._replace(status=command.status, output=command.output))
+    return Result(True, index)
