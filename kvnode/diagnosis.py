@@ -52,6 +52,10 @@ class _Cause(NamedTuple):
     """Whether the error proves that a process listens at the address."""
 
 
+_FREE_SPACE: Final = (
+    "Grow the volume, or remove other programs' files from it. Deleting keys also helps while the volume has "
+    "some space left. No restart is needed; see docs/operations/disk-space.md."
+)
 _ADDRESS: Final = "Check its --advertise address and the firewall."
 _CAUSES: Final = (
     _Cause("cannot resolve|name resolution", "Check its DNS record and this node's resolver."),
@@ -247,7 +251,7 @@ def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[
         yield Problem(f"{name} is running, but the leader does not hear from it.", action)
     if node.get("problem"):
         is_disk = "volume" in node["problem"]
-        action = "Delete keys or grow its volume." if is_disk else "Read its log for details."
+        action = _FREE_SPACE if is_disk else "Read its log for details."
         yield Problem(f"{name}: {node['problem'].rstrip('.')}.", action)
     elif _is_low_on_space(node):
         yield Problem(f"{name} has less than 10% of its volume free.", "Grow it, or delete data.")

@@ -104,6 +104,11 @@ class Feature(Enum):
 
     CONFIRMED_PROBES = 5, "rejecting outdated results of the cluster's health checks"
     """Servers also repeat each other's probes, and report to the leader which checks they run."""
+    SHORTAGE_REPORTS = (
+        5,
+        "pausing a follower that is [short of space](disk-space.md#one-server-is-short-of-space)",
+    )
+    """Followers report a shortage of space, and a full leader asks which voters still accept entries."""
 
 
 def with_table(page: str) -> str:

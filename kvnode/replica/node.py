@@ -85,7 +85,9 @@ class NodeContext:
         self.free_bytes = 0
         """The volume's free space. ``DiskSpace`` updates it, ``write_refusal`` and ``is_volume_full``."""
         self.write_refusal = ""
-        """Why writes that add data are rejected (RC-70); empty if they are accepted."""
+        """Why this node rejects writes that add data while it leads (RC-70); empty if it has space."""
+        self.quorum_refusal = ""
+        """Why this leader rejects such writes on behalf of its followers; empty if a quorum has space."""
         self.is_volume_full = False
         """Whether the volume is too full for any log entry (RC-70)."""
         self.corruption = ""
@@ -161,6 +163,10 @@ class NodeContext:
             write_refusal,
             is_full,
         )
+
+    def note_quorum_space(self, refusal: str) -> None:
+        """Publish the conclusion from the followers' reports of a shortage."""
+        self.quorum_refusal = refusal
 
     def note_corruption(self, corruption: str) -> None:
         """Publish a finding of the scrubber."""

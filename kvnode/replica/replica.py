@@ -291,7 +291,7 @@ class Replica:
 
     @property
     def write_refusal(self) -> str:
-        """Why writes that add data are rejected (RC-70); empty if they are accepted."""
+        """Why this node rejects writes that add data while it leads (RC-70); empty if it has space."""
         return self.node.write_refusal
 
     @property

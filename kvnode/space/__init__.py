@@ -2,6 +2,8 @@
 
 - ``thresholds`` is the ordered table of all limits. Start there.
 - ``monitor`` measures the free space, and decides when writes and log entries are rejected.
+- ``strain`` detects a follower that receives more data than it has space to compact.
+- ``history_limit`` decides how much of the history is given up.
 - ``reclaimer`` decides when the space of overwritten and deleted rows is freed.
 - ``quarantine_cleanup`` decides when old copies of the data are deleted.
 - ``volume`` is the interface to the data volume.

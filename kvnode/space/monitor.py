@@ -19,6 +19,7 @@ from collections.abc import Callable
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scheduler, Timer
+from kvnode.space.strain import Strain
 from kvnode.space.volume import Trace, Volume
 
 INTERVAL_S = 0.5
@@ -62,6 +63,9 @@ class DiskSpaceMonitor:
         """The next check, or None while one is running."""
         self._logged = 0
         """The bytes that were logged since the latest check began."""
+        self._unmeasured = 0
+        """The bytes that were logged since the latest check ended."""
+        self.strain = Strain(volume.thresholds)
         self._logged_max = volume.thresholds.unchecked_log
         self._short_at = 0.0
         """The time of the latest check that found less than the reserve."""
@@ -81,6 +85,7 @@ class DiskSpaceMonitor:
     def note_logged(self, size: int) -> None:
         """Count bytes added to the log. Fast writes could exhaust the reserve within an interval."""
         self._logged += size
+        self._unmeasured += size
         if self._logged > self._logged_max and self._timer is not None:
             self._timer.cancel()
             self.start()
@@ -102,6 +107,8 @@ class DiskSpaceMonitor:
         backlog = self._backlog_bytes()
         usable = free - backlog
         self._logged_max = limits.unchecked_log_at(usable)
+        self.strain.update(self._scheduler.time(), usable, self._unmeasured)
+        self._unmeasured = 0
         full = usable <= limits.resume_entries if self.is_full else usable < limits.full
         if full and not self.is_full:
             self._trace("volume_full", {"free_bytes": free})

@@ -15,6 +15,10 @@ PAUSE_S: Final = 1.0
 _FUTILE_PAUSE_FACTOR: Final = 10
 _PAUSE_S_MAX: Final = 30.0
 """A sweep that freed little is followed by a pause of a multiple of its duration, up to this limit."""
+_RELEASE_S: Final = 0.5
+"""The engine deletes replaced files in the background, so their space appears shortly after a sweep."""
+_FOR_PEER_PAUSE_S: Final = 5.0
+"""The minimum pause before a sweep that only another member needs."""
 
 
 class Usage(NamedTuple):
@@ -63,11 +67,16 @@ class Reclaimer:
         """The usage at the start of the latest sweep."""
         self._keys_max = self._size_min = 0
         """The extremes since then."""
+        self._ended_at = 0.0
+        self.swept_index = 0
+        """The applied index up to which the measured free space includes that of deleted rows."""
 
-    def poll(self, free: int, *, may_sweep: bool) -> None:
+    def poll(self, free: int, *, may_sweep: bool, is_peer_short: bool = False) -> None:
         """Start or resume a sweep if one is due. Call this after each measurement of the free space.
 
         ``may_sweep`` is false while a reader retains replaced files, because a sweep would only use space.
+        With ``is_peer_short``, any change starts a sweep, because a snapshot is offered with the size of
+        this node's files, and the peer declines it until they have shrunk.
         """
         usage, now = self._usage(), self._scheduler.time()
         self.is_urgent = False
@@ -76,9 +85,12 @@ class Reclaimer:
         self._keys_max = max(self._keys_max, usage.keys)
         self._size_min = min(self._size_min, usage.size_bytes)
         self.is_urgent = self._is_urgent(usage, free)
+        if self._position is None and now >= self._ended_at + _RELEASE_S:
+            self.swept_index = self._swept.applied_index
         if self.is_running or now < self._not_before or not may_sweep:
             return
-        if self._position is None and (self.is_urgent or self._is_due(usage, free)):
+        is_due = self._is_due(usage, free) or (is_peer_short and self._is_due_for_peer(usage, now))
+        if self._position is None and (self.is_urgent or is_due):
             self._position, self._swept, self._began_at = b"", usage, now
             self._keys_max, self._size_min = usage.keys, usage.size_bytes
         if self._position is not None:
@@ -110,11 +122,18 @@ class Reclaimer:
             return self._reclaimable_bytes(usage) >= limits.sweep_growth
         return self._deleted_bytes(usage) >= max(limits.sweep_deleted, usage.size_bytes // 4)
 
+    def _is_due_for_peer(self, usage: Usage, now: float) -> bool:
+        """The peer may stay short for good, so these sweeps take at most a tenth of the time."""
+        pause_s = max(_FOR_PEER_PAUSE_S, _FUTILE_PAUSE_FACTOR * (self._ended_at - self._began_at))
+        has_changed = usage.applied_index != self._swept.applied_index
+        return has_changed and now >= self._ended_at + pause_s
+
     def _stepped(self, position: bytes | None, error: KvnodeError | None) -> None:
         now, usage = self._scheduler.time(), self._usage()
         if error is not None:  # if the disk has failed, the next sync stops the node
             self._trace("space_not_reclaimed", {"error": str(error)})
         if position is None:
+            self._ended_at = now
             pause_s = 0.0
             # Without new data, only a trickle of other entries has caused the sweep.
             change = 0 if usage is None else abs(usage.size_bytes - self._swept.size_bytes)

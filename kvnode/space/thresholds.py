@@ -21,18 +21,26 @@ class Thresholds:
         """Below: a sweep starts after every ``sweep_growth``."""
         self.restore_copy = 2 * reserve
         """A restore builds a second copy of the keys only if that leaves this much."""
+        self.ample = reserve * 3 // 2
+        """Above: a voter that was short of space soon accepts leadership again."""
         self.give_way = reserve * 5 // 4
         """Below: snapshots for non-voters give way to sweeps, and redundant old copies are deleted."""
         self.resume_writes = reserve * 5 // 4
         """Above: rejected writes resume immediately. The gap to the reserve prevents flapping."""
         self.upload = reserve * 9 // 8
         """A request body that is spooled to disk must leave this much."""
+        self.take_over = reserve * 17 // 16
+        """Below: a voter declines leadership, because it would soon have to transfer it again."""
         self.reserve = reserve
         """Below: writes that add data are rejected. The rest is for votes, deletes and compactions."""
         self.rebuild = reserve
         """A working node stops to be rebuilt only if a second copy of its state leaves this much (RC-82)."""
         self.sweep_floor = reserve * 3 // 4
         """A running sweep may borrow from the reserve down to here before writes are rejected."""
+        self.end_strain = reserve * 5 // 8
+        """Above: a strained follower accepts entries again. A snapshot for it must leave this much."""
+        self.strain = reserve // 2
+        """Below: a compaction may not fit, so a follower that logs more than ``strained_log`` pauses."""
         self.keep_state = reserve // 2
         """A follower keeps its old state during a snapshot only if both states leave this much (RC-79)."""
         self.restore_move = reserve // 2
@@ -41,6 +49,8 @@ class Thresholds:
         """After a write has failed on a full volume, the node waits for this much to open its data."""
         self.send_snapshot = reserve // 3
         """Below: a leader ends any snapshot stream, because the stream retains replaced files."""
+        self.record_history = reserve // 4
+        """Below: a leader without a successor turns the history off, because a delete's copy may not fit."""
         self.accept_snapshot = reserve // 4
         """An offered snapshot must leave this much. The leader may be using its own reserve."""
         self.receive_snapshot = reserve // 6
@@ -69,6 +79,8 @@ class Thresholds:
         """How far a restore may run ahead of a voter. A piece is on the voter's disk up to four times, in
         logs and tables, before a check finds that its space is short.
         """
+        self.strained_log = reserve // 32
+        """The bytes that a follower below ``strain`` may log per minute."""
         self.unchecked_log = reserve // 64
         """Close to the reserve, the free space is checked whenever this much has been logged."""
         self.futile_sweep = reserve // 256

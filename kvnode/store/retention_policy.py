@@ -117,6 +117,7 @@ class RetentionPolicy:
         share: Share,
         now: float,
         is_old: Callable[[int], bool],
+        excess_bytes: int = 0,
     ) -> Steps[RetentionPlan]:
         """Plan a trim.
 
@@ -128,6 +129,7 @@ class RetentionPolicy:
             share: The limits for retained changes.
             now: A monotonic time in seconds.
             is_old: Whether changes of a Unix time in microseconds are no longer worth keeping.
+            excess_bytes: The size of the retained changes to evict even if they are within their share.
         """
         elapsed_s, self._planned_at = now - self._planned_at, now
         for worth, spent in enumerate(self._spent):
@@ -156,7 +158,7 @@ class RetentionPolicy:
                 retain.append((entry.index, entry.worth))
                 surplus += trim.surplus_of(entry.key) if entry.rows == 1 else []
             yield
-        evict = yield from _evictions(engine, state, share, reach)
+        evict = yield from _evictions(engine, state, share, reach, excess_bytes)
         return RetentionPlan(
             tuple(retain), evict, tuple(sorted(set(surplus))), reach, trim.packed_samples(reach)
         )
@@ -387,10 +389,11 @@ def _is_whole_entry(indexes: list[int], at: int) -> bool:
 
 
 def _evictions(
-    engine: Engine, state: Retention, share: Share, reach: int
+    engine: Engine, state: Retention, share: Share, reach: int, excess_bytes: int
 ) -> Steps[tuple[tuple[int, int], ...]]:
     """Return the index up to which each worth is evicted: what is old, and then the least worth."""
-    rows, size = sum(state.rows) - share.rows, sum(state.sizes) - share.size
+    rows = sum(state.rows) - share.rows
+    size = max(sum(state.sizes) - share.size, excess_bytes)
     found: list[tuple[int, int]] = []
     for worth in range(len(Worth)):
         if not state.rows[worth]:

@@ -61,6 +61,17 @@ async def test_node_waits_once_for_half_the_reserve(free: list[int]) -> None:
     assert len(reported) == 2, "the next start is an ordinary one"
 
 
+async def test_node_settles_for_less_space_after_a_while(
+    free: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(wait_for_space, "PATIENCE_S", 0.0)
+    assert begin_waiting(DiskFull("no space left"), "data")
+    reported: list[str] = []
+    free[:] = [0, RESERVE // 8, RESERVE // 4, RESERVE]
+    await wait_for_free_space("data", reported.append, asyncio.Event())
+    assert len(reported) == 2
+
+
 async def test_a_node_that_waits_can_be_stopped(free: list[int]) -> None:
     assert begin_waiting(DiskFull("no space left"), "data")
     stop = asyncio.Event()

@@ -51,7 +51,7 @@ def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
         (pods({"membership": "", "voters": 0})[:1], "UNAVAILABLE", "does not belong to a cluster"),
         (pods({}, {"lag": 5000}), "DEGRADED", "n1 is 5000 entries behind"),
         (pods({"free_bytes": 2**20}), "DEGRADED", "less than 10%"),
-        (pods({"problem": "the volume is nearly full"}), "DEGRADED", "grow its volume"),
+        (pods({"problem": "the volume is nearly full"}), "DEGRADED", "Grow the volume"),
         (pods({"digest": "b"}), "DEGRADED", "data differs"),
         (pods({"version": "2"}), "DEGRADED", "different versions: 1, 2"),
     ],

@@ -9,6 +9,7 @@ from kvnode.config import Config
 from kvnode.errors import Compacted
 from kvnode.raft.types import Role
 from kvnode.replica.state.history import HistoryTrimmer
+from kvnode.space.thresholds import Thresholds
 from kvnode.store import retention_policy
 from kvnode.store.commands import history
 from kvnode.store.commands.cluster import RaiseLevel
@@ -23,6 +24,7 @@ from tests.store.checks import check
 
 HOUR, DAY = 3600, 86_400
 LIMIT = 400
+RESERVE = 1 << 20
 
 
 class Leader:
@@ -35,15 +37,22 @@ class Leader:
             settings=Config(**{"history_entries_max": LIMIT, **settings}),
             stopped=False,
             write_refusal="",
+            quorum_refusal="",
+            is_leader=True,
+            is_volume_full=False,
+            volume=SimpleNamespace(thresholds=Thresholds(RESERVE)),
+            trace=lambda _event, _fields: None,
             raft=SimpleNamespace(role=Role.LEADER, is_transferring=False),
             scheduler=SimpleNamespace(
                 time=lambda: self.now, call_soon=lambda *call: self.soon.append(call)
             ),
         )
         intake = SimpleNamespace(
-            write=lambda command, done: self.soon.append((done, self.apply(command), None))
+            write=lambda command, done, **_: self.soon.append((done, self.apply(command), None))
         )
-        self.trimmer = HistoryTrimmer(self.node, intake, lambda deadline, _: self.now >= deadline)
+        self.trimmer = HistoryTrimmer(
+            self.node, intake, lambda deadline, _: self.now >= deadline, lambda: False
+        )
         self.apply(RaiseLevel(level))
 
     def apply(self, command):
@@ -248,15 +257,32 @@ def test_retained_changes_give_way(leader, reason):
     leader.churn()
     if reason == "full volume":
         leader.node.write_refusal = "the volume is nearly full"
+        leader.trimmer.note_space(RESERVE // 2, 0)
     else:
         leader.node.settings = Config(**{"history_entries_max": LIMIT, reason: 0})
     leader.tick()
     assert not any(raw[:1] == b"y" for raw, _ in leader.store.engine.scan(b"", None))
     assert (leader.store.meta.history_rows > 0) == (reason == "history_keep_s")
     leader.node.write_refusal, leader.node.settings = "", Config(history_entries_max=LIMIT)
+    leader.trimmer.note_space(RESERVE, 0)
     leader.churn(10)
     with pytest.raises(Compacted):
         leader.store.as_of(b"shop/0001", deleted - 1)
+
+
+def test_small_shortage_evicts_only_as_many_retained_changes_as_needed(leader):
+    leader.fill(b"shop/", 50, bytes(1000))
+    leader.fill(b"shop/", 50)
+    leader.churn()
+    window = leader.store.meta.history_rows
+    before = sum(leader.store.past().retention.sizes)
+    leader.node.write_refusal = "the volume is nearly full"
+    for _ in range(3):
+        leader.trimmer.note_space(RESERVE - 20_000, 0)
+        leader.tick()
+    assert 20_000 <= before - sum(leader.store.past().retention.sizes) < 21_500
+    assert leader.store.meta.history_rows == window
+    assert check(leader.store) == []
 
 
 def test_retention_starts_at_finalization_with_the_changes_in_the_window(engine):

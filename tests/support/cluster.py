@@ -129,6 +129,7 @@ class Cluster:
         for machine in machines:
             machine.ballast_bytes = 0
         self.until(lambda: not any(machine.replica.write_refusal for machine in machines))
+        self.until(lambda: not any(machine.replica.node.quorum_refusal for machine in machines))
 
     def isolate(self, machine: Machine) -> None:
         for other in self.machines:

@@ -22,6 +22,10 @@ _LOG = structlog.get_logger("kvnode.agent")
 
 _WAIT_VARIABLE = "_KVNODE_WAITS_FOR_ROOM"
 """The environment variable that tells the next process to wait."""
+PATIENCE_S = 30.0
+"""After this long, the node starts with less space. If its own data fills the volume, no more may become free
+until it runs and replaces that data.
+"""
 
 
 def begin_waiting(error: MustStop, data_dir: str) -> bool:
@@ -61,11 +65,14 @@ async def wait_for_free_space(
     # When RocksDB opens, it flushes its buffers and may compact.
     needed = thresholds.restart
     _LOG.warning("waiting_for_room", free_bytes=free, needed_bytes=needed)
+    deadline = asyncio.get_running_loop().time() + PATIENCE_S
     while free < needed and not stop.is_set():
         report(f"the volume is full: {free >> 10} KiB are free, and {needed >> 10} KiB are needed")
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), INTERVAL_S)
         free, _ = _measure(data_dir)
+        if asyncio.get_running_loop().time() >= deadline:
+            needed = thresholds.resume_entries
 
 
 def _measure(path: str) -> tuple[int, Thresholds]:

@@ -118,7 +118,7 @@ class NodeCollector(Collector):
         )
         yield GaugeMetricFamily(
             "kvnode_volume_low",
-            "1 while the free space is below the reserve, so that writes other than deletes are rejected.",
+            "1 while the free space is below the reserve, so that a leader rejects writes that add data.",
             value=float(bool(self.replica.write_refusal)),
         )
         yield GaugeMetricFamily(

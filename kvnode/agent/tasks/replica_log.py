@@ -14,7 +14,7 @@ _LOG = structlog.get_logger("kvnode.agent")
 ERRORS: Final = frozenset({
     "cluster_replaced", "cluster_superseded", "completion_failed", "corruption_found", "digest_mismatch",
     "history_forked", "no_leader", "second_cluster_found", "volume_rolled_back", "healing_refused",
-    "volume_full", "volume_nearly_full",
+    "volume_full", "volume_nearly_full", "history_shortened", "quorum_nearly_full", "replication_paused",
 })  # fmt: skip
 WARNINGS: Final = frozenset({
     "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "scrub_failed",

@@ -4,6 +4,7 @@
 - ``dispatcher`` passes them to the Raft core, or to ``forwarding`` if another node is the leader.
 - ``batching`` decides when they wait, so that more of them share one Raft round.
 - ``large_commands`` and ``precomputer`` compute large deletes in advance, so that other writes continue.
+- ``space_gate`` and ``copy_space`` reject the writes for which the cluster has no disk space.
 - ``use`` records that clients have written to this cluster.
 - ``service`` authorizes the requests of peers and routes them to components.
 

@@ -13,20 +13,13 @@ from typing import Final
 from kvnode.errors import DiskNearlyFull, KvnodeError
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, WriteRequest
-from kvnode.store.commands.base import Command, unwrap
+from kvnode.store.commands.base import unwrap
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.encoding.records import KV, key_range
 from kvnode.store.engine import EngineSnapshot
 
 _TEMPORARY_COPIES: Final = 2
 """The rows of a large entry are written once to be sorted, and once as an SST file."""
-
-
-def reject_copy(node: NodeContext, command: Command) -> DiskNearlyFull | None:
-    """Return an error for a copy if the node has begun to reject writes while the copy was queued."""
-    if node.write_refusal and isinstance(unwrap(command), KvCopy):
-        return DiskNearlyFull(node.write_refusal)
-    return None
 
 
 class CopySpace:

@@ -17,7 +17,6 @@ from kvnode.replica.codec import MAY_BE_NEW, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import FEW, Arrivals, CommitDelay
-from kvnode.replica.requests.copy_space import reject_copy
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.pending import (
@@ -27,6 +26,7 @@ from kvnode.replica.requests.pending import (
     WriteRequest,
     weight_of,
 )
+from kvnode.replica.requests.space_gate import SpaceGate
 from kvnode.replica.requests.waves import Wave
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
@@ -60,6 +60,7 @@ class Dispatcher:
         forwarder: Forwarder,
         deletions: LargeCommands,
         wave: Wave,
+        space_gate: SpaceGate,
         *,
         check_level: Callable[[Command], KvnodeError | None],
         check_lock: Callable[[Command], Result | Command],
@@ -77,6 +78,7 @@ class Dispatcher:
             forwarder: Sends requests to the leader.
             deletions: Defers large deletes while they are precomputed.
             wave: Delays reads and forwarding while clients are expected to send more requests.
+            space_gate: Screens writes while disk space is short.
             check_level: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
             check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
@@ -90,6 +92,7 @@ class Dispatcher:
         self._forwarder = forwarder
         self._deletions = deletions
         self._wave = wave
+        self._space_gate = space_gate
         self._check_level = check_level
         self._check_lock = check_lock
         self._is_overloaded = is_overloaded
@@ -221,6 +224,8 @@ class Dispatcher:
 
     def _propose(self, batch: list[WriteRequest]) -> None:
         node, pending = self._node, self._pending
+        if batch and (node.write_refusal or node.quorum_refusal):
+            batch = self._space_gate.screen(batch)
         if not batch:
             return
         if self._is_overloaded():
@@ -287,9 +292,6 @@ class Dispatcher:
             )
             if limit_error is not None:
                 pending.finish(request, None, limit_error)
-                continue
-            if (shortage := reject_copy(self._node, command)) is not None:
-                pending.finish(request, None, shortage)
                 continue
             if self._deletions.defer(request):
                 continue

@@ -8,13 +8,11 @@ from typing import Any, Final
 from kvnode.errors import (
     AWAITING_DATA,
     STOPPING,
-    DiskNearlyFull,
     KvnodeError,
     NoLeader,
     NotNow,
     ValueTooLarge,
 )
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index
 from kvnode.replica.codec import encode
@@ -27,8 +25,7 @@ from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteR
 from kvnode.replica.requests.use import UseRecorder
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
-from kvnode.store.commands.base import Command, adds_data
-from kvnode.store.commands.restore import RestorePiece
+from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 
 _DEFAULT: Final = Consistency.DEFAULT
@@ -91,18 +88,12 @@ class Intake:
         """
         node = self._node
         data = data or encode(command)
-        error: KvnodeError | None = None
         if len(data) > node.settings.command_bytes_max:
             # The entry could never be replicated, so it would block the log.
             error = ValueTooLarge(
                 f"the encoded write is {len(data)} bytes; the limit for a log entry is "
                 f"{node.settings.command_bytes_max}"
             )
-        elif node.write_refusal and (
-            _needs_space(node, command) or (node.is_volume_full and node.is_leader)
-        ):
-            error = DiskNearlyFull(node.write_refusal)
-        if error is not None:
             node.scheduler.call_soon(done, None, error)
             return
         deadline = node.scheduler.time() + node.stall_timeout_s
@@ -197,13 +188,3 @@ def _completing_read(node: NodeContext, done: Done[ReadView], view: ReadView) ->
         done(None, NoLeader(AWAITING_DATA))
     else:
         done(view, None)
-
-
-def _needs_space(node: NodeContext, command: Command) -> bool:
-    """Return whether a node that rejects writes for lack of space rejects this command.
-
-    The first piece of a restore is accepted, so that a small archive can replace the data of a full node.
-    """
-    if type(command) is RestorePiece and node.store.level() >= Feature.ATOMIC_RESTORE.level:
-        return command.number > 0
-    return adds_data(command)

@@ -287,6 +287,7 @@ class PendingRequests:
                 self.finish(request, None, NoLeader(STOPPING))
                 continue
             request.stage = QUEUED
+            self._has_local_only |= request.local_only
             self._earliest = min(self._earliest, request.deadline)
             if isinstance(request, WriteRequest):
                 self._queue_of(request).appendleft(request)

@@ -7,7 +7,8 @@
 - ``snapshot_sender``, ``snapshot_receiver``: copy the whole state to a follower that is too far behind.
   ``snapshot_space`` makes space for it, and ``incoming_snapshot`` writes it.
 - ``housekeeping``: compacts the log, and reaps old tombstones and idempotency keys.
-- ``disk_space``: applies the disk-space policy of ``kvnode.space``.
+- ``disk_space``: applies the disk-space policy of ``kvnode.space``. ``shortage_reports`` tells the leader
+  which followers have no space for more data.
 - ``history``: trims the change history. ``purges``: removes purged values from the files.
 - ``scrubber``: verifies the files in the background.
 - ``digest_check``: verifies that all members have the same data.

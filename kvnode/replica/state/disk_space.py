@@ -8,10 +8,13 @@ from functools import partial
 from typing import Final
 
 from kvnode.errors import KvnodeError
+from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
+from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
+from kvnode.replica.state.shortage_reports import ShortageReporter, ShortMembers
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.space.monitor import DiskSpaceMonitor
@@ -33,6 +36,8 @@ class DiskSpace:
         snapshot_space: SnapshotSpace,
         lag: LagMonitor,
         housekeeper: Housekeeper,
+        history: HistoryTrimmer,
+        book: AddressBook,
         *,
         wall_clock: Callable[[], float],
         has_passed: Callable[[float, float], bool],
@@ -43,6 +48,12 @@ class DiskSpace:
         self._snapshot_space = snapshot_space
         self._lag = lag
         self._housekeeper = housekeeper
+        self._history = history
+        self._reporter = ShortageReporter(node, book)
+        self.short_members = ShortMembers(node)
+        self._is_blocked = False
+        """Whether this node has no space for more data, or is still loading a snapshot because of that."""
+        self._is_paused = False
         self._wall_clock = wall_clock
         self._has_passed = has_passed
         self._confirmed: Position | None = None
@@ -71,18 +82,49 @@ class DiskSpace:
         """A message for the operator while space is short; otherwise empty."""
         node = self._node
         shortage = self._snapshot_space.shortage
-        problem = _VOLUME_FULL if node.is_volume_full else shortage or node.write_refusal
-        return problem and "; ".join(filter(None, (problem, self._cleaner.advice)))
+        if node.is_volume_full:
+            problems = [_VOLUME_FULL, shortage]
+        else:
+            problems = [shortage or node.write_refusal or node.quorum_refusal]
+        if not problems[0]:
+            return ""
+        return "; ".join(filter(None, (*problems, self._history.problem, self._cleaner.advice)))
+
+    def _review_pause(self, free: int) -> None:
+        """Report a shortage, and drop entries under strain if no quorum needs this node."""
+        node = self._node
+        monitor = self.monitor
+        # A restore paces itself by the voters' space, and fails if one of them drops entries.
+        is_strained = monitor.strain.is_strained and node.store.staging() is None
+        is_reloading = node.life.is_loading or not node.life.has_data
+        self._is_blocked = is_strained or monitor.is_full or (self._is_blocked and is_reloading)
+        self._reporter.poll(is_short=self._is_blocked or bool(self._snapshot_space.shortage))
+        should_pause = is_strained and self._reporter.is_excused
+        if should_pause and not self._is_paused:
+            node.trace("replication_paused", {"free_bytes": free})
+        elif self._is_paused and not should_pause:
+            node.trace("replication_resumed", {"free_bytes": free})
+        self._is_paused = should_pause
+        self._snapshot_space.note_pause(should_pause)
 
     def _measured(self, free: int) -> None:
         node, monitor = self._node, self.monitor
-        node.note_space(free, monitor.write_refusal, is_full=monitor.is_full)
+        if not node.stopped:
+            self._review_pause(free)
+        node.note_space(free, monitor.write_refusal, is_full=monitor.is_full or self._is_paused)
         if node.stopped:
             return
-        if node.write_refusal and not (node.is_leader or node.is_volume_full):
+        self.short_members.review()
+        if not self._reclaimer.is_running:
+            self._history.note_space(free, self._reclaimer.swept_index)
+        if node.write_refusal and not (node.is_leader or monitor.is_full):
             # Entries keep arriving, and would use up the reserve before the next round of housekeeping.
             self._housekeeper.compact_log(node.scheduler.time())
-        self._reclaimer.poll(free, may_sweep=not self._sender.retains_files)
+        self._reclaimer.poll(
+            free,
+            may_sweep=not self._sender.retains_files,
+            is_peer_short=self.short_members.has_reports,
+        )
         self._sender.give_way(self._reclaimer.is_urgent)
         if node.life.is_running:
             is_short = bool(

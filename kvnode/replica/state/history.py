@@ -3,6 +3,8 @@
 Every node records changes as it applies them. The leader alone decides, from its own settings, what to
 trim, what to retain beyond the window, and whether to record at all, and replicates that decision
 (``TrimHistory``). All nodes therefore have the same history, and a change feed can resume on any node.
+
+While no voter has free space, a lower limit applies (``kvnode.space.history_limit``).
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from kvnode.raft.types import Role
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import Intake
 from kvnode.scheduling.steps import Steps
+from kvnode.space.history_limit import HistoryLimit
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.encoding.retention import read_retention
 from kvnode.store.engine import Engine
@@ -35,17 +38,53 @@ class HistoryTrimmer:
     """Proposes ``TrimHistory`` when the history exceeds its limits or its settings have changed."""
 
     def __init__(
-        self, node: NodeContext, intake: Intake, has_passed: Callable[[float, float], bool]
+        self,
+        node: NodeContext,
+        intake: Intake,
+        has_passed: Callable[[float, float], bool],
+        may_find_successor: Callable[[], bool],
     ) -> None:
-        """``has_passed`` is that of ``WallClock``."""
+        """The callbacks are those of ``WallClock`` and ``UnfitLeaderMonitor``."""
         self._node = node
         self._intake = intake
         self._has_passed = has_passed
+        self._may_find_successor = may_find_successor
+        self._limit = HistoryLimit(node.volume.thresholds)
+        self._reported_limit: int | None = None
+        """The lowered limit that was last logged during this shortage."""
         self._policy = RetentionPolicy()
         self._is_busy = False
         """Whether a trim is being planned or is in flight."""
         self._checked: object = None
         """The state that last needed no trim. An idle leader does not examine it on every tick."""
+
+    @property
+    def problem(self) -> str:
+        """A message for the operator if this shortage has shortened the history; otherwise empty."""
+        if self._reported_limit is None:
+            return ""
+        return f"the history was trimmed to {self._reported_limit >> 10} KiB to free space"
+
+    def note_space(self, free: int, swept_index: int) -> None:
+        """Adjust the limit to a measurement of the volume; see ``HistoryLimit.update``."""
+        node = self._node
+        is_short = node.is_leader and bool(node.write_refusal or node.quorum_refusal)
+        # A full leader cannot append a trim, and its limit would be outdated by the time it can.
+        if not is_short or node.is_volume_full or self._may_find_successor():
+            self._limit.lift()
+            self._reported_limit = None
+            return
+        self._limit.update(
+            free=free,
+            history_bytes=self._size_bytes(),
+            applied_index=node.store.applied_index,
+            swept_index=swept_index,
+        )
+
+    def _size_bytes(self) -> int:
+        store = self._node.store
+        state = read_retention(store.engine.get)
+        return store.meta.history_bytes + (sum(state.sizes) if state else 0)
 
     def trim_if_needed(self) -> None:
         """On the leader, propose a trim if one is needed. Called on every tick."""
@@ -55,11 +94,13 @@ class HistoryTrimmer:
 
     def _state(self) -> object:
         node = self._node
-        return node.store.meta, node.write_refusal, node.settings
+        return node.store.meta, self._limit.bytes_max, node.settings
 
     def _may_trim(self) -> bool:
         node = self._node
-        return not node.stopped and node.raft.role is Role.LEADER and not node.raft.is_transferring
+        if node.stopped or node.is_volume_full:
+            return False
+        return node.raft.role is Role.LEADER and not node.raft.is_transferring
 
     def _continue(self, planning: Steps[TrimHistory | None], engine: Engine) -> None:
         """Run a slice of the planning, unless leadership or the engine that it reads is gone."""
@@ -75,7 +116,7 @@ class HistoryTrimmer:
                 return
         self._is_busy = command is not None
         if command is not None:
-            self._intake.write(command, self._done)
+            self._intake.write(command, self._done, local_only=True)
 
     def _done(self, result: Result | None, _error: KvnodeError | None) -> None:
         self._is_busy = False
@@ -90,8 +131,12 @@ class HistoryTrimmer:
             settings.history_entries_max,
             settings.history_bytes_max,
         )
-        # On a nearly full volume, deletes must free their space, so the history is turned off.
-        recording = bool(rows_max and bytes_max and not node.write_refusal)
+        lowered = self._limit.bytes_max
+        excess = 0 if lowered is None else self._size_bytes() - lowered
+        if excess > 0 and lowered != self._reported_limit:
+            self._reported_limit = lowered
+            node.trace("history_shortened", {"bytes": excess, "limit_bytes": lowered})
+        recording = bool(rows_max and bytes_max and lowered != 0)
         if not recording:
             rows_max = bytes_max = 0
         state = read_retention(store.engine.get)  # None below feature level 4
@@ -100,16 +145,26 @@ class HistoryTrimmer:
         rows = meta.history_rows + (min(sum(state.rows), share.rows) if state else 0) - rows_max
         size = meta.history_bytes + (min(sum(state.sizes), share.size) if state else 0) - bytes_max
         is_over = rows > rows_max >> SLACK_SHIFT or size > bytes_max >> SLACK_SHIFT
+        if lowered is not None and meta.history_bytes > lowered:
+            # Retained changes are older than the window, so it shrinks only if evicting them is not enough.
+            share = Share(0, 0)
+            size = max(size, meta.history_bytes - lowered)
+            is_over = True
         oldest = oldest_changes(store.engine, meta, rows, size, TRIM_AT_MOST) if is_over else []
         is_changed = meta.recording != recording or meta.history_limit != settings.history_bytes_max
-        if not (oldest or is_changed or (state and needs_eviction(state, share))):
+        if not (
+            oldest
+            or is_changed
+            or (state and excess > 0)
+            or (state and needs_eviction(state, share))
+        ):
             self._checked = self._state()
             return None
         plan = None
         if state is not None:
             now = node.scheduler.time()
             plan = yield from self._policy.plan(
-                store.engine, meta, state, oldest, share, now, self._is_old
+                store.engine, meta, state, oldest, share, now, self._is_old, excess
             )
         return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
 

@@ -3,6 +3,9 @@
 Discarding weakens no vote and no acknowledgement. The log, the term and the vote stay. Only a node whose log
 lacks a committed entry discards its state, and it accepts no entries until it has installed a snapshot. It
 therefore cannot win an election, and the majority that holds the latest committed entry has its state.
+
+A full node drops all entries, including the deletes that would free it, so the leader never learns that it
+needs a snapshot. It therefore requests offers, and declines them until the cluster's data fits again.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Any, Final, NamedTuple
 from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello, SnapshotStore
-from kvnode.raft.types import Index, LogId, SnapshotMeta, Term
+from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
 from kvnode.replica.lifecycle import Event
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
@@ -24,6 +27,8 @@ from kvnode.replica.state.restoring import Restorer
 from kvnode.store.engine import Engine, EngineFactory
 
 _REQUEST_TIMEOUT_S: Final = 1.0
+FULL_PATIENCE_S: Final = 5.0
+"""A full node requests an offer at this interval. After a briefer shortage, it catches up from the log."""
 
 
 class Offer(NamedTuple):
@@ -54,7 +59,7 @@ REQUEST_SNAPSHOT: Final = PeerMethod(
 
 
 class SnapshotSpace:
-    """Responds to offers, and requests a snapshot for as long as this node has no state."""
+    """Responds to offers, and requests a snapshot for as long as this node has no state or no space."""
 
     def __init__(
         self,
@@ -81,6 +86,8 @@ class SnapshotSpace:
         """Whether the last stream did not fit, although its offer did."""
         self._shortage = ("", Index(0))
         """Why the latest offer did not fit, and its index."""
+        self._is_paused = False
+        self._request_at = node.scheduler.time() + FULL_PATIENCE_S
         node.serve(OFFER_SNAPSHOT, self.serve_offer)
 
     @property
@@ -92,6 +99,10 @@ class SnapshotSpace:
     def ran_out(self) -> None:
         """Record that a stream did not fit, so that the next offer discards the state."""
         self._has_run_out = True
+
+    def note_pause(self, is_paused: bool) -> None:
+        """Record whether the node has paused, so that it declines a snapshot that would not end the pause."""
+        self._is_paused = is_paused
 
     def satisfied(self) -> None:
         """Record that the core has accepted a snapshot."""
@@ -139,7 +150,7 @@ class SnapshotSpace:
             return
         can_discard = self._may_discard(last) and free >= thresholds.discard_state
         available = free + (node.store.engine.size_bytes() if can_discard else 0)
-        needed = size + thresholds.accept_snapshot
+        needed = size + (thresholds.end_strain if self._is_paused else thresholds.accept_snapshot)
         if available < needed:
             message = (
                 f"the leader's data needs {needed >> 10} KiB, but {node.transport.hello.name} has space for "
@@ -177,15 +188,30 @@ class SnapshotSpace:
         node.worker.submit(partial(switch_to_empty, self._engines, self._snapshots, meta), switched)
 
     def request_snapshot(self) -> None:
-        """Request a snapshot if one is awaited, because a new leader may send entries instead."""
+        """Request a snapshot if this node cannot use entries, because a leader may keep sending those."""
         node, leader = self._node, self._node.raft.leader_id
-        if self.awaited is None or leader is None or node.life.is_loading:
+        now = node.scheduler.time()
+        if not node.is_volume_full:
+            self._request_at = now + FULL_PATIENCE_S
+        if leader is None or node.life.is_loading:
             return
-        if node.is_leader:
+        if self.awaited is not None and node.is_leader:
             lost = f"this node was elected without entry {self.awaited.last}: other voters have lost data"
             node.fail(CorruptLog(lost))
-            return
-        payload = [node.raft.term, *self.awaited.last]
-        node.transport.request(
+        elif self.awaited is not None:
+            self._request(leader, self.awaited.last)
+        elif (
+            now >= self._request_at
+            and not node.is_leader
+            and node.store.level() >= REQUEST_SNAPSHOT.level
+        ):
+            self._request_at = now + FULL_PATIENCE_S
+            # The leader commits the entry that a request names. No entry has term 0, so this request
+            # commits nothing, and yields an offer only if the leader has applied that index.
+            self._request(leader, LogId(Index(node.raft.log.commit_index + 1), Term(0)))
+
+    def _request(self, leader: NodeId, last: LogId) -> None:
+        payload = [self._node.raft.term, *last]
+        self._node.transport.request(
             leader, REQUEST_SNAPSHOT.name, payload, _REQUEST_TIMEOUT_S, lambda _value, _error: None
         )

@@ -16,6 +16,7 @@ from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.precomputer import Precomputer
 from kvnode.replica.requests.service import PeerService
+from kvnode.replica.requests.space_gate import SpaceGate
 from kvnode.replica.requests.waves import Wave
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
@@ -64,12 +65,14 @@ class Dispatch:
             run_sliced,
         )
         wave = Wave(node)
+        self._space_gate = SpaceGate(node, pending, members.unfit_leader.expects_successor)
         self.dispatcher = Dispatcher(
             node,
             pending,
             forwarder,
             self.deletions,
             wave,
+            self._space_gate,
             check_level=level_error,
             check_lock=timers.sessions.delays.check,
             is_overloaded=storage.housekeeper.is_overloaded,
@@ -138,6 +141,7 @@ class Dispatch:
             node.raft.tick()
         self._watch_loop(now)
         self._leader_clock.follow()
+        self._space_gate.tick()
         self.dispatcher.propose_stragglers()
 
     def sweep(self, now: float) -> None:

@@ -124,8 +124,7 @@ class Members:
             self.upgrade.run()
             self.manager.run(now)
             self.autopilot.run(now)
-            if may_step_down:
-                self.unfit_leader.run(now)
+            self.unfit_leader.run(now, may_step_down=may_step_down)
 
     def maintain(self, now: float) -> None:
         """Remove the members that were scaled away."""

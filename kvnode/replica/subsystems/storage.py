@@ -77,7 +77,9 @@ class Storage:
             step=step_snapshot,
             loaded=watchers.wake,
         )
-        self.history = HistoryTrimmer(node, requests.intake, wall_clock.has_passed)
+        self.history = HistoryTrimmer(
+            node, requests.intake, wall_clock.has_passed, members.unfit_leader.may_find_successor
+        )
         self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender)
         self.restore_readiness = RestoreReadiness(
             node, requests.intake, restorer, self.housekeeper, members.book.hello_of
@@ -88,6 +90,8 @@ class Storage:
             space,
             members.lag,
             self.housekeeper,
+            self.history,
+            members.book,
             wall_clock=wall_clock.local,
             has_passed=wall_clock.has_passed,
         )
@@ -101,8 +105,14 @@ class Storage:
 
     @property
     def may_step_down(self) -> bool:
-        """False while a voter's snapshot may cause a shortage of space: a new leader would restart it."""
-        return not self._node.write_refusal or not self.sender.is_sending_to_voter
+        """False while a voter's snapshot may cause a shortage of space: a new leader would restart it.
+
+        A voter that has fallen behind for lack of space is not worth rejecting writes for.
+        """
+        if not self._node.write_refusal or not self.sender.is_sending_to_voter:
+            return True
+        receivers = filter(self.sender.is_sending_to, self._node.raft.membership.voters)
+        return all(voter in self.disk_space.short_members for voter in receivers)
 
     def tick(self) -> None:
         """Verify new peers, apply deferred entries, and trim the history."""

@@ -535,7 +535,7 @@ def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
     leader = cluster.machines[0]
     submit(cluster, leader, create(A))
     submit(cluster, leader, KvLock(b"k", b"", A))
-    cluster.fill(leader)
+    cluster.fill(*cluster.machines)
     for command in (
         create(B),
         KvLock(b"k", b"", A),

@@ -128,7 +128,7 @@ def test_leadership_does_not_move_to_a_voter_that_was_nearly_full_a_moment_ago()
     leader, other = cluster.led_by(0), cluster.machines[1]
     cluster.fill(*cluster.machines)
     cluster.run(1.0)
-    cluster.free_space(other)
+    other.leave_free(other.thresholds.resume_writes)
     cluster.run(RECOVERY_S - 1.0)
     assert leader.replica.is_leader
     cluster.until(lambda: other.replica.is_leader, 3 * POLL_INTERVAL_S)

@@ -50,9 +50,11 @@ def test_copy_above_its_limit_reports_that_limit() -> None:
 
 def test_queued_copies_fail_once_writes_are_rejected() -> None:
     cluster, leader = with_tree(1 << 30)
+    cluster.fill(*cluster.machines[1:])
     copies = [copy(b"%d" % number)._replace(source=b"tree/0", tree=False) for number in range(100)]
     done = [leader.submit(each) for each in copies]
     cluster.until(lambda: done[0].calls)
+    leader.leave_free(leader.thresholds.sweep_floor)
     leader.replica.node.write_refusal = "the volume is nearly full"
     cluster.until(lambda: all(completion.calls for completion in done))
     assert sum(isinstance(completion.error, DiskNearlyFull) for completion in done) > 80

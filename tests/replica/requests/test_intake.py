@@ -14,7 +14,7 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     leader, follower, _ = (cluster.led_by(0), *cluster.machines[1:])
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
-    cluster.fill(leader)
+    cluster.fill(*cluster.machines)
     for machine in (leader, follower):
         rejected = machine.write(b"more")
         cas = machine.submit(KvSet(b"more", b"", 0, 0))
@@ -38,15 +38,13 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     assert back.error is None
 
 
-def test_full_follower_rejects_only_its_own_clients_writes() -> None:
+def test_nearly_full_follower_forwards_its_clients_writes() -> None:
     cluster = Cluster(3).found()
     cluster.led_by(0)
     follower = cluster.machines[1]
     cluster.fill(follower)
-    rejected, other = follower.write(b"k"), cluster.machines[2].write(b"k")
-    cluster.until(lambda: rejected.calls and other.calls)
-    assert isinstance(rejected.error, DiskNearlyFull)
-    assert other.error is None
+    cluster.submit(follower, KvSet(b"k", b"v"))
+    cluster.until(lambda: follower.replica.store.get(b"k"))
 
 
 def test_excess_requests_are_rejected_before_they_are_appended() -> None:
@@ -82,8 +80,7 @@ def test_write_callback_is_never_called_synchronously() -> None:
     cluster = Cluster(1).found()
     cluster.until(lambda: cluster.leader())
     node = cluster.machines[0]
-    cluster.fill(node)
-    completion = node.write(b"k")
+    completion = node.write(b"k", bytes(cluster.settings.command_bytes_max))
     assert completion.calls == 0
     node.replica.node.life.handle(Event.STOP)
     late = node.read()

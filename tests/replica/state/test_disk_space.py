@@ -10,6 +10,7 @@ from kvnode.agent.startup import wait_for_space
 from kvnode.disk.quarantine import TARGET_NAME
 from kvnode.errors import CorruptLog, DiskFailed, DiskNearlyFull, Removed
 from kvnode.replica.state.scrubber import Scrubber
+from kvnode.replica.state.shortage_reports import ShortageReporter
 from kvnode.space import quarantine_cleanup
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from tests.replica.state.small_cluster import CAPACITY, VALUE, SmallCluster
@@ -53,8 +54,11 @@ def test_follower_below_the_reserve_still_accepts_entries() -> None:
     assert cluster.has_all_data(short)
 
 
-def test_only_a_follower_below_the_reserve_shortens_its_log_between_housekeeping_rounds() -> None:
+def test_only_a_follower_below_the_reserve_shortens_its_log_between_housekeeping_rounds(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The leader keeps its log, because a follower that lags briefly would need a snapshot."""
+    monkeypatch.setattr(ShortageReporter, "is_excused", False)  # at this rate, it would pause
     cluster = SmallCluster(0.01)
     leader, short, roomy = cluster.machines
     cluster.fill(short)

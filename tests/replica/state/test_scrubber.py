@@ -58,7 +58,7 @@ def test_repair_waits_until_the_other_voters_are_a_majority() -> None:
     cluster.until(lambda: isinstance(machine.fatal, CorruptLog))
 
 
-@fails_with(UnfitLeaderMonitor.serve_has_space, " and not self._node.corruption", "")
+@fails_with(UnfitLeaderMonitor.serve_has_space, " or node.corruption", "")
 def test_two_corrupt_voters_of_three_keep_running() -> None:
     cluster = start()
     for machine in cluster.machines[1:]:

@@ -165,7 +165,11 @@ class LagMonitor:
             return f"the disk has not completed a write to the log for {self._stalled_s:.0f} s"
         own = self._own
         if not own.is_stuck:
-            return ""
+            # A full node drops entries, so further checks could only confirm that it is stuck.
+            is_blocked = own.entries and self._node.is_volume_full
+            return (
+                f"{own.entries} entries behind the leader, and out of space" if is_blocked else ""
+            )
         return (
             f"{own.entries} entries behind the leader, and not catching up for {own.stuck_s:.0f} s"
         )

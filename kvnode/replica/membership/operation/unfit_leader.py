@@ -2,16 +2,20 @@
 (RC-69) or whose data is corrupt (RC-82).
 
 Each voter knows only its own volume, so the leader first asks the candidates whether they have free
-space. If none does, it remains the leader, and rejects writes that add data while its own volume is
-nearly full.
+space. Until they have responded, it delays writes and keeps the history, so that clients do not notice a
+shortage on one node. If none has space, it remains the leader, and rejects writes that add data while its
+own volume is nearly full. A completely full leader cannot even commit deletes, so it then settles for any
+voter that still accepts entries.
 """
 
 from __future__ import annotations
 
+import math
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, Overloaded
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
@@ -22,19 +26,26 @@ from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
 POLL_INTERVAL_S: Final = 2.0
-"""Seconds between two rounds of ``has_space`` requests, and before the first one. If all volumes fill at
-the same rate, this gives the other voters time to notice that theirs are nearly full too.
-"""
+"""Seconds between two rounds of ``has_space`` requests, except while writes wait for a successor."""
+WRITE_PATIENCE_S: Final = 3.0
+"""How long writes wait for a successor before they are rejected."""
+HISTORY_PATIENCE_S: Final = 30.0
+"""How long the history is kept for a voter that may have space, but lags or does not respond."""
 RECOVERY_S: Final = 60.0
 """A voter declines leadership for this long after it has rejected writes. Otherwise, leadership would circle
 among voters whose free space hovers around the reserve.
 """
+AMPLE_RECOVERY_S: Final = 3.0
+"""A voter has also recovered once it has had ample space for this long."""
 COOLDOWN_S: Final = 60.0
 COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
 this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
 HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, feature=Feature.SPACE_QUERY)
+ACCEPTS_ENTRIES: Final = PeerMethod(
+    "accepts_entries", Audience.MEMBERS, feature=Feature.SHORTAGE_REPORTS
+)
 
 
 class UnfitLeaderMonitor:
@@ -46,10 +57,41 @@ class UnfitLeaderMonitor:
         self._leadership = leadership
         self.slow_disk = SlowDiskDetector(node)
         self._poll_at: float | None = None
-        self._rejected_at = float("-inf")
+        self._short_since = math.inf
+        """Since when this leader has been short of space and free to step down."""
+        self._may_step_down = True
+        self._declined: set[NodeId] = set()
+        """The voters whose latest response during this shortage was that they have no space."""
+        self._rejected_at = -math.inf
+        self._scarce_at = -math.inf
+        self._full_at = -math.inf
+        self._is_measuring = False
         self._cooldown_s = COOLDOWN_S
-        self._cooldown_until = float("-inf")
+        self._cooldown_until = -math.inf
         node.serve(HAS_SPACE, self.serve_has_space)
+        node.serve(ACCEPTS_ENTRIES, self.serve_accepts_entries)
+
+    def expects_successor(self) -> bool:
+        """Return whether writes should wait, because a voter with free space may be about to take over."""
+        return self._may_step_down and self._is_searching(WRITE_PATIENCE_S)
+
+    def may_find_successor(self) -> bool:
+        """Return whether this leader's shortage may still turn out to be its own only."""
+        return self._is_searching(HISTORY_PATIENCE_S)
+
+    def _is_searching(self, patience_s: float) -> bool:
+        node = self._node
+        if not node.is_leader or not node.write_refusal:
+            return False
+        if node.scheduler.time() - self._short_since >= patience_s:
+            return False
+        others = node.raft.membership.voters - {node.raft.id} - self._declined
+        return bool(self._supporting(HAS_SPACE, others))
+
+    def _supporting(self, method: PeerMethod, voters: frozenset[NodeId]) -> list[NodeId]:
+        """Return those of the voters that are reachable and have a method."""
+        reachable = sorted(voters & self._node.raft.reachable())
+        return [voter for voter in reachable if method.is_known_to(self._book.hello_of(voter))]
 
     def _candidates(self) -> frozenset[NodeId]:
         """Return the voters that should lead instead of this node, provided that they have free space."""
@@ -62,29 +104,61 @@ class UnfitLeaderMonitor:
             return frozenset()
         return raft.membership.voters & self.slow_disk.faster_voters
 
-    def run(self, now: float) -> None:
+    def run(self, now: float, *, may_step_down: bool) -> None:
         """Ask the candidates whether they have free space, if there are any and a round is due."""
-        if self._node.write_refusal:
-            self._rejected_at = now
+        node = self._node
+        self._may_step_down = may_step_down
+        self._track_space(now)
         candidates = self._candidates()
         if not candidates:
             self._poll_at = None
-        elif self._poll_at is None:
+            return
+        if self._poll_at is None:
             self._poll_at = now + POLL_INTERVAL_S
-        elif now >= self._poll_at:
-            self._poll_at = now + POLL_INTERVAL_S
-            for voter in sorted(candidates & self._node.raft.reachable()):
-                if HAS_SPACE.is_known_to(self._book.hello_of(voter)):
-                    on_response = partial(self._on_response, voter)
-                    self._node.transport.request(
-                        voter, HAS_SPACE.name, None, POLL_INTERVAL_S, on_response
-                    )
+        if now < self._poll_at and not self.expects_successor():
+            return
+        self._poll_at = now + POLL_INTERVAL_S
+        self._query(HAS_SPACE, candidates, self._on_has_space)
+        if node.is_volume_full and not self.expects_successor():
+            self._query(ACCEPTS_ENTRIES, candidates, self._on_response)
 
-    def _on_response(self, voter: NodeId, has_space: Any, _error: KvnodeError | None) -> None:
-        """Transfer leadership to the first candidate that has free space and all committed entries."""
+    def _track_space(self, now: float) -> None:
+        node = self._node
+        if node.write_refusal:
+            self._rejected_at = now
+        if node.write_refusal or node.free_bytes < node.volume.thresholds.ample:
+            self._scarce_at = now
+        if node.is_volume_full:
+            self._full_at = now
+        if not node.is_leader or not node.write_refusal:
+            self._short_since = math.inf
+            self._declined.clear()
+        elif self._may_step_down:
+            self._short_since = min(self._short_since, now)
+
+    def _query(
+        self,
+        method: PeerMethod,
+        voters: frozenset[NodeId],
+        on_response: Callable[[NodeId, Any, KvnodeError | None], None],
+    ) -> None:
+        for voter in self._supporting(method, voters):
+            done = partial(on_response, voter)
+            self._node.transport.request(voter, method.name, None, POLL_INTERVAL_S, done)
+
+    def _on_has_space(self, voter: NodeId, has_space: Any, error: KvnodeError | None) -> None:
+        if has_space is True:
+            self._declined.discard(voter)
+        elif error is None:
+            self._declined.add(voter)
+        self._on_response(voter, has_space, error)
+
+    def _on_response(self, voter: NodeId, is_fit: Any, _error: KvnodeError | None) -> None:
+        """Transfer leadership to the first candidate that is fit and has all committed entries."""
         node, raft = self._node, self._node.raft
         if (
-            has_space is not True
+            is_fit is not True
+            or not self._may_step_down
             or voter not in self._candidates()
             or raft.match_index(voter) < raft.log.commit_index
         ):
@@ -102,5 +176,38 @@ class UnfitLeaderMonitor:
 
     def serve_has_space(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
         """Handle ``has_space``: report whether this node is intact and would accept writes that add data."""
-        has_recovered = self._node.scheduler.time() - self._rejected_at >= RECOVERY_S
-        done(has_recovered and not self._node.write_refusal and not self._node.corruption, None)
+        node = self._node
+        now = node.scheduler.time()
+        has_recovered = (
+            now - self._rejected_at >= RECOVERY_S or now - self._scarce_at >= AMPLE_RECOVERY_S
+        )
+        if node.write_refusal or node.corruption:
+            done(False, None)
+        elif has_recovered:
+            self._measure(node.volume.thresholds.take_over, done)
+        elif node.free_bytes >= node.volume.thresholds.ample:
+            # A refusal would cost the history, although this node will probably accept in a moment.
+            done(None, Overloaded("the volume was nearly full a moment ago"))
+        else:
+            done(False, None)
+
+    def serve_accepts_entries(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+        """Handle ``accepts_entries``: report whether this node is intact and could commit deletes."""
+        node = self._node
+        if node.corruption or node.scheduler.time() - self._full_at < RECOVERY_S:
+            done(False, None)
+        else:
+            self._measure(node.volume.thresholds.resume_entries, done)
+
+    def _measure(self, needed: int, done: Done[Any]) -> None:
+        """Respond whether ``needed`` bytes are free now. Equal volumes fill together, between two checks."""
+        if self._is_measuring:
+            done(None, Overloaded("the free space is being measured"))
+            return
+
+        def measured(free: int | None, _error: KvnodeError | None) -> None:
+            self._is_measuring = False
+            done(free is not None and free >= needed, None)
+
+        self._is_measuring = True
+        self._node.volume.poller.submit(self._node.volume.free_bytes, measured)
