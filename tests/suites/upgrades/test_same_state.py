@@ -16,14 +16,19 @@ from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
+from kvnode.store.commands.cluster_node import SetProbers
+from kvnode.store.commands.handover import HandOver, TakeBack
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
+from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota
+from kvnode.store.commands.retention import RetentionPlan
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.commands.use import RecordUse
 from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
 from kvnode.store.encoding.records import RELEASE
 from tests.store.random_entries import entries
@@ -143,6 +148,33 @@ def level_three(seed: int) -> Log:
     return log
 
 
+def level_four(seed: int) -> Log:
+    """Return a random log at feature level 4, with batches, retention and the cluster's own services."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(4))]
+    for index, command in level_three(seed)[1:]:
+        key = b"a/%d" % rng.randrange(12)
+        name = f"web-{rng.randrange(3)}"
+        upto = max(0, index - 10)
+        plan = RetentionPlan(
+            retain=tuple((at, rng.randrange(5)) for at in range(max(1, upto - 20), upto, 2)),
+            evict=((rng.randrange(5), index // 2),),
+        )
+        added = (
+            KvBatch((KeyWrite(key, 0, b"batch"), KeyWrite(b"b/%d" % index, 0, b"", 7, 10**9))),
+            TrimHistory(upto, plan=plan),
+            RecordUse("cluster"),
+            SetProbers(("n1", "n2")[: rng.randrange(3)]),
+            Register("n1", Node("", "n1", "192.0.2.1"), Service("n1", name, "web")),
+            HandOver("n1", (name,), is_last=rng.random() < 0.3),
+            TakeBack("n1", name),
+            SessionCreate(f"{index:036}", "", "n1", 0, RELEASE, "", 0, (), (), True, True),
+            Permitted(index - 1, KvSet(key, b"signed"), b"a" * 16, b"author"),
+        )
+        log.append((index, rng.choice(added) if rng.random() < 0.25 else command))
+    return log
+
+
 def large_release(keys: int, history_bytes: int) -> Log:
     """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
     session = f"{1:036}"
@@ -179,14 +211,16 @@ def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     keys = request.param
     first = [(f"seed {seed}", sizes, random_log(seed)) for seed in range(SEEDS)]
     first += [(f"long {size}", [999] * keys, large_log(keys, size)) for size in (200_000, 1 << 30)]
+    second = [("level 1", sizes, level_one())]
     third = [(f"level 2, seed {seed}", sizes, level_two(seed)) for seed in range(SEEDS // 2)]
     fourth = [(f"level 3, seed {seed}", sizes, level_three(seed)) for seed in range(SEEDS // 2)]
     fourth += [
         (f"release {size}", [999] * keys, large_release(keys // 10, size))
         for size in (200_000, 1 << 30)
     ]
+    fifth = [(f"level 4, seed {seed}", sizes, level_four(seed)) for seed in range(SEEDS // 2)]
     files = []
-    for level, chosen in enumerate((first, [("level 1", sizes, level_one())], third, fourth)):
+    for level, chosen in enumerate((first, second, third, fourth, fifth)):
         packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
         files.append(tmp_path_factory.mktemp("logs") / "logs")
         files[level].write_bytes(msgpack.packb(packed))
