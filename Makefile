@@ -106,6 +106,11 @@ compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (
 	@$(BIN)/python scripts/compile.py .cache/compiled
 	@echo 'PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 runs it' >&2
 
+LIVED_IN_ARGS ?=
+.PHONY: lived-in
+lived-in: install-dev system-packages ## run a half-full cluster with busy teams on HTTP_PORT=8500 (needs root)
+	$(BIN)/python -m tests.suites.lived_in.manual --port $(HTTP_PORT) $(LIVED_IN_ARGS)
+
 SOAK_MINUTES ?= 60
 .PHONY: soak
 soak: install-dev ## new seeds, fuzzing, long runs and the full conformance matrix for SOAK_MINUTES=60

@@ -56,23 +56,25 @@ class MemorySnapshot:
 
     def __init__(self, rows: dict[bytes, bytes]) -> None:
         """Copy ``rows``, which are in byte order."""
-        self._rows = list(rows.items())
+        self._rows = dict(dict.items(rows))  # the items of a sorted dictionary are much slower
         self._keys = list(rows)
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value, or None."""
-        return next((value for _, value in self.scan(key, key + b"\0")), None)
+        return self._rows.get(key)
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield ``[start, stop)``, see ``EngineSnapshot``."""
         at = bisect_left(self._keys, start)
         end = len(self._keys) if stop is None else bisect_left(self._keys, stop)
-        rows = self._rows[at:end]
-        yield from reversed(rows) if reverse else rows
+        rows = self._rows
+        keys = self._keys[at:end]
+        for key in reversed(keys) if reverse else keys:
+            yield key, rows[key]
 
     def close(self) -> None:
         """Release the rows."""
-        self._rows, self._keys = [], []
+        self._rows, self._keys = {}, []
 
 
 class StagedRows:

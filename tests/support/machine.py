@@ -51,6 +51,8 @@ class Machine:
 
     wake_up_s = 0.0
     """The time that the journal thread takes to notice new work."""
+    is_disk_hung = False
+    """Whether no journal write and no job completes."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster

@@ -25,6 +25,7 @@ Written = Callable[[KvnodeError | None], None]
 
 OPERATIONS_OF_A_JOB = 12
 """A crash interrupts a job within this many disk operations, unless the job finishes first."""
+_HUNG_POLL_S = 0.1
 
 
 class _Thread:
@@ -126,6 +127,9 @@ class SimJournal(_Thread):
             self._machine.on_durable(operation)
 
     def _finish(self) -> None:
+        if self._machine.is_disk_hung:
+            self._clock.call_later(_HUNG_POLL_S, self._finish)
+            return
         group, self._running = self._running, []
         callbacks = [done for _, done in self._queue[: len(group)]]
         del self._queue[: len(group)]
@@ -198,6 +202,9 @@ class SimWorker(_Thread):
             return None, InvariantBroken(f"a job broke: {failure!r}")
 
     def _run(self) -> None:
+        if self._machine.is_disk_hung:
+            self._clock.call_later(_HUNG_POLL_S, self._run)
+            return
         job, done = self._queue.pop(0)
         outcome = self._outcome(job)
         # A job's CPU time delays its completion and the next job, but does not block the event loop.

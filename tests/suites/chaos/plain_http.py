@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
+
+Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 @dataclass(frozen=True)
@@ -35,17 +38,22 @@ class NoResponse(Exception):
     """All or part of the request was sent, but no complete response arrived."""
 
 
-class Connection:
-    """A keep-alive connection to one address. It is opened on demand and closed on any error."""
+class StreamConnection:
+    """A keep-alive connection. It is opened on demand and closed on any error."""
 
-    def __init__(self, make_socket: Callable[[], socket.socket], host: str, port: int) -> None:
-        self._make_socket = make_socket
+    def __init__(self, connect: Callable[[], Awaitable[Streams]], host: str) -> None:
+        self._connect = connect
         self._host = host
-        self._port = port
-        self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
+        self._streams: Streams | None = None
 
     async def request(
-        self, method: str, target: str, body: bytes = b"", *, timeout_s: float
+        self,
+        method: str,
+        target: str,
+        body: bytes = b"",
+        *,
+        timeout_s: float,
+        headers: Mapping[str, str] = {},
     ) -> Response:
         """Send a request once and wait for the response.
 
@@ -61,6 +69,7 @@ class Connection:
                     self._streams = await self._connect()
                 reader, writer = self._streams
                 head = f"{method} {target} HTTP/1.1\r\nHost: {self._host}\r\n"
+                head += "".join(f"{name}: {value}\r\n" for name, value in headers.items())
                 if body or method in {"PUT", "POST"}:
                     head += f"Content-Length: {len(body)}\r\n"
                 sent = True
@@ -77,20 +86,28 @@ class Connection:
             self.close()
         return response
 
-    async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        sock = self._make_socket()
-        try:
-            await asyncio.get_running_loop().sock_connect(sock, (self._host, self._port))
-            return await asyncio.open_connection(sock=sock, limit=16 << 20)
-        except BaseException:
-            sock.close()
-            raise
-
     def close(self) -> None:
         """Drop the connection. Idempotent."""
         if self._streams is not None:
             self._streams[1].transport.abort()
             self._streams = None
+
+
+class Connection(StreamConnection):
+    """A connection to one TCP address."""
+
+    def __init__(self, make_socket: Callable[[], socket.socket], host: str, port: int) -> None:
+        super().__init__(partial(open_streams, make_socket, host, port), host)
+
+
+async def open_streams(make_socket: Callable[[], socket.socket], host: str, port: int) -> Streams:
+    sock = make_socket()
+    try:
+        await asyncio.get_running_loop().sock_connect(sock, (host, port))
+        return await asyncio.open_connection(sock=sock, limit=16 << 20)
+    except BaseException:
+        sock.close()
+        raise
 
 
 async def read_response(reader: asyncio.StreamReader) -> Response:

@@ -32,7 +32,7 @@ from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.swarm import ABSENCE, Swarm, draw
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.support.builds import CURRENT, released
-from tests.support.clock import derive
+from tests.support.clock import World, derive
 from tests.support.cluster import Cluster
 from tests.support.disk import SimCrash
 
@@ -57,10 +57,15 @@ class Simulation(Cluster):
     """The simulation of one seed."""
 
     def __init__(
-        self, seed: int, *, swarm: Swarm | None = None, trace: Callable[[str], None] | None = None
+        self,
+        seed: int,
+        *,
+        swarm: Swarm | None = None,
+        trace: Callable[[str], None] | None = None,
+        world: World | None = None,
     ) -> None:
         self.swarm = swarm or draw(seed)
-        super().__init__(0, seed=seed)
+        super().__init__(0, seed=seed, world=world)
         self.settings = _settings(self.swarm)
         self.invariants = Invariants()
         self.network.weather = replace(self.swarm.weather)
