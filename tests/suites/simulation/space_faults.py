@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 VALUE = b"x" * 32_000
 LASTING_KEYS = CAPACITY * 2 // 5 // len(VALUE)
 """These keys stay, so that no volume has space for two copies of the state and the reserve."""
+SMALL_VOLUME_S = 12.0
+"""Long enough for a server to fill its volume and to request a snapshot."""
 AGENT_ORDINAL = 99
 
 
@@ -31,12 +33,23 @@ class SpaceFaults:
         self._agent: SimNode | None = None
 
     def write_large_values(self) -> None:
-        """Overwrite the lasting keys, or also add keys until the volumes are full and then delete those."""
+        """Overwrite the lasting keys, or also add keys until the volumes are full and then delete those.
+
+        Sometimes one server has less space than the others meanwhile.
+        """
         if not self._is_writing and not self._sim.swarm.release:  # releases get no monitor here
             self._is_writing = True
             keys = [b"large/%d" % number for number in range(LASTING_KEYS)]
             more = [b"excess/%d" % number for number in range(LASTING_KEYS)]
+            self._shrink_one_volume()
             self._write_next(keys + self._sim.nemesis.rng.choice((keys, more)))
+
+    def _shrink_one_volume(self) -> None:
+        nemesis = self._sim.nemesis
+        node = nemesis.rng.choice(self._sim.machines)
+        if nemesis.rng.random() < 0.5 and not node.ballast_bytes:
+            node.ballast_bytes = CAPACITY // 4
+            self._sim.world.after(SMALL_VOLUME_S, nemesis.free_volumes, [node])
 
     def _write_next(self, keys: list[bytes]) -> None:
         if keys and self._sim.faults_on:
