@@ -39,15 +39,20 @@ class DiskSpace:
         history: HistoryTrimmer,
         book: AddressBook,
         *,
+        on_measured: Callable[[], None],
         wall_clock: Callable[[], float],
         has_passed: Callable[[float, float], bool],
     ) -> None:
-        """``has_passed`` is ``WallClock.has_passed``, which must confirm the local ``wall_clock``."""
+        """``has_passed`` is ``WallClock.has_passed``, which must confirm the local ``wall_clock``.
+
+        ``on_measured`` is called once the node has published a new measurement.
+        """
         self._node = node
         self._sender = sender
         self._snapshot_space = snapshot_space
         self._lag = lag
         self._housekeeper = housekeeper
+        self._on_measured = on_measured
         self._history = history
         self._reporter = ShortageReporter(node, book)
         self.short_members = ShortMembers(node)
@@ -114,6 +119,7 @@ class DiskSpace:
         node.note_space(free, monitor.write_refusal, is_full=monitor.is_full or self._is_paused)
         if node.stopped:
             return
+        self._on_measured()
         self.short_members.review()
         if not self._reclaimer.is_running:
             self._history.note_space(free, self._reclaimer.swept_index)

@@ -92,6 +92,7 @@ class Storage:
             self.housekeeper,
             self.history,
             members.book,
+            on_measured=members.unfit_leader.note_space,
             wall_clock=wall_clock.local,
             has_passed=wall_clock.has_passed,
         )

@@ -132,3 +132,15 @@ def test_leadership_does_not_move_to_a_voter_that_was_nearly_full_a_moment_ago()
     cluster.run(RECOVERY_S - 1.0)
     assert leader.replica.is_leader
     cluster.until(lambda: other.replica.is_leader, 3 * POLL_INTERVAL_S)
+
+
+def test_leadership_settles_while_all_volumes_hover_around_the_reserve() -> None:
+    cluster = start_cluster()
+    raft = cluster.led_by(0).replica.raft
+    term = raft.term
+    for machine in cluster.machines * 30:
+        cluster.fill(machine)
+        cluster.run(0.4 if machine.replica.is_leader else 0.0)
+        machine.leave_free(machine.thresholds.ample - 1)
+        cluster.run(0.5)
+    assert raft.term - term < len(cluster.machines)

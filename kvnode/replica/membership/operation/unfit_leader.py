@@ -108,7 +108,6 @@ class UnfitLeaderMonitor:
         """Ask the candidates whether they have free space, if there are any and a round is due."""
         node = self._node
         self._may_step_down = may_step_down
-        self._track_space(now)
         candidates = self._candidates()
         if not candidates:
             self._poll_at = None
@@ -122,8 +121,10 @@ class UnfitLeaderMonitor:
         if node.is_volume_full and not self.expects_successor():
             self._query(ACCEPTS_ENTRIES, candidates, self._on_response)
 
-    def _track_space(self, now: float) -> None:
+    def note_space(self) -> None:
+        """Record the latest measurement of the volume. A shortage can be shorter than a sweep's interval."""
         node = self._node
+        now = node.scheduler.time()
         if node.write_refusal:
             self._rejected_at = now
         if node.write_refusal or node.free_bytes < node.volume.thresholds.ample:
