@@ -124,9 +124,12 @@ class Replica:
             discover=discover,
             tried=tried,
             scale=scale,
+            wall_clock=lambda: self.wall_clock.time(),
             is_receiving_snapshot=lambda peer: self.storage.sender.is_sending_to(peer),
         )
-        self.wall_clock = WallClock(node, wall_clock or scheduler.time, self.members.book.hello_of)
+        self.wall_clock: WallClock = WallClock(
+            node, wall_clock or scheduler.time, self.members.book.hello_of
+        )
         earlier = (node, self.watchers, self.requests, self.members)
         self.storage: Storage = Storage(
             *earlier,

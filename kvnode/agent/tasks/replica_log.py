@@ -22,7 +22,7 @@ WARNINGS: Final = frozenset({
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
     "state_discarded", "old_data_not_removed", "space_not_reclaimed",
-    "autopilot_settings_overridden",
+    "autopilot_settings_overridden", "node_not_invited",
 })  # fmt: skip
 _RETRIED: Final = frozenset({
     "became_candidate", "became_pre_candidate", "cluster_awaited", "joining_as_agent",
@@ -40,6 +40,8 @@ _DETAILS: Final = {
     "server = true to make it a voter",
     "joining_as_server": "server is not set, but this node has the name of a voter, or the cluster runs "
     "a version before 0.5.0",
+    "node_not_invited": "an empty node at a join address has its own bootstrap_expect, so it may be meant "
+    "for another cluster; run the command against this node to add it, or remove the address from retry_join",
     "second_cluster_found": "kvnode status shows which cluster serves, and what to do",
     "lost_quorum": "this leader cannot reach a majority of the voters, so it steps down",
 }

@@ -18,6 +18,7 @@ from kvnode.raft.types import (
 from kvnode.replica.membership.joining.admission import Admission
 from kvnode.replica.membership.joining.bootstrap import FIRST_TERM
 from kvnode.replica.membership.joining.formation import Formation
+from kvnode.replica.membership.joining.invitations import Invitations
 from kvnode.replica.membership.joining.manual_joins import ManualJoins
 from kvnode.replica.membership.joining.namesake import NAMESAKE, serve_namesake
 from kvnode.replica.membership.joining.peers import PeerFinder
@@ -55,6 +56,7 @@ class Members:
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
         scale: ScaleSource | None,
+        wall_clock: Callable[[], float],
         is_receiving_snapshot: Callable[[NodeId], bool],
     ) -> None:
         self._node = node
@@ -68,6 +70,7 @@ class Members:
             self.manual_joins,
             discover=discover,
             tried=tried,
+            wall_clock=wall_clock,
             write_first=self._bootstrap,
         )
         self.rollback = RollbackDetector(node)
@@ -91,7 +94,7 @@ class Members:
         self.admission = Admission(node, book, leadership, manager, self.upgrade)
         node.serve(NAMESAKE, partial(serve_namesake, node, book))
         self.cluster_search = SecondClusterSearch(
-            node, book, self.lag, self.yield_decision, discover
+            node, book, self.lag, self.yield_decision, Invitations(node, wall_clock), discover
         )
 
     def start(self) -> None:

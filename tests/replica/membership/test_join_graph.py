@@ -14,8 +14,8 @@ from kvnode.replica.membership.joining.bootstrap import (
     WhoResponse,
     connected_members,
 )
+from kvnode.replica.membership.joining.invitations import Invitations
 from kvnode.replica.membership.joining.join_graph import JoinGraph
-from kvnode.replica.membership.joining.second_cluster_search import SecondClusterSearch
 from tests.support.builds import released
 from tests.support.cluster import Cluster, Completion
 from tests.support.join_graphs import founders, is_complete, join_graph, start_empty
@@ -171,7 +171,7 @@ def test_node_waits_for_its_own_addresses_although_a_stranger_lists_it() -> None
     assert len(founders(cluster)) == 1
 
 
-@fails_with(SecondClusterSearch._call_empty_node, " or node.settings.join_srv", "")
+@fails_with(Invitations.consider, " or node.settings.join_srv", "")
 def test_cluster_does_not_call_a_new_node_at_an_address_from_srv_records() -> None:
     assert "found 1 of 3" in reason_of_waiting(stranger_lists({"a": ""}, join_srv="_raft._tcp.z"))
 

@@ -9,13 +9,17 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
+from kvnode.features import Feature
 from kvnode.ports import Hello
 from kvnode.raft.types import Entry, EntryKind, Index, Member, Membership, NodeId, Term
-from kvnode.replica.codec import encode
+from kvnode.replica.codec import encode, stamp_of, stamp_prefix
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.encoding.history import STAMP_TIME
 
 FIRST_TERM: Final = Term(1)
+LEVEL_INDEX: Final = Index(2)
+"""The index of the entry with which a bootstrap sets the feature level."""
 NEIGHBORS_MAX: Final = 1024
 """The most callers that a node remembers, and the most nodes that it finds through others."""
 
@@ -223,12 +227,23 @@ def cluster_id_of(bootstrapper: NodeId, members: tuple[Member, ...]) -> str:
     return str(uuid.UUID(bytes=hashlib.sha256(ids.encode()).digest()[:16], version=4))
 
 
-def first_entries(members: tuple[Member, ...], level: int) -> list[Entry]:
-    """Return a new cluster's first entries: the membership, and the feature level if it is above 0."""
+def first_entries(members: tuple[Member, ...], level: int, now: float | None = None) -> list[Entry]:
+    """Return a new cluster's first entries: the membership, and the feature level if it is above 0.
+
+    The second one is stamped with the Unix time ``now``, if all members can read a stamp.
+    """
     voters = frozenset(member.node_id for member in members)
     data = Membership(voters=voters, members=tuple(sorted(members))).encode()
     entries = [Entry(Index(1), FIRST_TERM, EntryKind.MEMBERSHIP, data)]
     if level:
         raise_level = encode(RaiseLevel(level))
-        entries.append(Entry(Index(2), FIRST_TERM, EntryKind.COMMAND, raise_level))
+        if now is not None and level >= Feature.HISTORY_DETAILS.level:
+            raise_level = stamp_prefix(now) + raise_level
+        entries.append(Entry(LEVEL_INDEX, FIRST_TERM, EntryKind.COMMAND, raise_level))
     return entries
+
+
+def bootstrap_time(entry: Entry) -> float | None:
+    """Return the Unix time in the entry at ``LEVEL_INDEX``. Releases up to 0.5.0 write none."""
+    stamp = stamp_of(entry.data) if entry.kind is EntryKind.COMMAND else b""
+    return STAMP_TIME.unpack(stamp)[0] / 1e6 if stamp else None

@@ -9,7 +9,7 @@ to each:
   other, and the first log entry is written only after all have pledged. Two nodes that discovered
   overlapping sets of peers can therefore never both succeed.
 - Otherwise it looks further, along the join addresses of other nodes (``join_graph``). It joins a cluster
-  that lists it, or bootstraps if the whole graph responds and is empty (RC-85).
+  that invites it, or bootstraps if the whole graph responds and is empty (RC-85).
 - Otherwise it waits and retries. Discovery only supplies addresses; it decides nothing.
 
 A pledge is released only when the bootstrapper's response shows that the cluster was never created.
@@ -58,6 +58,7 @@ class Formation:
         *,
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
+        wall_clock: Callable[[], float],
         write_first: Callable[[list[Entry], Callable[[], None]], None],
     ) -> None:
         """Store the dependencies. Nothing happens until ``start`` is called.
@@ -69,6 +70,7 @@ class Formation:
             manual_joins: Additional addresses to try.
             discover: Fetches addresses from discovery.
             tried: Receives each contacted address and its error message, which is empty on success.
+            wall_clock: Returns the Unix time.
             write_first: Writes the first entries of a new cluster, then calls back.
         """
         self._node = node
@@ -77,6 +79,7 @@ class Formation:
         self._manual_joins = manual_joins
         self._discover = discover
         self._graph = JoinGraph(node, tried)
+        self._wall_clock = wall_clock
         self._write_first = write_first
         self._busy = False
         self._adopting = False
@@ -275,7 +278,7 @@ class Formation:
         """
         assert own_pledge(self._node) == pledge, "the pledge changed during the bootstrap"
         if not self._node.stopped:
-            entries = first_entries(pledge.members, level)
+            entries = first_entries(pledge.members, level, self._wall_clock())
             self._write_first(entries, lambda: self._adopt(pledge.cluster_id))
 
     def serve_pledge(self, sender: Hello, text: str | None, done: Done[Any]) -> None:

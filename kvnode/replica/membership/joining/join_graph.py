@@ -170,8 +170,19 @@ class JoinGraph:
 
         The caller may have reached this node at a reused address, so the node's own addresses come first.
         """
-        callers = (each.hello for each in responses if each.hello.address in self._callers)
+        callers = (each.hello for each in responses if self._has_invited(each.hello.address))
         return None if self._doubt else next((hello for hello in callers if hello.cluster_id), None)
+
+    def _has_invited(self, address: str) -> bool:
+        """Whether the node at an address has called in a way that lets this node join its cluster.
+
+        An empty node calls every address that it lists, and may join an old cluster afterwards. Only a call
+        from a member has passed the rules of ``invitations`` for a node with ``bootstrap_expect``.
+        """
+        caller = self._callers.get(address)
+        if caller is None:
+            return False
+        return bool(caller.hello.cluster_id) or not self._node.settings.bootstrap_expect
 
     def has_settled(self, result: Hashable) -> bool:
         """Record a round's result, or None, and return whether it has held for ``SETTLE_S``."""

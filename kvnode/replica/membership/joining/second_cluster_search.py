@@ -16,7 +16,7 @@ from kvnode.net.addresses import is_ip
 from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.membership.joining.bootstrap import WHO, WhoRequest
+from kvnode.replica.membership.joining.invitations import Invitations
 from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.membership.operation.addresses import AddressBook
@@ -68,12 +68,14 @@ class SecondClusterSearch:
         book: AddressBook,
         lag: LagMonitor,
         yield_decision: YieldDecision,
+        invitations: Invitations,
         discover: Callable[[Done[list[str]]], None],
     ) -> None:
         self._node = node
         self._book = book
         self._lag = lag
         self._yield_decision = yield_decision
+        self._invitations = invitations
         self._discover = discover
         self._seeds: list[str] = []
         self._owners: dict[str, NodeId] = {}
@@ -133,9 +135,11 @@ class SecondClusterSearch:
         if not self._first_address and predecessor_of(node.cluster_id):
             self._first_address = node.transport.hello.address
             node.identity.record_first_address(self._first_address, node.journal_done)
-        if has_leader and node.raft.id not in node.raft.membership.voters:
-            self._rivals.clear()  # hundreds of agents need not repeat the voters' search
-            return
+        self._invitations.learn_age(now)
+        if self._relies_on_voters:
+            self._rivals.clear()
+            if not self._invitations.is_cluster_new:  # only this node may list a late server
+                return
         role = (self._is_serving, self._is_in_charge)
         if now < self._round_at + INTERVAL_S and (role == self._role or not self._rivals):
             return
@@ -154,6 +158,7 @@ class SecondClusterSearch:
             return
         self._seeds = seeds or self._seeds
         addresses = self._unexplained_addresses()
+        self._invitations.retain(self._owners.items())
         self._idle_until = 0.0 if addresses else self._round_at + IDLE_INTERVAL_S
         self._rivals = {at: rival for at, rival in self._rivals.items() if at in addresses}
         self._queried_at = {at: self._queried_at.get(at, float("-inf")) for at in addresses}
@@ -199,12 +204,14 @@ class SecondClusterSearch:
         node = self._node
         self._owners.pop(address, None)
         known = self._rivals.pop(address, None)
+        is_listed = self._is_listed(address, hello)
         if not are_different(hello.cluster_id, node.cluster_id):
             self._owners[address] = hello.node_id
-            if not hello.cluster_id:
-                self._call_empty_node(address, hello)
+            if not hello.cluster_id and (is_listed or self._is_member(address, hello)):
+                self._invitations.consider(address, hello)
             return
-        is_listed = self._is_listed(address, hello)
+        if self._relies_on_voters:
+            return
         if not is_listed and not is_related(hello.cluster_id, node.cluster_id):
             return  # a stranger has taken over the address of a member
         self._rivals[address] = _Rival(hello, is_listed)
@@ -214,19 +221,11 @@ class SecondClusterSearch:
                 self._election_from = node.scheduler.time()  # a partition may just have healed
         self._query(address, STANDING.name, tuple(self._standing(hello)), self._on_standing)
 
-    def _call_empty_node(self, address: str, hello: Hello) -> None:
-        """Let an empty node know this cluster if it is listed, or has a member's name and address (RC-85).
-
-        Pods find each other without this, and their addresses are quickly reused by other clusters.
-        """
-        node = self._node
-        if node.settings.kubernetes_statefulset or node.settings.join_srv:
-            return
-        if self._is_listed(address, hello) or self._is_member(address, hello):
-            request = tuple(WhoRequest(is_caller=True, wants_neighbors=False))
-            node.transport.request_address(
-                address, WHO.name, request, QUERY_TIMEOUT_S, lambda _value, _error: None
-            )
+    @property
+    def _relies_on_voters(self) -> bool:
+        """Whether this node ignores other clusters. Hundreds of agents need not repeat the voters' search."""
+        raft = self._node.raft
+        return raft.leader_id is not None and raft.id not in raft.membership.voters
 
     def _is_listed(self, address: str, hello: Hello) -> bool:
         return address in self._seeds and not _is_misdirected(address, hello.address)
