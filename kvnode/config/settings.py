@@ -171,6 +171,12 @@ class Config:
         "every host that does not name this node.",
         form="authority",
     )
+    direct_clients: bool = _network(
+        False,
+        "Clients reach --cluster-hosts without a proxy or address translation. A service that is "
+        "registered there without an address then belongs to the cluster, at the connection's source "
+        "address.",
+    )
 
     dns_port: int = _dns(
         8600,
