@@ -134,6 +134,10 @@ class Journal(Protocol):
         """
         ...
 
+    def is_compaction_postponed(self) -> bool:
+        """Return whether the files of a completed ``compact`` remain because the disk is full."""
+        ...
+
     def roll(self, done: Callable[[KvnodeError | None], None]) -> None:
         """Continue in a new file, so that a compaction up to the current end deletes all earlier ones."""
         ...
@@ -240,7 +244,7 @@ class IdentityStore(Protocol):
 
 
 class Worker(Protocol):
-    """Runs slow jobs (engine flushes, reading and loading snapshots) off the event loop, one at a time."""
+    """Runs slow jobs (flushes, compactions, reading snapshots) off the event loop, one at a time."""
 
     def submit(self, job: Callable[[], T], done: Done[T]) -> None:
         """Queue ``job`` on the worker. ``done`` is called later, on the event loop.

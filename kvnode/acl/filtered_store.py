@@ -45,7 +45,15 @@ from kvnode.store.encoding.records import (
     key_range,
 )
 from kvnode.store.encoding.retention import decode_retained_key
-from kvnode.store.engine import EngineSnapshot, ReadableEngine, Row, Rows, RowSource
+from kvnode.store.engine import (
+    EngineSnapshot,
+    ReadableEngine,
+    Row,
+    Rows,
+    RowSource,
+    Track,
+    untracked,
+)
 from kvnode.store.past import Revisions
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import TxnOutcome
@@ -204,6 +212,9 @@ class _Snapshot:
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         return _visible(self.authorizer, self.whole.scan, start, stop, reverse=reverse)
 
+    def release_files(self) -> None:
+        self.whole.release_files()
+
     def close(self) -> None:
         self.whole.close()
 
@@ -340,12 +351,11 @@ class AclFilteredStore(ReadableStore):
         command = with_hidden_ranges(self._authorizer, command)
         return visible(self._authorizer, self._whole.evaluate(command))
 
-    def view(self) -> View:
+    def view(self, track: Track = untracked) -> View:
         """Open a filtered point-in-time view. The caller must close it."""
         self._whole.require_data()
-        return _FilteredView(
-            self.engine.snapshot(), self.meta, self.restored_index, self.cache, self.viewer
-        )
+        snapshot = _Snapshot(track(self._whole.engine.snapshot()), self._authorizer)
+        return _FilteredView(snapshot, self.meta, self.restored_index, self.cache, self.viewer)
 
     def history(self, key: bytes, *, limit: int, bytes_max: int) -> Revisions:
         """Return a key's newest revisions. Raises ``PermissionDenied`` like ``get``."""

@@ -287,8 +287,10 @@ class Agent:
         config, loop, stack = self._config, self._loop, self._stack
         data_dir, worker, journal, recovered, snapshots = disk
         thresholds = Thresholds.of_volume(volume_bytes(config.data_dir))
-        sweeper = ThreadWorker(loop)
-        stack.callback(sweeper.close)  # idempotent; covers a replica that fails to start
+        # The jobs that enforce limits have their own threads, so that no long job delays them (RC-67).
+        poller, flusher, sweeper = (
+            stack.enter_context(closing(ThreadWorker(loop))) for _ in range(3)
+        )
         replica = Replica(
             settings=ReplicaSettings.of(
                 config,
@@ -302,8 +304,9 @@ class Agent:
             engines=RocksEngineFactory(Path(data_dir.state_path), config, self._on_corruption),
             snapshots=snapshots,
             worker=worker,
+            flusher=flusher,
             volume=Volume(
-                OsFileSystem(), data_dir.path, thresholds, data_dir.free_bytes, worker, sweeper
+                OsFileSystem(), data_dir.path, thresholds, data_dir.free_bytes, poller, sweeper
             ),
             transport=transport,
             scheduler=loop,
@@ -323,6 +326,7 @@ class Agent:
         stack.callback(replica.storage.restorer.close)
         stack.callback(replica.storage.receiver.close)
         stack.callback(worker.close)
+        stack.callback(flusher.close)
         stack.callback(sweeper.close)
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica

@@ -17,6 +17,12 @@ from kvnode.client.routes import Outgoing, Query, make_query, route_url
 from kvnode.client.transport import PIECE_BYTES, Stream
 from kvnode.errors import PeerUnreachable, RemoteProtocolError
 
+_INCOMPLETE = (
+    "The backup is incomplete. If the node has logged read_cancelled, the backup would have filled its "
+    "volume: download it faster, retry when there are fewer writes, or grow the volume"
+)
+"""A node cannot send an error after the response has begun, so it only closes the connection."""
+
 
 class Snapshots:
     """The base class of ``KvnodeClient`` with its methods for snapshots."""
@@ -41,9 +47,18 @@ class Snapshots:
             timeout_s: The time limit of the whole download.
         """
         query = make_query(stale=stale, unconfirmed=unconfirmed)
-        async with self._stream_snapshot("GET", query, timeout_s) as response:
-            while piece := await response.read():
-                sink(piece)
+        has_begun = False
+        try:
+            async with self._stream_snapshot("GET", query, timeout_s) as response:
+                has_begun = True
+                while piece := await response.read():
+                    sink(piece)
+        except PeerUnreachable as error:
+            if not has_begun:
+                raise
+            raise PeerUnreachable(
+                f"{error}. {_INCOMPLETE}", took_effect=error.took_effect
+            ) from error
         return number_in(response.headers, "X-Consul-Index")
 
     async def confirm_snapshot(self) -> None:

@@ -180,6 +180,10 @@ class JournalCore:
         """Return the synced length of each segment, by path. Any thread may call this."""
         return self._log.extents()
 
+    def is_compaction_postponed(self) -> bool:
+        """Return whether a compaction has left its segments for lack of space. Any thread may call this."""
+        return self._log.is_compaction_postponed()
+
     def _run(self, operations: Sequence[Operation]) -> None:
         hard_state: HardState | None = None
         entries: list[Entry] = []
@@ -369,6 +373,10 @@ class ThreadJournal:
     def extents(self) -> dict[str, int]:
         """Return the synced length of each segment, by path. Any thread may call this."""
         return self._core.extents()
+
+    def is_compaction_postponed(self) -> bool:
+        """Return whether a compaction has left its segments for lack of space. Any thread may call this."""
+        return self._core.is_compaction_postponed()
 
     def pending(self) -> int:
         """Return the number of calls that have not completed."""

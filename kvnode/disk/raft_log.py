@@ -234,6 +234,7 @@ class SegmentedLog:
             return
         dropped, self._live = self._live[:keep], self._live[keep:]
         self._remove([segment.path for segment in dropped])
+        self._postponed = None
 
     def roll(self) -> None:
         """Continue in a new segment, so that a compaction up to ``last_index`` removes all earlier ones."""
@@ -252,6 +253,7 @@ class SegmentedLog:
         self.last_index = base.last.index
         self._use(segment)
         self._remove([old.path for old in dropped])
+        self._postponed = None
 
     def prepare(self) -> bool:
         """Write one more piece of the spare segment, and return whether there is more to do.
@@ -262,6 +264,10 @@ class SegmentedLog:
         if self._postponed is not None:
             self.compact(self._postponed)
         return self._spare.step()
+
+    def is_compaction_postponed(self) -> bool:
+        """Return whether a compaction has left its segments for lack of space. Any thread may call this."""
+        return self._postponed is not None
 
     @property
     def wants_spare(self) -> bool:
@@ -324,7 +330,7 @@ class SegmentedLog:
             if not self._spare.drop():
                 raise
             write_base(self._fs, self._directory, record)
-        self._record, self._postponed = record, None
+        self._record = record
 
     def _clear_tail(self) -> None:
         """Zero the remains of a torn frame, so that a later torn frame can be recognized."""

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.isolation import Isolation
+from kvnode.replica.long_reads import LongReads
 from kvnode.replica.probing import Probing
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.base import Command
@@ -250,6 +251,8 @@ class ReplicaFacade(Protocol):
     """Like ``catalog_watches``, but the end of any session also wakes them."""
     event_watches: Watches
     """Watches on user events. Watch the empty prefix."""
+    long_reads: LongReads
+    """Tracks the views that stay open for as long as a client takes to receive them."""
     isolation: Isolation
     """Reports when the watches stop firing because new entries no longer reach this node."""
     probing: Probing

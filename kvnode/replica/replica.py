@@ -68,6 +68,7 @@ class Replica:
         engines: EngineFactory,
         snapshots: SnapshotStore,
         worker: Worker,
+        flusher: Worker,
         volume: Volume,
         transport: Transport,
         scheduler: Scheduler,
@@ -135,12 +136,14 @@ class Replica:
             *earlier,
             engines=engines,
             snapshots=snapshots,
+            flusher=flusher,
             awaited=recovery.awaited,
             wall_clock=self.wall_clock,
             before_membership=lambda: self.timers.sessions.members_changed(),
             applied=self._applied,
             step_snapshot=lambda message: self.dispatch.step_snapshot(message),
         )
+        self.long_reads = self.storage.long_reads
         self.timers: Timers = Timers(
             *earlier, lambda command, done: self.dispatch.dispatcher.propose_now(command, done)
         )

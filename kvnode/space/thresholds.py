@@ -29,6 +29,8 @@ class Thresholds:
         """Above: rejected writes resume immediately. The gap to the reserve prevents flapping."""
         self.upload = reserve * 9 // 8
         """A request body that is spooled to disk must leave this much."""
+        self.long_read = reserve * 9 // 8
+        """Below: a client's long read is cancelled if it retains ``long_read_growth``."""
         self.take_over = reserve * 17 // 16
         """Below: a voter declines leadership, because it would soon have to transfer it again."""
         self.reserve = reserve
@@ -69,6 +71,8 @@ class Thresholds:
         """However much is free, deleting this much starts a sweep if it is a quarter of the state."""
         self.sweep_growth = reserve // 8
         """The growth or deletion that starts a sweep below ``reclaim``."""
+        self.long_read_growth = reserve // 8
+        """A long read that retains less is never cancelled, because that would free too little."""
         self.short_log = reserve // 8
         """The log's size limit while writes are rejected."""
         self.write_buffer = reserve // 16

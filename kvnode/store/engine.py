@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
 from contextlib import closing
+from enum import Enum, auto
 from itertools import islice
 from typing import Any, Final, Protocol
 
@@ -22,6 +23,18 @@ Row = tuple[bytes, bytes]
 Rows = Generator[Row, None, None]
 """The rows of a scan. Use ``contextlib.closing`` unless the generator is certain to be exhausted."""
 
+
+class Obstacle(Enum):
+    """The reason why a step of ``Engine.erasing`` has to wait."""
+
+    SPACE = auto()
+    READER = auto()
+    ENGINE = auto()
+    """The engine's own background work."""
+
+
+Erasure = Iterator[Obstacle | None]
+"""Slow steps, each of which yields None if the next one may follow immediately."""
 
 _FIRST_FETCH_ROWS: Final = 8
 _FETCH_ROWS: Final = 64
@@ -74,9 +87,22 @@ class EngineSnapshot(Protocol):
         """
         ...
 
+    def release_files(self) -> None:
+        """Let the engine delete replaced files. Afterwards only ``get`` and ``close`` may be called."""
+        ...
+
     def close(self) -> None:
         """Release the view. Idempotent."""
         ...
+
+
+Track = Callable[[EngineSnapshot], EngineSnapshot]
+"""Wraps the snapshot of a read whose pace a client or a peer sets; see ``kvnode.replica.long_reads``."""
+
+
+def untracked(snapshot: EngineSnapshot) -> EngineSnapshot:
+    """Return the snapshot itself. This is the ``Track`` of reads that proceed at the node's own pace."""
+    return snapshot
 
 
 class StagedBatch(Protocol):
@@ -255,6 +281,16 @@ class Engine(ReadableEngine, Protocol):
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in ``[start, stop)``. Slow; any thread may call it."""
+        ...
+
+    def erasing(
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+    ) -> Erasure:
+        """Remove the rows of ``ranges`` that are already overwritten or deleted from every file.
+
+        Any thread may run the steps, and writes may continue. A step uses at most ``usable_bytes()`` of
+        temporary space. The steps end only when the replaced files are deleted.
+        """
         ...
 
     def purge(self, start: bytes, stop: bytes) -> None:

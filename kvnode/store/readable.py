@@ -32,7 +32,7 @@ from kvnode.store.encoding.records import (
     key_range,
     named,
 )
-from kvnode.store.engine import ReadableEngine
+from kvnode.store.engine import ReadableEngine, Track, untracked
 from kvnode.store.past import Past, Revisions
 from kvnode.store.results import TxnOutcome
 from kvnode.store.view import View
@@ -82,7 +82,7 @@ class ReadableStore:
         """Return the most recent user events, oldest first."""
 
     @abstractmethod
-    def view(self) -> View:
+    def view(self, track: Track = untracked) -> View:
         """Open a point-in-time view for a long read. The caller must close it."""
 
     # --- positions -------------------------------------------------------------------------

@@ -40,7 +40,7 @@ from kvnode.store.encoding.records import (
     key_range,
     order_stop,
 )
-from kvnode.store.engine import Engine, Scratch, SortedWrites
+from kvnode.store.engine import Engine, Scratch, SortedWrites, Track, untracked
 from kvnode.store.precompute import (
     PrecomputedCommand,
     PrecomputedEntry,
@@ -493,14 +493,14 @@ class Store(ReadableStore):
             self._events = cluster.read_events(self.engine)
         return self._events
 
-    def view(self) -> View:
+    def view(self, track: Track = untracked) -> View:
         """Open a point-in-time view for a long read. The caller must close it."""
         self.require_data()
-        return View(self.engine.snapshot(), self.meta, self.restored_index, self.cache)
+        return View(track(self.engine.snapshot()), self.meta, self.restored_index, self.cache)
 
-    def dump(self) -> Dump:
+    def dump(self, track: Track = untracked) -> Dump:
         """Open a snapshot of the current state as a stream of chunks. The caller must close it."""
-        return Dump(self.engine.snapshot())
+        return Dump(track(self.engine.snapshot()))
 
 
 def read_meta(engine: Engine) -> Meta:

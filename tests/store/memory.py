@@ -7,14 +7,14 @@ unflushed batches, as RocksDB can.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from sortedcontainers import SortedDict
 
 from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.errors import InvariantBroken
 from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Rows, StagedBatch, Write
+from kvnode.store.engine import Erasure, Rows, StagedBatch, Write
 from kvnode.store.rebuild import has_deferred_keys, move_keys
 
 
@@ -71,6 +71,9 @@ class MemorySnapshot:
         keys = self._keys[at:end]
         for key in reversed(keys) if reverse else keys:
             yield key, rows[key]
+
+    def release_files(self) -> None:
+        """Do nothing, because there are no files."""
 
     def close(self) -> None:
         """Release the rows."""
@@ -190,6 +193,12 @@ class MemoryEngine:
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Do nothing, because deleted rows take no space."""
+
+    def erasing(
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+    ) -> Erasure:
+        """Take one step, because replaced rows are not retained."""
+        yield None
 
     def purge(self, start: bytes, stop: bytes) -> None:
         """Delete a range durably."""

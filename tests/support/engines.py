@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any
 
 from kvnode.scheduling.steps import Steps
-from kvnode.store.engine import Rows, StagedBatch, Write
+from kvnode.store.engine import Erasure, Obstacle, Rows, StagedBatch, Write
 from tests.store.memory import MemoryEngine, MemoryEngineFactory, MemorySnapshot, StagedRows, taken
 from tests.support.disk import SimDisk
 
@@ -67,6 +67,16 @@ class _Engine(MemoryEngine):
             return after
         self._garbage_bytes = 0
         return None
+
+    def erasing(
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+    ) -> Erasure:
+        older = set(self._readers)
+        while older & self._readers:
+            yield Obstacle.READER
+        while usable_bytes() <= 0:
+            yield Obstacle.SPACE
+        yield None
 
     def flush(self) -> None:
         self._sim_disk.operate("state", sync=True)

@@ -195,6 +195,7 @@ class Machine:
             identities.write_identity(disk, DATA, identity)
         self.on_recovered(recovered)
         self.worker, self.journal = SimWorker(self), SimJournal(self, core)
+        self.flusher = SimWorker(self)
         self.identity = build.module("disk.identity_store").IdentityFile(
             disk, DATA, identity, self.worker
         )
@@ -228,7 +229,11 @@ class Machine:
                 on_fatal=self.on_fatal,
                 trace=self.on_event,
                 **(
-                    {"wall_clock": self.wall_clock, "volume": self._volume()}
+                    {
+                        "wall_clock": self.wall_clock,
+                        "volume": self._volume(),
+                        "flusher": self.flusher,
+                    }
                     if build.level >= 4
                     else {}
                 ),

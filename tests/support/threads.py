@@ -99,6 +99,9 @@ class SimJournal(_Thread):
     def extents(self) -> dict[str, int]:
         return self._core.extents()
 
+    def is_compaction_postponed(self) -> bool:
+        return self._core.is_compaction_postponed()
+
     def pending(self) -> int:
         return len(self.held) + len(self._queue) + self._undelivered
 

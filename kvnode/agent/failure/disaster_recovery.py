@@ -318,6 +318,9 @@ class _BlockingJournal:
         self._core.run([Roll()])
         done(None)
 
+    def is_compaction_postponed(self) -> bool:
+        return self._core.is_compaction_postponed()
+
     def pending(self) -> int:
         return 0
 

@@ -17,7 +17,7 @@ ERRORS: Final = frozenset({
     "volume_full", "volume_nearly_full", "history_shortened", "quorum_nearly_full", "replication_paused",
 })  # fmt: skip
 WARNINGS: Final = frozenset({
-    "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "scrub_failed",
+    "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "read_cancelled", "scrub_failed",
     "disk_slow", "disk_stalled", "loop_stalled", "lost_quorum", "member_lost", "member_stuck",
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",

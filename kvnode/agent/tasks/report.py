@@ -26,6 +26,7 @@ def report(
         security.warning,
         replica.timers.probers.warning,
         replica.probing.warning,
+        replica.storage.housekeeper.purges.warning(),
     )
     return {
         "problem": status.reason or status.behind,

@@ -50,7 +50,8 @@ class Bursts:
         self._path = path
         self._buffer_bytes = buffer_bytes
         self._lock = Lock()
-        self._is_allowed = self._is_suspended = self._is_ending = False
+        self._is_allowed = self._is_ending = False
+        self._suspensions = 0
         self._is_on = False
         self._bytes = 0
         """The size of the large batches since the last review."""
@@ -69,7 +70,7 @@ class Bursts:
         if self._is_allowed and self._unchecked_bytes >= self._buffer_bytes // 2:
             self._unchecked_bytes = 0
             with self._lock:
-                self._switch(not self._is_suspended and self._fits())
+                self._switch(not self._suspensions and self._fits())
 
     def _fits(self) -> bool:
         buffers = _BLOB_BUFFERS_MAX if self._is_on else _BLOB_BUFFERS_MAX // 2
@@ -120,24 +121,32 @@ class Bursts:
         self.unlogged, self.must_resume_log = None, False
 
     @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """End a burst, so that RocksDB begins to drain the blob files. No burst begins during the block."""
+        with self._lock:
+            self._switch(False)
+            self._suspensions += 1
+        try:
+            yield
+        finally:
+            with self._lock:
+                self._suspensions -= 1
+
+    @contextmanager
     def drained(self) -> Iterator[None]:
         """End a burst, flush, and wait until no blob file is left. No burst begins during the block.
 
         Raises:
             DiskFailed: A compaction failed meanwhile, so deleted values may remain in the files.
         """
-        self._is_suspended, earlier = True, background_failures(self.database)
-        try:
-            with self._lock:
-                self._switch(False)
+        earlier = background_failures(self.database)
+        with self.suspended():
             self.database.flush()
             while self.database.property_int_value("rocksdb.num-blob-files"):
                 self._check_since(earlier)
                 sleep(_DRAIN_POLL_S)
             yield
             self._check_since(earlier)
-        finally:
-            self._is_suspended = False
 
     def _check_since(self, earlier: int) -> None:
         check_background(self.database)

@@ -39,6 +39,7 @@ from kvnode.disk.rocks.batches import PART_ROWS, WRITE_OVERHEAD, add_rows
 from kvnode.disk.rocks.bulk import SstBulkWriter
 from kvnode.disk.rocks.bursts import BLOB_BYTES_MIN, Bursts, blob_bytes
 from kvnode.disk.rocks.deleted_ranges import DeletedRanges
+from kvnode.disk.rocks.erasure import erase
 from kvnode.disk.rocks.errors import (
     OnCorrupt,
     check_background,
@@ -78,7 +79,7 @@ from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.disk.rocks.table import SstFile
 from kvnode.errors import CorruptLog, InvariantBroken, MustStop
 from kvnode.scheduling.steps import Job, Steps
-from kvnode.store.engine import Rows, SortedWrites, StagedBatch, Write
+from kvnode.store.engine import Erasure, Obstacle, Rows, SortedWrites, StagedBatch, Write
 
 _MEMORY: Final = {
     "write_buffers": "rocksdb.size-all-mem-tables",
@@ -165,9 +166,13 @@ class RocksSnapshot:
         )
         return with_patches(rows, self._stored) if self._has_patches else rows
 
+    def release_files(self) -> None:
+        """Release the iterator. RocksDB's snapshot retains only rows, which compactions carry along."""
+        self._iterator = None
+
     def close(self) -> None:
         """Release the view."""
-        if self._iterator is not None:
+        if self._rows is not None:
             self._iterator = self._rows = None
             self._engine.snapshots.discard(self)
 
@@ -212,6 +217,8 @@ class RocksEngine:
         self._closed = False
         self._config = config
         self._reclaiming = Lock()
+        self._flushing = Lock()
+        """``close`` waits for both locks, because other threads compact and flush."""
         self._tables = 0
         self._buffer_bytes = buffer_bytes(config)
         self._file_bytes = file_bytes(config)
@@ -574,7 +581,7 @@ class RocksEngine:
         files. The GIL is released meanwhile. Flushing the write buffers to SST files would be no more
         durable, and a hundred times slower, so that is done only for writes that skipped the log.
         """
-        with translating(self.failed, "synced"):
+        with self._flushing, translating(self.failed, "synced"):
             if self._bursts.unlogged is None:
                 self._db.flush_wal(True)
             else:
@@ -604,8 +611,27 @@ class RocksEngine:
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in a range; see ``Engine``."""
-        with translating(self.failed, "compacted"), self._bursts.drained():
-            self._db.compact_range(start, stop)
+        with self._reclaiming, translating(self.failed, "compacted"):
+            if not self._closed:
+                with self._bursts.drained():
+                    self._db.compact_range(start, stop)
+
+    def erasing(
+        self, ranges: Sequence[tuple[bytes, bytes]], usable_bytes: Callable[[], int]
+    ) -> Erasure:
+        """Remove replaced rows from every file, in steps; see ``Engine``."""
+        steps = erase(
+            self._db, self._bursts, self.snapshots, ranges, usable_bytes, self._file_bytes
+        )
+        while outcomes := self._erase_step(steps):
+            yield outcomes[0]
+
+    def _erase_step(self, steps: Erasure) -> list[Obstacle | None]:
+        """Return the outcome of the next step, or an empty list after the last one."""
+        with self._reclaiming, translating(self.failed, "compacted"):
+            if self._closed:
+                raise InvariantBroken("a closed engine was compacted")
+            return list(islice(steps, 1))
 
     def purge(self, start: bytes, stop: bytes) -> None:
         """Delete a range and free its disk space; see ``Engine``."""
@@ -653,7 +679,7 @@ class RocksEngine:
         """
         if self._closed:
             return
-        with self._reclaiming:
+        with self._reclaiming, self._flushing:
             self._closed = True
         for snapshot in list(self.snapshots):
             snapshot.close()

@@ -64,17 +64,27 @@ def _fit(rows: Rows, free: int) -> bool:
 
 def _next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
     """Return the step that follows the one at key ``after``, or None if the sweep is complete."""
-    files = [
-        _File(file["level"], file["start_key"], file["end_key"], file["size"])
-        for file in database.live_files()
-    ]
-    upper = [file for file in files if file.level < LAST_LEVEL]
+    upper = [file for file in _live_files(database) if file.level < LAST_LEVEL]
     key = min((file.first for file in upper if file.first > after), default=None)
     if key is None:
         return None
+    return Step(key, compaction_bytes(database, key, key, file_bytes))
+
+
+def _live_files(database: Any) -> list[_File]:
+    return [
+        _File(file["level"], file["start_key"], file["end_key"], file["size"])
+        for file in database.live_files()
+    ]
+
+
+def compaction_bytes(database: Any, first: bytes, last: bytes, file_bytes: int) -> int:
+    """Return the temporary space for compacting a short range through all levels, if no row is dropped."""
+    files = _live_files(database)
+    upper = [file for file in files if file.level < LAST_LEVEL]
     needed = [(COMPACTION_FILES + 1) * file_bytes]
     for file in upper:
-        if file.level and file.first <= key <= file.last:
+        if file.level and file.first <= last and first <= file.last:
             below = [each for each in files if each.level == file.level + 1]
             overlap = [
                 each for each in below if each.first <= file.last and file.first <= each.last
@@ -83,7 +93,7 @@ def _next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
     if newest := [file for file in upper if not file.level]:  # level 0 is compacted as a whole
         base = database.property_int_value("rocksdb.base-level")
         needed.append(_size(newest) + _size([file for file in files if file.level == base]))
-    return Step(key, min(max(needed), _size(files)))
+    return min(max(needed), _size(files))
 
 
 def retained_bytes(database: Any) -> int:

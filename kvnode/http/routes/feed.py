@@ -528,7 +528,7 @@ class _Feed:
         """Yield all existing keys from one consistent view, and position the feed at that view's index.
 
         Raises:
-            NotNow: The client took longer than ``feed_initial_s``.
+            NotNow: The client took longer than ``feed_initial_s``, or writes need the view's disk space.
             Compacted: A snapshot replaced the state in the meantime.
             PermissionDenied: The token was deleted, or lost its access to the prefix.
         """
@@ -536,7 +536,8 @@ class _Feed:
         time = asyncio.get_running_loop().time
         limit_s = self._feeds.settings.feed_initial_s
         deadline = time() + limit_s
-        view = self._scan.enter_context(closing(store.view()))
+        track = partial(self._feeds.replica.long_reads.track, "initial state of a change feed")
+        view = self._scan.enter_context(closing(store.view(track)))
         self.position = Position(view.meta.data_index, None)
         size = 0
 

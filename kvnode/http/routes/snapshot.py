@@ -3,7 +3,7 @@
 A save streams the archive from a consistent view, so it writes nothing to the data volume. It reads the
 view twice. The first pass measures ``state.bin``, because a tar header states the size before the
 content, and finds encoding errors before the status is sent. A failure during the second pass closes
-the connection.
+the connection. ``kvnode.replica.long_reads`` limits the disk space that the view retains.
 
 A restore receives the archive into a temporary file and verifies all of it before it proposes anything.
 """
@@ -163,15 +163,17 @@ class SnapshotRoutes:
             with closing(view):
                 size, retained = await self._measure(view, engine)
                 meta = self._meta(view.meta.data_index, size)
+                if retained:
+                    view.close()
                 yield _TYPE + read_head(meta.index, read_view, options)
                 with closing(state_chunks(view, self._settings.datacenter)) as state:
                     archive = write_container(meta, retained or state)
-                    while (chunk := await self._next_chunk(archive, engine)) is not None:
-                        try:
+                    try:
+                        while (chunk := await self._next_chunk(archive, engine)) is not None:
                             self._authorize_again(request)
-                        except PermissionDenied as denied:
-                            raise StreamAborted from denied
-                        yield chunk
+                            yield chunk
+                    except (PermissionDenied, DiskNearlyFull) as error:
+                        raise StreamAborted from error
             if not _UNCONFIRMED.is_given(options):
                 self._backup_time.record()
         finally:
@@ -218,7 +220,8 @@ class SnapshotRoutes:
                 return
             try:
                 self._authorize_again(request)
-                future.set_result((fresh, store.view(), store.engine))
+                view = store.view(partial(self._replica.long_reads.track, "backup"))
+                future.set_result((fresh, view, store.engine))
             except KvnodeError as problem:
                 future.set_exception(problem)
 

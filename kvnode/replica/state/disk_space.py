@@ -78,7 +78,7 @@ class DiskSpace:
             node.scheduler,
             node.trace,
             measured=self._measured,
-            is_reclaiming=lambda: self._reclaimer.is_running,
+            is_reclaiming=lambda: self._reclaimer.is_running or housekeeper.purges.rows.is_running,
             backlog_bytes=lambda: node.store.engine.backlog_bytes(),
         )
 

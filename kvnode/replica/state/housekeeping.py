@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from kvnode.errors import KvnodeError, MustStop
 from kvnode.features import Feature
-from kvnode.ports import LogBase
+from kvnode.ports import LogBase, Worker
 from kvnode.raft.types import Index, Role
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import Intake
@@ -77,14 +77,21 @@ class Housekeeper:
     """Runs the periodic cleanup of one node's log and store."""
 
     def __init__(
-        self, node: NodeContext, intake: Intake, applier: Applier, sender: SnapshotSender
+        self,
+        node: NodeContext,
+        intake: Intake,
+        applier: Applier,
+        sender: SnapshotSender,
+        flusher: Worker,
     ) -> None:
+        """``flusher`` runs only the jobs that log compaction waits for, so that no long job delays it."""
+        self._flusher = flusher
         self._node = node
         self._intake = intake
         self._applier = applier
         self._sender = sender
         self._flushing = False
-        self.purges = PurgeCleaner(node)
+        self.purges = PurgeCleaner(node, flusher)
         settings = node.settings
         self._tombstones = _Reaper(
             settings.tombstone_age_s, settings.tombstone_interval_s, ReapTombstones
@@ -159,36 +166,41 @@ class Housekeeper:
             bytes_max = min(bytes_max, node.volume.thresholds.short_log)
         if count <= settings.log_entries_max and log.bytes <= bytes_max:
             return 0
-        half = min(node.store.applied_index, log.base.index + max(1, count // 2))
-        purge = self.purges.retained_from
-        if purge is None or self._is_crowded(log.base.index) or node.is_volume_full:
-            return half
-        return min(half, purge - 1)
+        return min(node.store.applied_index, log.base.index + max(1, count // 2))
 
     def compact_log(self, now: float) -> None:
         """Compact a log that is oversized or holds a purge, after flushing the store (RC-10, RC-39)."""
         node, log = self._node, self._node.raft.log
         if self._flushing or not self._node.life.may_apply:
             return
-        target = self.purges.advance(now) or Index(self._oversized_part())
+        if node.identity.record.level < node.store.level():
+            return  # an older version must find either the level's marker or its entry
+        target = Index(max(self.purges.advance(now), self._oversized_part()))
         hold = self._sender.hold_index(now)
         if hold is not None and self._may_hold():
             target = min(target, hold)
         if target <= log.base.index:
             return
         self._flushing = True
+        engine = node.store.engine
 
         def flushed(_value: None, error: KvnodeError | None) -> None:
             self._flushing = False
+            if engine is not node.store.engine:
+                return  # it may have been closed before the flush
             if isinstance(error, MustStop):
                 node.fail(error)
             elif error is None and self._node.life.may_apply:
                 self._drop(target)
 
-        node.worker.submit(node.store.engine.flush, flushed)
+        self._flusher.submit(engine.flush, flushed)
 
     def _drop(self, target: Index) -> None:
         node = self._node
+        # A full volume may have no space for the record of a purge until the log is compacted.
+        purge = self.purges.retained_from
+        if purge is not None and not node.is_volume_full:
+            target = min(target, Index(purge - 1))
         if target <= node.raft.log.base.index:
             return
         base, membership = node.raft.compact(target)

@@ -1,85 +1,88 @@
-"""Removes purged values from this node's files (RC-84).
+"""Tracks a node's pending purges until their values have left its files (RC-84).
 
-``PurgeHistory`` erases values from the store, but the entries that wrote them are still in the log,
-which is also sent to nodes that join. After it has applied a purge, every node therefore:
+``PurgeHistory`` erases values from the store, but they remain in the engine's files (``purged_rows``) and in
+the log (``purged_entries``). The two are cleaned independently, because the engine may have to wait for space
+or for a backup, while the log is sent to nodes that join.
 
-1. compacts the affected ranges of the storage engine;
-2. starts a new log segment, because only whole segments can be deleted;
-3. compacts the log up to that segment (``housekeeping``).
-
-The purge's own entry stays in the log until the last step, so a restarted node finds it and starts over.
+A purge stays in the log only until ``kvnode.disk.purge_record`` covers it. A restarted node finds one or the
+other, and starts over.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
-from kvnode.errors import KvnodeError, MustStop
-from kvnode.raft.types import EntryKind, Index, Term
+from kvnode.disk.purge_record import read_purge_record, remove_purge_record, write_purge_record
+from kvnode.errors import DiskFull, KvnodeError, MustStop
+from kvnode.ports import Worker
+from kvnode.raft.types import EntryKind, Index
 from kvnode.replica.codec import decode_purge
 from kvnode.replica.node import NodeContext
-from kvnode.store.encoding.records import CHANGES, KV, REVISIONS, key_range
+from kvnode.replica.state.purged_entries import EntryEraser
+from kvnode.replica.state.purged_rows import RowEraser, covering
+from kvnode.store.engine import Obstacle
 
-PAUSE_S: Final = 5.0
-"""The minimum time between two rounds, so that a series of purges shares their cost."""
-FOLLOWER_WAIT_S: Final = 5.0
-"""How long a leader waits for followers to receive the entries, which saves them a snapshot."""
 _SLICE_BYTES: Final = 1 << 20
-
-
-class _Purges(NamedTuple):
-    """One or more applied purges."""
-
-    first: int
-    """The log index of the oldest one."""
-    prefix: bytes
-    """The common prefix of their keys."""
-
-
-class _Boundary(NamedTuple):
-    """The log's last index when a new segment was started."""
-
-    last: Index
-    term: Term
-    time: float
+_NO_SPACE: Final = "it waits for disk space, so delete keys or grow the volume"
 
 
 class PurgeCleaner:
-    """Finds applied purges in the log, and decides how far the log is compacted because of them."""
+    """Finds applied purges in the log, records them, and reports their progress.
 
-    def __init__(self, node: NodeContext) -> None:
+    Attributes:
+        rows: Cleans the engine's files.
+        retained_from: The index of the oldest purge that is not recorded yet, which compaction should keep.
+    """
+
+    def __init__(self, node: NodeContext, flusher: Worker) -> None:
+        """Resume the recorded purges. ``flusher`` writes the record."""
         self._node = node
+        self._flusher = flusher
+        self.rows = RowEraser(node)
+        self._entries = EntryEraser(node)
         self._scanned = 0
-        self._waiting: _Purges | None = None
-        self._active: _Purges | None = None
-        self._is_compacting_store = False
-        self._boundary: _Boundary | None = None
-        self._not_before = float("-inf")
+        self._newest = 0
+        """The index of the latest purge that was found."""
+        self._prefix: bytes | None = None
+        """The common prefix of the pending purges, or None if there are none."""
+        self.retained_from: int | None = None
+        self._is_recording = False
+        self._has_warned = False
+        recorded = read_purge_record(node.volume.files, node.volume.path)
+        if recorded is not None:
+            self._add(recorded)
 
-    @property
-    def retained_from(self) -> int | None:
-        """The index of the oldest unfinished purge, which ordinary compaction should keep."""
-        purges = self._active or self._waiting
-        return None if purges is None else purges.first
+    def warning(self) -> str:
+        """Return a message for the operator while a purge is pending; otherwise an empty string."""
+        if self._node.life.may_apply:
+            self._scan()
+        if self._prefix is None:
+            return ""
+        state = "it is in progress"
+        if self._lacks_space():
+            state = _NO_SPACE
+        elif self.rows.obstacle is Obstacle.READER:
+            state = "it waits for a backup or another long read to end"
+        return f"a purge is pending, and its values may still be on this node's disk: {state}"
 
-    def advance(self, now: float) -> Index | None:
-        """Take the next step, and return the index up to which the log must now be compacted, if any."""
-        node, raft = self._node, self._node.raft
+    def advance(self, now: float) -> int:
+        """Take the next steps, and return the index up to which the log must now be compacted, or 0."""
         self._scan()
-        if self._boundary is not None and raft.log.base.index >= self._boundary.last:
-            node.trace("purge_compacted", {"index": self._boundary.last})
-            self._active = self._boundary = None
-            self._not_before = now + PAUSE_S
-        if self._active is None:
-            if self._waiting is not None and now >= self._not_before:
-                self._active, self._waiting = self._waiting, None
-                self._compact_store(self._active.prefix)
-        elif self._boundary is None or self._boundary.term != raft.term:
-            self._start_segment()  # again in a new term, whose leader may have truncated the log
-        elif self._is_replicated(self._boundary, now):
-            # Purges after ``_active`` may be dropped too. They remain in ``_waiting`` for step 1.
-            return self._boundary.last
-        return None
+        if self._prefix is None:
+            return 0
+        if self.rows.is_done and self._entries.is_done and not self._is_recording:
+            self._finish()
+            return 0
+        if self.retained_from is not None and not self._is_recording:
+            self._record(self._prefix)
+        if self._lacks_space() and not self._has_warned:
+            self._has_warned = True
+            self._node.trace("purge_incomplete", {"reason": _NO_SPACE})
+        self.rows.advance(now)
+        return self._entries.advance(now)
+
+    def _lacks_space(self) -> bool:
+        return self._node.is_volume_full or self.rows.obstacle is Obstacle.SPACE
 
     def _scan(self) -> None:
         log, applied = self._node.raft.log, self._node.store.applied_index
@@ -90,44 +93,40 @@ class PurgeCleaner:
             command = EntryKind.COMMAND
             for index, _, kind, data in entries:
                 if kind == command and (purge := decode_purge(data)) is not None:
-                    first, prefix = self._waiting or (index, purge.key)
-                    while not purge.key.startswith(prefix):
-                        prefix = prefix[:-1]
-                    self._waiting = _Purges(first, prefix)
+                    self.retained_from = self.retained_from or index
+                    self._newest = index
+                    self._add(purge.key)
 
-    def _compact_store(self, prefix: bytes) -> None:
-        node, engine = self._node, self._node.store.engine
-        if node.free_bytes <= node.volume.thresholds.reserve + engine.size_bytes():
-            node.trace("purge_incomplete", {"reason": "no space to rewrite the store's files"})
-            self._start_segment()
-            return
+    def _add(self, prefix: bytes) -> None:
+        self._prefix = covering(self._prefix, prefix)
+        self.rows.add(prefix)
+        self._entries.add()
 
-        def compact() -> None:
-            for table, start in ((KV, prefix), (CHANGES, b""), (REVISIONS, b"")):
-                engine.compact(*key_range(table, start))
+    def _record(self, prefix: bytes) -> None:
+        volume = self._node.volume
+        covered = self._scanned
 
-        def done(_value: None, error: KvnodeError | None) -> None:
-            self._is_compacting_store = False
-            if isinstance(error, MustStop):
-                node.fail(error)
-            self._start_segment()
+        def recorded(_value: None, error: KvnodeError | None) -> None:
+            self._is_recording = False
+            if error is None:
+                self.retained_from = covered + 1 if self._newest > covered else None
+            self._stop_if_fatal(None, error)
 
-        self._is_compacting_store = True
-        node.worker.submit(compact, done)
+        self._is_recording = True
+        self._flusher.submit(
+            lambda: write_purge_record(volume.files, volume.path, prefix), recorded
+        )
 
-    def _start_segment(self) -> None:
-        node, raft = self._node, self._node.raft
-        if node.stopped or node.is_volume_full or self._is_compacting_store:
-            return
-        # Once an entry of this term is applied, the log on disk has no tail that awaits truncation.
-        if raft.log.term_at(Index(node.store.applied_index)) == raft.term:
-            self._boundary = _Boundary(raft.log.last_index, raft.term, node.scheduler.time())
-            node.journal.roll(node.journal_done)
+    def _finish(self) -> None:
+        volume = self._node.volume
+        self._prefix = None
+        self.retained_from = None
+        self._has_warned = False
+        self._flusher.submit(
+            lambda: remove_purge_record(volume.files, volume.path), self._stop_if_fatal
+        )
+        self._node.trace("purge_compacted", {"index": self._entries.erased_index})
 
-    def _is_replicated(self, boundary: _Boundary, now: float) -> bool:
-        node, raft = self._node, self._node.raft
-        if node.store.applied_index < boundary.last:
-            return False
-        if not node.is_leader or now - boundary.time >= FOLLOWER_WAIT_S:
-            return True
-        return all(raft.match_index(member) >= boundary.last for member in raft.reachable())
+    def _stop_if_fatal(self, _value: None, error: KvnodeError | None) -> None:
+        if isinstance(error, MustStop) and not isinstance(error, DiskFull):
+            self._node.fail(error)

@@ -11,12 +11,14 @@ reclaiming space, so those of non-voters end, and start over later, when writes 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
 from kvnode.ports import Done, Hello
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
+from kvnode.replica.long_reads import LongReads
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.snapshot_space import OFFER_SNAPSHOT, REQUEST_SNAPSHOT, Awaited
 from kvnode.space.volume import Volume
@@ -34,9 +36,10 @@ _PAUSE_FACTOR_MAX: Final = 32
 class SnapshotSender:
     """Sends the snapshots that the Raft core requests."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, long_reads: LongReads) -> None:
         """Start with no stream in progress."""
         self._node = node
+        self._track = partial(long_reads.track, "snapshot", may_cancel=False)
         self._streams: dict[NodeId, _Reader | None] = {}
         """The reader of each stream in progress, or None while its offer is pending."""
         self._open_readers = 0
@@ -174,7 +177,7 @@ class SnapshotSender:
             return
         last, engine = self._position(), node.store.engine
         meta = SnapshotMeta(last, node.raft.log.membership_at(last.index))
-        reader = self._streams[follower] = _Reader(node.store.dump(), node.volume)
+        reader = self._streams[follower] = _Reader(node.store.dump(self._track), node.volume)
         self._open_readers += 1
         self._holds[follower] = (last.index, node.scheduler.time())
         node.trace("snapshot_sending", {"term": term, "index": last.index, "to": follower})

@@ -6,12 +6,14 @@ from collections.abc import Callable
 
 from kvnode.ports import (
     SnapshotStore,
+    Worker,
 )
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import (
     SnapshotMeta,
 )
 from kvnode.replica.clocks.wall_clock import WallClock
+from kvnode.replica.long_reads import LongReads
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.digest_check import DigestChecker
@@ -43,6 +45,7 @@ class Storage:
         *,
         engines: EngineFactory,
         snapshots: SnapshotStore,
+        flusher: Worker,
         awaited: SnapshotMeta | None,
         wall_clock: WallClock,
         before_membership: Callable[[], None],
@@ -63,7 +66,8 @@ class Storage:
         self.digest_checker = DigestChecker(node)
         self.forks = ForkCheck(node)
         self.scrubber = Scrubber(node, members.autopilot.query)
-        self.sender = SnapshotSender(node)
+        self.long_reads = LongReads(node)
+        self.sender = SnapshotSender(node, self.long_reads)
         space = self.snapshot_space = SnapshotSpace(
             node, applier, restorer, engines, snapshots, awaited, members.upgrade.mark
         )
@@ -80,7 +84,7 @@ class Storage:
         self.history = HistoryTrimmer(
             node, requests.intake, wall_clock.has_passed, members.unfit_leader.may_find_successor
         )
-        self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender)
+        self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender, flusher)
         self.restore_readiness = RestoreReadiness(
             node, requests.intake, restorer, self.housekeeper, members.book.hello_of
         )

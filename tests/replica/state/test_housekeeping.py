@@ -169,24 +169,24 @@ def test_a_failed_flush_stops_the_node_and_compacts_nothing() -> None:
 def test_flush_that_did_not_run_is_retried() -> None:
     cluster, node = start()
     cluster.run(2.0)  # the worker first updates the identity file
-    node.worker.submit_error = Overloaded("busy")
+    node.flusher.submit_error = Overloaded("busy")
     fill(cluster, node, 40)
     cluster.run(3.0)
     assert node.replica.raft.log.base.index == 0
-    node.worker.submit_error = None
+    node.flusher.submit_error = None
     cluster.until(lambda: node.replica.raft.log.base.index)
 
 
 def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
     """RC-38."""
     cluster, node = start()
-    node.worker.hold = True
+    node.flusher.hold = True
     fill(cluster, node, 40)
-    cluster.until(lambda: len(node.worker.held))
+    cluster.until(lambda: len(node.flusher.held))
     node.replica.node.life.handle(Event.BEGIN_LOAD)
-    node.worker.release()
+    node.flusher.release()
     assert node.replica.raft.log.base.index == 0
-    node.worker.hold = False
+    node.flusher.hold = False
     cluster.run(3.0)
     assert node.replica.raft.log.base.index == 0
 

@@ -21,6 +21,7 @@ from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Event
+from kvnode.store.engine import Track
 from tests.replica.state.followers import behind, caught_up, store_snapshot
 from tests.support.cluster import Cluster, Completion, Machine
 
@@ -215,7 +216,7 @@ def test_a_leader_whose_own_store_cannot_be_read_stops() -> None:
 
     class Store:
         def __getattr__(self, name: str) -> Any:
-            return Broken if name == "dump" else getattr(store, name)
+            return (lambda _track: Broken()) if name == "dump" else getattr(store, name)
 
     leader.replica.store = Store()  # type: ignore[assignment]
     cluster.network.heal()
@@ -235,9 +236,9 @@ class Dumps:
         dumps = self
 
         class Counted:
-            def __init__(self) -> None:
+            def __init__(self, track: Track) -> None:
                 dumps.open += 1
-                self._dump = store.dump()
+                self._dump = store.dump(track)
 
             def __next__(self) -> bytes:
                 chunk: bytes = next(self._dump)

@@ -406,7 +406,7 @@ class Simulation(Cluster):
             if (missing := workload.missing()) is not None:
                 return f"{workload.name}: {missing}"
         for node in self.up():
-            if node.build.is_current and node.replica.storage.housekeeper.purges.retained_from:
+            if node.build.is_current and node.replica.storage.housekeeper.purges.warning():
                 return f"{node.name} to compact its log past a purge"
         return None if self._has_converged() else "equal states"
 

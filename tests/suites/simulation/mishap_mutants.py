@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.disk.log_format import verify_frames
 from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.membership.leaving.leave_request import LeaveRequest
-from kvnode.replica.state.purges import PurgeCleaner
+from kvnode.replica.state.purged_entries import EntryEraser
 from tests.suites.simulation.mutant import plant
 from tests.support.planted import rewriting
 
@@ -33,7 +33,7 @@ plant(
 plant(
     "a purge stays in the log",
     "RC-84",
-    rewriting(PurgeCleaner.advance, "return self._boundary.last", "return None"),
+    rewriting(EntryEraser.advance, "return boundary.last", "return 0"),
     faults=("crash",),
     workloads=("change feed",),
 )

@@ -315,6 +315,7 @@ class SimNode(Machine):
         self.freeze()
         self.journal.interrupt(self._process_rng)
         self.worker.interrupt(self._process_rng)
+        self.flusher.interrupt(self._process_rng)
         self._end_of_life(power_lost=power_lost)
 
     def _end_of_life(self, *, power_lost: bool) -> None:

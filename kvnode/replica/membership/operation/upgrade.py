@@ -100,8 +100,8 @@ class Upgrade:
         """Record ``level`` in the data directory, so that older versions refuse to open it.
 
         The worker thread writes the marker before it loads a snapshot from a peer at that level, and
-        before it flushes for a compaction that drops the ``RaiseLevel`` entry. An older version
-        therefore always finds either the marker or the entry, and stops.
+        log compaction waits for the marker. An older version therefore always finds either the marker or
+        the ``RaiseLevel`` entry, and stops.
         """
         if level > self._marked:
             self._marked = level
