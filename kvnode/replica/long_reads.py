@@ -26,6 +26,8 @@ KEY_LISTS_BYTES_MAX: Final = 32 << 20
 """The memory for the keys of all unpinned reads: about 1.4 million UUIDs, or 10 million numbered names."""
 _SHORT_POLLS: Final = 8
 """A shortage must last for this many polls, because a compaction uses space only briefly."""
+_RELEASE_S: Final = 5.0
+"""The time that the engine gets to free the rows of a read that has ended."""
 
 
 class _Tracked(NamedTuple):
@@ -47,6 +49,12 @@ class LongReads:
         self._reads: list[_Tracked] = []
         self._is_unpinning = False
         self._short_polls = 0
+        self._borrows_until = float("-inf")
+
+    @property
+    def is_borrowing(self) -> bool:
+        """Whether writes may continue inside the reserve, because cancelling a read would restore it."""
+        return self._node.scheduler.time() < self._borrows_until
 
     def track(self, name: str, snapshot: EngineSnapshot, *, may_cancel: bool = True) -> LongRead:
         """Wrap a new snapshot of the store's engine. ``name`` describes the read in messages."""
@@ -71,7 +79,10 @@ class LongReads:
         self._short_polls = self._short_polls + 1 if node.free_bytes < limits.long_read else 0
         for tracked in self._reads:
             retained = self._retained_bytes(tracked)
-            if retained >= limits.long_read_growth and self._must_cancel(tracked):
+            is_costly = tracked.may_cancel and retained >= limits.long_read_growth
+            if is_costly:
+                self._borrows_until = node.scheduler.time() + _RELEASE_S
+            if is_costly and self._must_cancel(tracked):
                 self._cancel(tracked, retained)
             elif retained >= limits.futile_sweep and self._must_unpin(tracked):
                 self._unpin(tracked.read)
@@ -89,11 +100,12 @@ class LongReads:
 
     def _must_cancel(self, tracked: _Tracked) -> bool:
         node = self._node
-        if not tracked.may_cancel:
-            return False
+        limits = node.volume.thresholds
         if tracked.read.can_unpin:  # that may free enough
-            return node.free_bytes < node.volume.thresholds.keep_state
-        return bool(node.write_refusal) or self._short_polls >= _SHORT_POLLS
+            return node.free_bytes < limits.keep_state
+        if node.write_refusal or node.free_bytes < limits.long_read_floor:
+            return True
+        return self._short_polls >= _SHORT_POLLS
 
     def _unpin(self, read: LongRead) -> None:
         def done(_value: None, error: KvnodeError | None) -> None:

@@ -30,13 +30,15 @@ class Thresholds:
         self.upload = reserve * 9 // 8
         """A request body that is spooled to disk must leave this much."""
         self.long_read = reserve * 9 // 8
-        """Below: a client's long read is cancelled if it retains ``long_read_growth``."""
+        """Below for two seconds: a client's long read is cancelled if it retains ``long_read_growth``."""
         self.take_over = reserve * 17 // 16
         """Below: a voter declines leadership, because it would soon have to transfer it again."""
         self.reserve = reserve
         """Below: writes that add data are rejected. The rest is for votes, deletes and compactions."""
         self.rebuild = reserve
         """A working node stops to be rebuilt only if a second copy of its state leaves this much (RC-82)."""
+        self.long_read_floor = reserve * 7 // 8
+        """Below: a client's long read is cancelled immediately if it retains ``long_read_growth``."""
         self.sweep_floor = reserve * 3 // 4
         """A running sweep may borrow from the reserve down to here before writes are rejected."""
         self.end_strain = reserve * 5 // 8

@@ -40,12 +40,14 @@ class DiskSpace:
         book: AddressBook,
         *,
         on_measured: Callable[[], None],
+        is_borrowing: Callable[[], bool],
         wall_clock: Callable[[], float],
         has_passed: Callable[[float, float], bool],
     ) -> None:
         """``has_passed`` is ``WallClock.has_passed``, which must confirm the local ``wall_clock``.
 
         ``on_measured`` is called once the node has published a new measurement.
+        ``is_borrowing`` returns whether a purge or a long read uses space that it will give back.
         """
         self._node = node
         self._sender = sender
@@ -78,7 +80,7 @@ class DiskSpace:
             node.scheduler,
             node.trace,
             measured=self._measured,
-            is_reclaiming=lambda: self._reclaimer.is_running or housekeeper.purges.rows.is_running,
+            is_reclaiming=lambda: self._reclaimer.is_running or is_borrowing(),
             backlog_bytes=lambda: node.store.engine.backlog_bytes(),
         )
 

@@ -97,11 +97,15 @@ class Storage:
             self.history,
             members.book,
             on_measured=members.unfit_leader.note_space,
+            is_borrowing=self._is_borrowing_space,
             wall_clock=wall_clock.local,
             has_passed=wall_clock.has_passed,
         )
         # Measure before ``start``, because peers may send entries as soon as the transport listens.
         self.disk_space.monitor.start()
+
+    def _is_borrowing_space(self) -> bool:
+        return self.housekeeper.purges.rows.is_running or self.long_reads.is_borrowing
 
     def start(self) -> None:
         """Finish the installation of a snapshot that a crash has interrupted."""

@@ -7,13 +7,15 @@ import io
 import json
 import threading
 from contextlib import suppress
+from itertools import count
 from random import Random
 from typing import Any
 
 import pytest
 
 from kvnode.backup.archive import open_container
-from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
+from kvnode.client import KvnodeClient
+from kvnode.errors import DiskNearlyFull, KvnodeError, LeadershipLost, NoLeader
 from kvnode.feature_levels import LEVEL
 from kvnode.http.routes import snapshot
 from kvnode.replica.facade import Consistency, ReadView
@@ -506,6 +508,26 @@ async def test_save_fails_if_a_restore_replaces_its_data(
     response = await saving
     assert (response.status, response.headers["retry-after"]) == (500, "1")
     assert "replaced" in response.text
+
+
+@pytest.mark.parametrize("cancelled_pass", [1, 2])
+async def test_cancelled_save_fails_with_an_explanation(
+    node: Node, monkeypatch: pytest.MonkeyPatch, cancelled_pass: int
+) -> None:
+    genuine = snapshot.state_chunks
+    passes = count(1)
+
+    def cancelling(view: Any, datacenter: str) -> Any:
+        if next(passes) == cancelled_pass:
+            view._snapshot.cancel("the backup was cancelled")
+        yield from genuine(view, datacenter)
+
+    monkeypatch.setattr(snapshot, "state_chunks", cancelling)
+    monkeypatch.setattr(snapshot, "RETAINED_BYTES_MAX", 0)
+    message = "the backup was cancelled" if cancelled_pass == 1 else "incomplete.*read_cancelled"
+    async with KvnodeClient(f"http://127.0.0.1:{node.server.port}") as client:
+        with pytest.raises(KvnodeError, match=message):
+            await client.save_snapshot(lambda _piece: None)
 
 
 async def put(node: Node) -> Any:

@@ -1,15 +1,24 @@
-"""A purged value leaves the log of every node (RC-84)."""
+"""A purged value leaves the files of every node, which reports it until then (RC-84)."""
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager, closing
+from unittest.mock import patch
+
 import pytest
 
+from kvnode.disk.files import File
+from kvnode.disk.purge_record import RECORD_NAME, read_purge_record
 from kvnode.disk.raft_log import SegmentedLog
+from kvnode.errors import DiskFull
 from kvnode.replica.codec import decode_purge, encode, stamp_prefix
+from kvnode.replica.state.housekeeping import Housekeeper
+from kvnode.replica.state.purged_entries import EntryEraser
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from tests.support.cluster import Cluster, Machine
+from tests.support.disk import DATA, SimDisk
 from tests.support.planted import fails_with
 
 SECRET = b"a leaked secret"
@@ -60,3 +69,97 @@ def test_purge_is_recognized_inside_a_wrapper_but_not_inside_a_value() -> None:
     command = PurgeHistory(b"a/", True)
     assert decode_purge(stamp_prefix(1) + encode(Permitted(1, command))) == command
     assert decode_purge(encode(KvSet(b"a", encode(command)))) is None
+
+
+def warning(machine: Machine) -> str:
+    return machine.replica.storage.housekeeper.purges.warning()
+
+
+def record(machine: Machine) -> bytes | None:
+    return read_purge_record(machine.disk, DATA)
+
+
+def test_purge_is_reported_only_until_it_is_complete() -> None:
+    cluster = Cluster(1).found()
+    (machine,) = cluster.machines
+    assert not warning(machine)
+    purge(cluster)
+    assert "in progress" in warning(machine)
+    assert not machine.replica.status().reason
+    cluster.run(5)
+    assert not warning(machine)
+    assert record(machine) is None
+    assert not machine.events("purge_incomplete")
+
+
+@pytest.mark.parametrize("is_record_corrupt", [False, True])
+def test_purge_without_space_is_retried_after_a_restart(is_record_corrupt: bool) -> None:
+    cluster = Cluster(1).found()
+    (machine,) = cluster.machines
+    purge(cluster)
+    with closing(machine.replica.store.view()):
+        cluster.run(5)
+        assert "waits for a backup" in warning(machine)
+        assert not has_secret(machine), "the log does not wait for the engine"
+        assert record(machine) == b"a"
+        machine.kill()
+    if is_record_corrupt:
+        machine.disk.overwrite(f"{DATA}/{RECORD_NAME}", b"garbage")
+        assert record(machine) == b""
+    machine.leave_free(machine.thresholds.full // 4)
+    machine.start()
+    cluster.run(30)
+    assert "waits for disk space" in warning(machine)
+    assert len(machine.events("purge_incomplete")) == 1
+    machine.ballast_bytes = 0
+    cluster.until(lambda: machine.events("purge_compacted"))
+    assert not warning(machine)
+
+
+@fails_with(Housekeeper._drop, "purge is not None and", "False and")
+def test_purge_stays_in_the_log_until_it_is_recorded() -> None:
+    cluster = Cluster(1).found()
+    (machine,) = cluster.machines
+    purge(cluster)
+    with without_space_for(RECORD_NAME), closing(machine.replica.store.view()):
+        cluster.run(5)
+        assert any(decode_purge(entry.data) for entry in machine.entries)
+
+
+@fails_with(EntryEraser._confirm, "not node.journal.is_compaction_postponed()", "True")
+def test_purge_is_not_complete_while_a_full_volume_postpones_the_deletion_of_segments() -> None:
+    cluster = Cluster(1).found()
+    (machine,) = cluster.machines
+    purge(cluster)
+    with without_space_for("base"):
+        cluster.run(10)
+    assert has_secret(machine)
+    assert not machine.events("purge_compacted")
+    cluster.until(lambda: machine.events("purge_compacted"))
+    assert not has_secret(machine)
+
+
+def without_space_for(name: str) -> AbstractContextManager[object]:
+    create = SimDisk.create
+
+    def create_or_fail(disk: SimDisk, path: str) -> File:
+        if path.endswith(f"/{name}.tmp"):
+            raise DiskFull(path)
+        return create(disk, path)
+
+    return patch.object(SimDisk, "create", create_or_fail)
+
+
+@fails_with(Housekeeper.compact_log, "self._flusher.submit", "node.worker.submit")
+def test_log_keeps_its_limit_during_a_purge_and_any_other_long_job() -> None:
+    cluster = Cluster(1, log_entries_max=20).found()
+    (machine,) = cluster.machines
+    purge(cluster)
+    cluster.until(lambda: machine.record.level)
+    machine.worker.hold = True
+    machine.replica.node.volume.sweeper.hold = True
+    for _ in range(100):
+        machine.write(b"other")
+        cluster.run(0.2)
+        assert len(machine.entries) <= 30
+    assert warning(machine)
