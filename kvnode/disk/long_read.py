@@ -22,7 +22,7 @@ from kvnode.errors import DiskNearlyFull, InvariantBroken
 from kvnode.store.engine import EngineSnapshot, Row, Rows
 
 _FIRST_FETCH_ROWS: Final = 64
-_FETCH_ROWS: Final = 1024
+FETCH_ROWS: Final = 1024
 _FETCH_BYTES: Final = 1 << 20
 """Rows are fetched under a lock for which the event loop may wait, so a fetch takes about a millisecond."""
 _FETCHES_PER_STEP: Final = 256
@@ -67,8 +67,9 @@ class LongRead:
         can_unpin: Whether ``unpin`` has more to do.
     """
 
-    def __init__(self, snapshot: EngineSnapshot) -> None:
-        """Take ownership of ``snapshot``."""
+    def __init__(self, snapshot: EngineSnapshot, fetch_rows: int = FETCH_ROWS) -> None:
+        """Take ownership of ``snapshot``. A scan reads at most ``fetch_rows`` rows ahead."""
+        self._fetch_rows = fetch_rows
         self._snapshot = snapshot
         self._lock = Lock()
         self._keys = _KeyList()
@@ -90,7 +91,7 @@ class LongRead:
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
         """Yield the rows in ``[start, stop)``. Raises ``DiskNearlyFull`` after ``cancel``."""
-        rows_max = _FIRST_FETCH_ROWS
+        rows_max = min(_FIRST_FETCH_ROWS, self._fetch_rows)
         while True:
             rows, has_more = self._fetch(start, stop, rows_max, reverse=reverse)
             yield from rows
@@ -100,7 +101,7 @@ class LongRead:
                 stop = rows[-1][0]
             else:
                 start = rows[-1][0] + b"\0"
-            rows_max = _FETCH_ROWS
+            rows_max = self._fetch_rows
 
     def _fetch(
         self, start: bytes, stop: bytes | None, rows_max: int, *, reverse: bool
@@ -139,7 +140,7 @@ class LongRead:
         If the list outgrows ``memory_bytes_max``, it is discarded, and the read retains its files for good.
         """
         for _ in range(_FETCHES_PER_STEP):
-            rows, has_more = self._fetch(self._keys.end, None, _FETCH_ROWS, reverse=False)
+            rows, has_more = self._fetch(self._keys.end, None, FETCH_ROWS, reverse=False)
             if rows:
                 self._keys.append([key for key, _ in rows])
             if self.memory_bytes > memory_bytes_max:

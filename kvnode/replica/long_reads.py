@@ -16,7 +16,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvnode.disk.long_read import LongRead
+from kvnode.disk.long_read import FETCH_ROWS, LongRead
 from kvnode.errors import KvnodeError
 from kvnode.replica.node import NodeContext
 from kvnode.store.engine import Engine, EngineSnapshot
@@ -56,13 +56,20 @@ class LongReads:
         """Whether writes may continue inside the reserve, because cancelling a read would restore it."""
         return self._node.scheduler.time() < self._borrows_until
 
-    def track(self, name: str, snapshot: EngineSnapshot, *, may_cancel: bool = True) -> LongRead:
+    def track(
+        self,
+        name: str,
+        snapshot: EngineSnapshot,
+        *,
+        may_cancel: bool = True,
+        fetch_rows: int = FETCH_ROWS,
+    ) -> LongRead:
         """Wrap a new snapshot of the store's engine. ``name`` describes the read in messages."""
         store = self._node.store
         if not self._reads:
             self._short_polls = 0
             self._node.scheduler.call_later(POLL_S, self._poll)
-        read = LongRead(snapshot)
+        read = LongRead(snapshot, fetch_rows)
         size = store.engine.size_bytes()
         self._reads.append(_Tracked(read, name, may_cancel, store.engine, size, store.count()))
         return read

@@ -536,7 +536,8 @@ class _Feed:
         time = asyncio.get_running_loop().time
         limit_s = self._feeds.settings.feed_initial_s
         deadline = time() + limit_s
-        track = partial(self._feeds.replica.long_reads.track, "initial state of a change feed")
+        long_reads = self._feeds.replica.long_reads
+        track = partial(long_reads.track, "initial state of a change feed", fetch_rows=_ROWS_MAX)
         view = self._scan.enter_context(closing(store.view(track)))
         self.position = Position(view.meta.data_index, None)
         size = 0
