@@ -17,6 +17,7 @@ Modules:
 - ``lifecycle``: the states of the node, and their transitions. ``methods``: the declaration of peer methods.
 - ``listener``: events from the transport. ``codec``: the encoding of commands and results.
 - ``probing``: the requests that servers exchange about health checks.
+- ``long_reads``: limits the disk space that slow readers retain.
 - ``watches``: change notifications. ``isolation``, ``last_contact``: loss of contact with the leader.
 - ``lease``: lease-based reads. ``status``, ``pods``: the status of this node and of its peers.
 - ``requests``: accepting, queueing, forwarding and completing requests.

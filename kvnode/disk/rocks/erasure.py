@@ -4,8 +4,8 @@ A replaced row can survive in four places, and ``erase`` handles them in this or
 
 1. Compactions preserve it for any snapshot that is older than its replacement.
 2. The write-ahead log and the blob files hold it until they are flushed and drained.
-3. A table holds it until a compaction merges it with its replacement. The ranges are compacted in slices of
-   about one file, so the temporary space does not depend on the size of the engine.
+3. A table holds it until a compaction merges it with its replacement. The ranges are compacted in slices
+   that fit into the free space, however large the engine is.
 4. A replaced file stays on disk while an iterator uses it, and is then deleted in the background.
 """
 
@@ -14,16 +14,27 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
-from itertools import pairwise
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from rocksdict import BottommostLevelCompaction, CompactOptions
 
 from kvnode.disk.rocks.bursts import Bursts
 from kvnode.disk.rocks.errors import background_failures, check_background
-from kvnode.disk.rocks.reclaim import compaction_bytes
+from kvnode.disk.rocks.reclaim import (
+    COMPACTION_FILES,
+    backlog_bytes,
+    compaction_bytes,
+    retained_bytes,
+)
 from kvnode.store.engine import Erasure, Obstacle
+
+_SLICE_FILES_MAX: Final = 16
+"""Every slice also compacts all of level 0, so long slices are cheaper. But a shutdown waits for one."""
+_BACKLOG_WAITS_MAX: Final = 10
+"""Slices take precedence over RocksDB's own compactions, so each first lets those catch up. The wait is
+limited, because they may never do so under heavy writes.
+"""
 
 
 def erase(
@@ -46,28 +57,47 @@ def erase(
         while database.property_int_value("rocksdb.num-blob-files"):
             check_background(database)
             yield Obstacle.ENGINE
-        for first, last in _slices(database, ranges):
-            while not _compact(database, first, last, usable_bytes(), file_bytes):
-                yield Obstacle.SPACE
-            yield None
+        for start, stop in ranges:
+            yield from _compact_range(database, snapshots, start, stop, usable_bytes, file_bytes)
         replaced = _unused_files(database)
     # The output of a running compaction also looks unused, but only until that compaction ends.
     while replaced := replaced & _unused_files(database):
         yield Obstacle.READER if snapshots else Obstacle.ENGINE
 
 
-def _slices(database: Any, ranges: Sequence[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-    """Split the ranges where the files of the lowest level end. Both bounds of a slice are inclusive."""
+def _compact_range(
+    database: Any,
+    snapshots: AbstractSet[object],
+    start: bytes,
+    stop: bytes,
+    usable_bytes: Callable[[], int],
+    file_bytes: int,
+) -> Erasure:
+    # The bounds are fixed in advance, so that appended rows cannot prolong the work.
+    ends = [*_file_ends(database, start, stop), stop]
+    while ends:
+        for _ in range(_BACKLOG_WAITS_MAX):
+            if backlog_bytes(database, file_bytes):
+                yield Obstacle.ENGINE
+        while snapshots and retained_bytes(database) > file_bytes:
+            yield Obstacle.READER  # a compaction would only use more space
+        usable = usable_bytes()
+        count = min(max(1, usable // (COMPACTION_FILES * file_bytes)), _SLICE_FILES_MAX, len(ends))
+        last = ends[count - 1]
+        if _compact(database, start, last, usable, file_bytes):
+            start = last + b"\0"
+            del ends[:count]
+            yield None
+        else:
+            yield Obstacle.SPACE
+
+
+def _file_ends(database: Any, start: bytes, stop: bytes) -> list[bytes]:
+    """Return the sorted last keys of the lowest level's files, as far as they are inside a range."""
     files = database.live_files()
     lowest = max((file["level"] for file in files), default=0)
-    ends = sorted({file["end_key"] for file in files if file["level"] == lowest})
-    slices = []
-    for start, stop in ranges:
-        bounds = [start, *(end for end in ends if start < end < stop), stop]
-        slices += [
-            (first if first == start else first + b"\0", last) for first, last in pairwise(bounds)
-        ]
-    return slices
+    ends = {file["end_key"] for file in files if file["level"] == lowest}
+    return sorted(end for end in ends if start < end < stop)
 
 
 def _compact(database: Any, first: bytes, last: bytes, usable: int, file_bytes: int) -> bool:

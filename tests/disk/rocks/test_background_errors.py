@@ -12,6 +12,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine
 from kvnode.errors import CorruptLog, DiskFailed
+from kvnode.store.engine import Obstacle
 from tests.agent.small_volumes import volume
 from tests.support.engine_files import newest_file
 from tests.support.waiting import block_until
@@ -35,7 +36,6 @@ def fail_compaction(engine: RocksEngine) -> None:
 
 @pytest.mark.integration
 def test_compaction_without_space_fails_only_an_explicit_compaction(tmp_path: Path) -> None:
-    """A purge must not be reported as complete while the old tables remain."""
     data = tmp_path / "data"
     with volume(data), closing(RocksEngine(data / "state", CONFIG, create=True)) as engine:
         write_overlapping_tables(engine)
@@ -47,6 +47,21 @@ def test_compaction_without_space_fails_only_an_explicit_compaction(tmp_path: Pa
         with pytest.raises(DiskFailed):
             engine.compact(b"", b"z")
         assert dict(engine.scan(b"", None)) == ROWS | {b"later": b"1"}
+
+
+@pytest.mark.integration
+def test_erasure_that_runs_out_of_space_continues_once_there_is_some(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    with volume(data), closing(RocksEngine(data / "state", CONFIG, create=True)) as engine:
+        write_overlapping_tables(engine)
+        tables = list(engine.path.glob("*.sst"))
+        (data / "ballast").write_bytes(bytes(shutil.disk_usage(data).free - (3 << 20)))
+        steps = engine.erasing([(b"0", b"z")], lambda: 1 << 30)
+        assert Obstacle.SPACE in steps
+        assert next(steps) is Obstacle.SPACE
+        (data / "ballast").unlink()
+        block_until(lambda: next(steps, "end") == "end")
+        assert not any(table.exists() for table in tables)
 
 
 def test_compaction_that_finds_corruption_fails_the_next_flush(tmp_path: Path) -> None:

@@ -161,7 +161,7 @@ def test_blob_files_have_a_limit(engine: RocksEngine) -> None:
 
 
 def test_compaction_removes_an_overwritten_value_from_every_file(engine: RocksEngine) -> None:
-    """A purge relies on this (RC-84), although live values share the blob file."""
+    """Live values share the blob file with it."""
     write(engine, range(30))
     engine.flush()
     secret = value(25)[:100]

@@ -9,12 +9,14 @@ import pytest
 from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
 from kvnode.replica.lifecycle import Event
+from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_tombstones
 from tests.store.restores import key_row, pieces
 from tests.support.cluster import Cluster, Machine
+from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
 
@@ -200,3 +202,18 @@ def test_old_tombstones_are_reaped_by_the_leaders_clock_alone() -> None:
     assert all(len(list_tombstones(machine.replica.store)) == 1 for machine in cluster.machines)
     cluster.run(10.0)
     assert all(list_tombstones(machine.replica.store) == [] for machine in cluster.machines)
+
+
+@fails_with(Housekeeper.compact_log, "node.identity.record.level < node.store.level()", "False")
+def test_compaction_waits_for_the_marker_of_the_feature_level() -> None:
+    """The marker and the flush are written by different threads."""
+    cluster = Cluster(1, log_entries_max=4).found()
+    (node,) = cluster.machines
+    node.worker.hold = True
+    cluster.led_by(0)
+    for _ in range(10):
+        node.write(b"a")
+    cluster.run(3)
+    assert not node.events("log_compacted")
+    node.worker.release()
+    cluster.until(lambda: node.events("log_compacted"))
