@@ -9,12 +9,14 @@ import pytest
 from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
 from kvnode.replica.lifecycle import Event
+from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 from tests.store.reads import list_tombstones
 from tests.store.restores import key_row, pieces
 from tests.support.cluster import Cluster, Machine
+from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
 
@@ -169,24 +171,24 @@ def test_a_failed_flush_stops_the_node_and_compacts_nothing() -> None:
 def test_flush_that_did_not_run_is_retried() -> None:
     cluster, node = start()
     cluster.run(2.0)  # the worker first updates the identity file
-    node.worker.submit_error = Overloaded("busy")
+    node.flusher.submit_error = Overloaded("busy")
     fill(cluster, node, 40)
     cluster.run(3.0)
     assert node.replica.raft.log.base.index == 0
-    node.worker.submit_error = None
+    node.flusher.submit_error = None
     cluster.until(lambda: node.replica.raft.log.base.index)
 
 
 def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
     """RC-38."""
     cluster, node = start()
-    node.worker.hold = True
+    node.flusher.hold = True
     fill(cluster, node, 40)
-    cluster.until(lambda: len(node.worker.held))
+    cluster.until(lambda: len(node.flusher.held))
     node.replica.node.life.handle(Event.BEGIN_LOAD)
-    node.worker.release()
+    node.flusher.release()
     assert node.replica.raft.log.base.index == 0
-    node.worker.hold = False
+    node.flusher.hold = False
     cluster.run(3.0)
     assert node.replica.raft.log.base.index == 0
 
@@ -200,3 +202,18 @@ def test_old_tombstones_are_reaped_by_the_leaders_clock_alone() -> None:
     assert all(len(list_tombstones(machine.replica.store)) == 1 for machine in cluster.machines)
     cluster.run(10.0)
     assert all(list_tombstones(machine.replica.store) == [] for machine in cluster.machines)
+
+
+@fails_with(Housekeeper.compact_log, "node.identity.record.level < node.store.level()", "False")
+def test_compaction_waits_for_the_marker_of_the_feature_level() -> None:
+    """The marker and the flush are written by different threads."""
+    cluster = Cluster(1, log_entries_max=4).found()
+    (node,) = cluster.machines
+    node.worker.hold = True
+    cluster.led_by(0)
+    for _ in range(10):
+        node.write(b"a")
+    cluster.run(3)
+    assert not node.events("log_compacted")
+    node.worker.release()
+    cluster.until(lambda: node.events("log_compacted"))
