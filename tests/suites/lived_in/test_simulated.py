@@ -31,7 +31,10 @@ def test_applications_outlast_a_series_of_partial_faults(number):
         for _ in range(6):
             rng = cluster.rng
             seconds = rng.choice((1, 3, 10, 75)) * rng.uniform(0.7, 1.3)
-            await cluster.suffer(rng.choice(list(Fault)), rng.choice(ROLES), seconds)
+            fault = rng.choice(list(Fault))
+            if fault is Fault.NO_NETWORK:  # a server without a network cannot notify its watchers
+                seconds = min(seconds, Timing.delay_max_s / 2)
+            await cluster.suffer(fault, rng.choice(ROLES), seconds)
 
     SimulatedHosting(BASE_SEED + number).live(scenario)
 
