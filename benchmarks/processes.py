@@ -67,12 +67,6 @@ def parse_status(text: str) -> Memory:
     )
 
 
-def parse_private(text: str) -> int:
-    """Parse the private (unshared) memory in KiB from the content of ``/proc/<pid>/smaps_rollup``."""
-    lines = (line.split() for line in text.splitlines())
-    return sum(int(line[1]) for line in lines if line[0] in {"Private_Clean:", "Private_Dirty:"})
-
-
 def parse_stat_kernel_ticks(text: str) -> int:
     """Parse the system clock ticks from the content of ``/proc/<pid>/stat``.
 
@@ -161,15 +155,6 @@ class Process:
         _, _, rest = Path(f"/proc/{self._child.pid}/status").read_text().partition("VmHWM:")
         Path(f"/proc/{self._child.pid}/clear_refs").write_text("5")  # see proc(5)
         return int(rest.split()[0])
-
-    def private_kib(self) -> int:
-        return parse_private(Path(f"/proc/{self._child.pid}/smaps_rollup").read_text())
-
-    def descriptors(self) -> int:
-        return len(os.listdir(f"/proc/{self._child.pid}/fd"))
-
-    def threads(self) -> int:
-        return len(os.listdir(f"/proc/{self._child.pid}/task"))
 
     def stop(self, grace_s: float = _GRACE_S) -> None:
         """Send SIGTERM, and SIGKILL if the process is still running after ``grace_s``."""

@@ -12,7 +12,6 @@ from benchmarks.processes import (
     free_ports,
     machine_busy_s,
     parse_busy_ticks,
-    parse_private,
     parse_stat_kernel_ticks,
     parse_status,
 )
@@ -32,11 +31,6 @@ def test_cpu_ticks_are_parsed_despite_spaces_and_parentheses_in_the_name():
 def test_memory_is_parsed_with_and_without_mapped_files():
     text = "Name:\tetcd\nVmRSS:\t   5120 kB\nRssAnon:\t    1024 kB\nRssFile:\t 4096 kB\n"
     assert parse_status(text) == Memory(resident=5120, anonymous=1024)
-
-
-def test_private_memory_excludes_shared_pages():
-    text = "55-7f ---p 0 00:00 0 [rollup]\nRss: 900 kB\nPrivate_Clean: 4 kB\nPrivate_Dirty: 60 kB\n"
-    assert parse_private(text) == 64
 
 
 def test_idle_and_io_wait_are_not_busy():
@@ -67,9 +61,6 @@ def test_resource_usage_of_a_child_can_be_read(tmp_path):
         assert process.cpu_s() >= 0
         memory = process.memory()  # read once, because the process is still starting
         assert memory.resident >= memory.anonymous
-        assert 0 < process.private_kib() <= process.memory().resident
-        assert process.descriptors() >= 3
-        assert process.threads() == 1
         assert machine_busy_s() > 0
     finally:
         process.stop()
