@@ -22,20 +22,26 @@ async def servers(virtual_time):
 
 @on_each_role
 @pytest.mark.parametrize("fault", ["hangs", "refuses"])
-async def test_short_loss_of_network_ends_no_session(servers, sick, fault):
-    sessions = [await servers.bind_session(await servers.register(sick)) for _ in range(10)]
-    await asyncio.sleep(3)
-    servers.blind[sick] = fault
-    if fault == "refuses":
-        servers.cluster.isolate(servers.machines[sick])
-    else:  # the connections stay open, and deliver their frames afterwards
-        for other in {0, 1, 2} - {sick}:
-            servers.cluster.network.cuts |= {(f"n{sick}", f"n{other}"), (f"n{other}", f"n{sick}")}
-    await asyncio.sleep(2)
-    servers.blind.clear()
-    servers.cluster.network.heal()
-    await asyncio.sleep(8)
-    assert all(map(servers.store.session, sessions))
+@pytest.mark.parametrize("old", [(), (1,)], ids=["finalized", "mixed"])
+async def test_short_loss_of_network_ends_no_session(sick, fault, old):
+    """A mixed cluster stores late results, so only the confirmation protects it."""
+    async with ProbedCluster(old=old) as servers:
+        sessions = [await servers.bind_session(await servers.register(sick)) for _ in range(10)]
+        await asyncio.sleep(3)
+        servers.blind[sick] = fault
+        if fault == "refuses":
+            servers.cluster.isolate(servers.machines[sick])
+        else:  # the connections stay open, and deliver their frames afterwards
+            for other in {0, 1, 2} - {sick}:
+                servers.cluster.network.cuts |= {
+                    (f"n{sick}", f"n{other}"),
+                    (f"n{other}", f"n{sick}"),
+                }
+        await asyncio.sleep(2)
+        servers.blind.clear()
+        servers.cluster.network.heal()
+        await asyncio.sleep(8)
+        assert all(map(servers.store.session, sessions))
 
 
 @pytest.mark.parametrize(("sick", "fault"), [(0, "refuses"), (2, "hangs")])

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from kvnode.replica.clocks.probers import BACKOFF_MIN_S
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.probe_report import ReportProbe
 from tests.agent.checks.probed_cluster import ProbedCluster
@@ -58,12 +59,17 @@ async def test_busy_server_that_keeps_up_retains_its_share(servers):
     assert not leader.replica.timers.probers.warning
 
 
-async def test_server_that_keeps_stalling_does_not_prevent_a_threshold(servers):
-    name = await servers.register(2, failures_before_critical=8)
-    servers.break_disk(2, "slow")
-    servers.faults[name] = "errs"
-    await servers.write(KvSet(b"k", b"v"))
-    await until(lambda: servers.status(name) == "critical", timeout_s=150)
+async def test_server_that_stalls_again_waits_before_its_share_returns(servers):
+    journal = servers.machines[2].journal
+    for is_relapse in (False, True):
+        journal.hold = True
+        await servers.write(KvSet(b"k", b"v"))
+        await until(lambda: "n2" not in servers.probers)
+        journal.hold = False
+        journal.release()
+        await asyncio.sleep(BACKOFF_MIN_S / 2)
+        assert ("n2" not in servers.probers) == is_relapse
+    await until(lambda: "n2" in servers.probers, timeout_s=BACKOFF_MIN_S)
 
 
 @pytest.mark.parametrize("old", [(), (1, 2)], ids=["current", "old"])
