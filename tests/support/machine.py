@@ -264,7 +264,7 @@ class Machine:
 
     def freeze(self) -> None:
         """Guarantee that no more code of the process runs."""
-        if hasattr(self.replica, "node"):  # since 0.5.0
+        if self._running_build.level >= 4:
             self.replica.node.life.handle(
                 self._running_build.module("replica.lifecycle").Event.STOP
             )

@@ -361,7 +361,7 @@ class SimNode(Machine):
             self._has_unreported_applies = True
         if self._has_unreported_applies:
             applier = replica.storage.applier
-            has_life = hasattr(replica, "node")  # since 0.5.0
+            has_life = self._running_build.level >= 4
             is_restoring = replica.node.life.is_restoring if has_life else applier.rebuilding
             is_replaced = has_life and not replica.node.life.may_apply
             if is_restoring or not (is_replaced or getattr(applier, "is_busy", False)):
