@@ -30,6 +30,32 @@ class Addressee(Enum):
     CLUSTER = auto()
 
 
+class _Origin(Enum):
+    """How a record came to its catalog node."""
+
+    ANY = auto()
+    CLUSTER_ADDRESS = auto()
+    """It arrived through the cluster's address, but had a reason to stay on the receiving node."""
+    HANDED_OVER = auto()
+    """The receiving node handed it to the cluster."""
+
+
+_RECEIVER: Final = ""
+_CASES: Final = {
+    Addressee.HOST: ((_RECEIVER, _Origin.ANY),),
+    Addressee.NODE: (
+        (_RECEIVER, _Origin.ANY),
+        (CLUSTER_NODE, _Origin.HANDED_OVER),  # its client never learned of the move
+    ),
+    Addressee.CLUSTER: (
+        (_RECEIVER, _Origin.CLUSTER_ADDRESS),  # its client can reach it nowhere else
+        (CLUSTER_NODE, _Origin.ANY),
+        (_RECEIVER, _Origin.ANY),  # from a configuration file, or not handed over yet
+    ),
+}
+"""The node and origin of the records that an ID can name, by addressee. The first match wins."""
+
+
 class Scope(NamedTuple):
     """The services and checks that one request to the agent API can name."""
 
@@ -48,25 +74,40 @@ class Scope(NamedTuple):
 
     def service(self, catalog: CatalogReader, service_id: str) -> Service | None:
         """Return the instance that an ID names, or None."""
-        own = catalog.service(self.node, service_id)
-        if self.addressee is Addressee.HOST or (own and (own.via_cluster or not self.is_cluster)):
-            return own
-        shared = catalog.service(CLUSTER_NODE, service_id)
-        if shared is not None and (self.is_cluster or fold(shared.former_node) == fold(self.node)):
-            return shared
-        return own
+        for node, origin in _CASES[self.addressee]:
+            service = catalog.service(node or self.node, service_id)
+            if service is not None and self._has_origin(service, origin):
+                return service
+        return None
 
     def check(self, catalog: CatalogReader, check_id: str) -> Check | None:
-        """Return the check that an ID names, or None."""
-        own = catalog.check(self.node, check_id)
-        if self.addressee is Addressee.HOST or (own and not self.is_cluster):
-            return own
-        service = catalog.service(self.node, own.service_id) if own and own.service_id else None
-        shared = catalog.check(CLUSTER_NODE, check_id)
-        if shared is None or not shared.service_id or (service and service.via_cluster):
-            return own
-        service = self.service(catalog, shared.service_id)
-        return shared if service is not None and service.node == CLUSTER_NODE else own
+        """Return the check that an ID names, or None. A check has the origin of its service."""
+        for node, origin in _CASES[self.addressee]:
+            check = catalog.check(node or self.node, check_id)
+            if check is not None and self._includes(catalog, check, origin):
+                return check
+        return None
+
+    def _has_origin(self, service: Service, origin: _Origin) -> bool:
+        match origin:
+            case _Origin.ANY:
+                return True
+            case _Origin.CLUSTER_ADDRESS:
+                return service.via_cluster
+            case _Origin.HANDED_OVER:
+                return fold(service.former_node) == fold(self.node)
+
+    def _includes(self, catalog: CatalogReader, check: Check, origin: _Origin) -> bool:
+        if check.node == CLUSTER_NODE:
+            if not check.service_id:
+                return False
+            # An instance that hides the cluster's also hides its checks.
+            service = self.service(catalog, check.service_id)
+            return service is not None and service.node == CLUSTER_NODE
+        if origin is _Origin.ANY:
+            return True
+        service = catalog.service(check.node, check.service_id)
+        return service is not None and self._has_origin(service, origin)
 
     def has(self, catalog: CatalogReader, record: Service | Check) -> bool:
         """Whether a record of one of ``nodes`` is the one that its ID names."""
