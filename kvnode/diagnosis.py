@@ -39,7 +39,11 @@ class Diagnosis:
     @property
     def warnings(self) -> list[str]:
         """The nodes' warnings, as sentences. Unlike problems, they leave the cluster healthy."""
-        return [f"{node['name']}: {node['warning']}." for node in self.nodes if node.get("warning")]
+        return [
+            f"{node['name']}: {line}."
+            for node in self.nodes
+            for line in node.get("warning", "").splitlines()
+        ]
 
 
 class _Cause(NamedTuple):

@@ -109,6 +109,11 @@ class Feature(Enum):
         "pausing a follower that is [short of space](disk-space.md#one-server-is-short-of-space)",
     )
     """Followers report a shortage of space, and a full leader asks which voters still accept entries."""
+    SHARED_IDS = (
+        5,
+        "protection for clients that [share an ID](../concepts/cluster-address.md#shared-ids); checks "
+        "without a service that belong to the cluster",
+    )
 
 
 def with_table(page: str) -> str:

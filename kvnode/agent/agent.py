@@ -43,7 +43,7 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
 from kvnode.agent.tasks.catalog_entry import keep_node_meta
 from kvnode.agent.tasks.change_times import ChangeTimes
-from kvnode.agent.tasks.cluster_address import Handover, resolve_hosts
+from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks, resolve_hosts
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.agent.tasks.leader_label import LeaderLabel
@@ -392,7 +392,9 @@ class Agent:
         )
         self._stack.push_async_callback(http.close)
         replica.node.report_with(
-            partial(report, replica, security, space, volume_size, http.recorder)
+            partial(
+                report, replica, security, space, volume_size, http.recorder, ownership.findings
+            )
         )
         return http
 
@@ -424,6 +426,8 @@ class Agent:
         if ownership.hosts:
             handover = Handover(replica, config.node_name, ownership, services.service_ids)
             await self._keep_running(handover.run(), "handover")
+            locks = report_endless_locks(replica, ownership.findings)
+            await self._keep_running(locks, "endless locks")
             await self._keep_running(
                 resolve_hosts(ownership.hosts, resolver(config)), "cluster hosts"
             )

@@ -61,6 +61,8 @@ def select_catalog(view: View, nodes: ArchivedCatalog, omissions: Omissions) -> 
         if not archived.is_member and member is None and archived.node.node_id not in member_ids:
             continue
         exceptions[name] = None
+        if read_level(view.get) < Feature.SHARED_IDS.level:
+            _drop_sources(archived)
         if not archived.is_member:
             reason = "a member of this cluster has the name or the ID of the node"
             omissions.add("node", reason, archived.node.name)
@@ -79,6 +81,16 @@ def select_catalog(view: View, nodes: ArchivedCatalog, omissions: Omissions) -> 
             continue
         omit_records(omissions, archived, reason)
     return SelectedCatalog(nodes, exceptions)
+
+
+def _drop_sources(archived: ArchivedNode) -> None:
+    """Clear the fields of ``Feature.SHARED_IDS``, which an older member could not decode."""
+    for service in archived.services:
+        if service.source or service.displaced:
+            archived.services[fold(service.service_id)] = service._replace(source="", displaced=())
+    for check in archived.checks:
+        if check.shared_id or check.source:
+            archived.checks[fold(check.check_id)] = check._replace(shared_id="", source="")
 
 
 def _has_new_services(view: View, member: Node, archived: ArchivedNode) -> bool:

@@ -8,12 +8,14 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+from kvnode.catalog import advice
+from kvnode.catalog.findings import Finding, Findings
 from kvnode.config import Config
 from kvnode.features import Feature
 from kvnode.net.cluster_hosts import ClusterHosts
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import Register
-from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
+from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold, is_membership_check
 from kvnode.store.store import Store
 
 _LOCAL_HOSTS: Final = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
@@ -100,10 +102,11 @@ class Scope(NamedTuple):
     def _includes(self, catalog: CatalogReader, check: Check, origin: _Origin) -> bool:
         if check.node == CLUSTER_NODE:
             if not check.service_id:
-                return False
+                return self.is_cluster and not is_membership_check(check.check_id)
             # An instance that hides the cluster's also hides its checks.
-            service = self.service(catalog, check.service_id)
-            return service is not None and service.node == CLUSTER_NODE
+            own = catalog.service(self.node, check.service_id)
+            if own is not None and (own.via_cluster or not self.is_cluster):
+                return False
         if origin is _Origin.ANY:
             return True
         service = catalog.service(check.node, check.service_id)
@@ -123,6 +126,7 @@ class Ownership:
 
     Attributes:
         hosts: The addresses of the cluster.
+        findings: The mistakes of clients that this node has noticed.
         kept: The folded IDs of the services and sessions that clients have placed on this node since the
             cluster could own them, which the handover skips. None once the handover has finished.
     """
@@ -132,6 +136,8 @@ class Ownership:
         own_names = (config.node_name, config.advertise.partition(":")[0], socket.gethostname())
         self.hosts = ClusterHosts(config.cluster_hosts, filter(None, own_names))
         self.kept: set[bytes] | None = set()
+        self.findings = Findings()
+        self._http_port = config.http_port
 
     def is_active(self, store: Store) -> bool:
         """Whether this node serves the cluster's address, and the feature level allows that."""
@@ -143,6 +149,13 @@ class Ownership:
             return Scope(self._node)
         return Scope(self._node, Addressee.CLUSTER if self.hosts.includes(host) else Addressee.NODE)
 
+    def finding_for_miss(self, host: str, client: str) -> Finding | None:
+        """Explain why a request to this node missed another server's ID, unless it chose this node."""
+        if self.hosts.includes(host):
+            return advice.inactive_hosts()
+        entry = self.hosts.entry_for(host, self._http_port, client)
+        return advice.unlisted_host(host, entry) if entry else None
+
     def keep(self, record_id: str) -> None:
         """Exempt a service or session from the handover, because its client chose this node."""
         if self.kept is not None and len(self.kept) < _KEPT_MAX:
@@ -151,11 +164,11 @@ class Ownership:
 
 def reason_to_stay(service: Service | None, checks: Iterable[Check]) -> str:
     """Return why a registration depends on the node that receives it, or an empty string."""
-    if service is not None and not service.address:
-        return "it has no address"
     for check in checks:
         if check.type == "script" or any(host in _LOCAL_HOSTS for host in _probed_hosts(check)):
-            return "it probes localhost"
+            return advice.PROBES_LOCALHOST
+    if service is not None and not service.address:
+        return advice.NO_ADDRESS
     return ""
 
 

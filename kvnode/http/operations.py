@@ -181,7 +181,7 @@ RESULT_TOO_LARGE: Final = Response(409)
 class Write:
     """An operation that replicates a command."""
 
-    __slots__ = ("build_response", "command", "large_result", "retry", "v1")
+    __slots__ = ("build_response", "command", "large_result", "rejection_head", "retry", "v1")
 
     def __init__(
         self,
@@ -190,6 +190,7 @@ class Write:
         v1: bool = True,
         retry: Operation | None = None,
         large_result: tuple[int, Write] | None = None,
+        rejection_head: bytes = b"",
     ) -> None:
         """Create a write.
 
@@ -203,12 +204,14 @@ class Write:
                 write has already been authorized by its route.
             large_result: If the result can be much larger than the request: the most memory that it takes,
                 and a variant that has no effect and responds with ``RESULT_TOO_LARGE`` unless it is small.
+            rejection_head: Additional header lines for the response if the store rejects the command.
         """
         self.command: Final = command
         self.build_response: Final = build_response
         self.v1: Final = v1
         self.retry: Final = retry
         self.large_result: Final = large_result
+        self.rejection_head: Final = rejection_head
 
 
 class ReplicaCall(NamedTuple):

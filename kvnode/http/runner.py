@@ -560,6 +560,8 @@ class Runner:
                 response = errors.rejected_write_response(
                     value.value, operation.command, v1=operation.v1
                 )
+                head = response.head + operation.rejection_head
+                response = Response(response.status, head, response.body)
             else:
                 built = operation.build_response(value)
                 if isinstance(built, Read):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import ipaddress
 import re
-from typing import NamedTuple
+from functools import lru_cache
+from typing import Final, NamedTuple
 
 PORT_MAX = 65535
 SERF_PORT = 8301
@@ -14,6 +15,8 @@ _INVALID_HOST_CHAR = re.compile(r"[\s\[\]/\\\"'`<>{}|,;@?#$&*()=]")
 """Characters that no host name or IP address contains. This allows more than DNS does, such as
 underscores.
 """
+
+_IPV6_CHARACTERS_MAX: Final = 45
 
 
 class Address(NamedTuple):
@@ -113,3 +116,17 @@ def _port(port_text: str | None, default_port: int | None, text: str) -> int:
     if not (port_text.isascii() and port_text.isdigit()) or int(port_text) > PORT_MAX:
         raise ValueError(f"not an address, the port is invalid: {text!r}")
     return int(port_text)
+
+
+@lru_cache(maxsize=4096)
+def _canonical_ipv6(text: str) -> str:
+    try:
+        address = ipaddress.IPv6Address(text)
+    except ValueError:
+        return text
+    return str(address.ipv4_mapped or address)
+
+
+def canonical_ip(text: str) -> str:
+    """Return the usual spelling of an IP address, such as IPv4 for a mapped one. Other input is unchanged."""
+    return _canonical_ipv6(text) if ":" in text and len(text) <= _IPV6_CHARACTERS_MAX else text

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 import socket
 from collections.abc import Iterable, Sequence
 from typing import Final
@@ -14,6 +15,7 @@ _ANY_PORT: Final = 0
 _DEFAULT_PORTS: Final = (80, 443)
 """The ports that a ``Host`` header omits."""
 _CACHED_MAX: Final = 256
+_is_plain: Final = re.compile(r"[A-Za-z0-9_.:\[\]-]{1,260}").fullmatch
 
 
 class ClusterHosts:
@@ -51,6 +53,24 @@ class ClusterHosts:
                 return False
         return self._cache[header]
 
+    def entry_for(self, header: str, own_port: int, client: str) -> str:
+        """Return the entry that would make a ``Host`` header an address of the cluster.
+
+        The result is empty if the header is this node's own address, or is not safe to show to an operator.
+        """
+        if not _is_plain(header):
+            return ""
+        try:
+            target = _parse(header)
+        except ValueError:
+            return ""
+        if not self._is_own(target.host):
+            return f"[{target.host}]" if ":" in target.host else target.host
+        has_sidecar = _is_loopback(target.host) and not _is_loopback(client)
+        if target.port == own_port and not has_sidecar:
+            return ""
+        return str(Address(target.host, target.port or _DEFAULT_PORTS[0]))
+
     def _includes(self, target: Address) -> bool:
         if any(each.host == target.host and _has_port(each, target) for each in self._listed):
             return True
@@ -80,6 +100,10 @@ def _parse(text: str) -> Address:
     return Address(
         str(ipaddress.ip_address(host)) if is_ip(host) else host.lower().rstrip("."), port
     )
+
+
+def _is_loopback(host: str) -> bool:
+    return ipaddress.ip_address(host).is_loopback if is_ip(host) else host == "localhost"
 
 
 def _first_label(host: str) -> str:

@@ -10,6 +10,8 @@ from datetime import datetime
 from enum import Enum
 from typing import Any, Final, NamedTuple, Protocol
 
+from kvnode.catalog.findings import Finding
+from kvnode.catalog.removals import RecentRemovals
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.isolation import Isolation
@@ -208,6 +210,8 @@ class PodStatus(NamedTuple):
     has or has not heard from it within an election timeout. Without a response from a leader, it is
     ``connected`` for an unreachable member to which an earlier connection is still open, or else empty.
     """
+    findings: tuple[tuple[Finding, int], ...] = ()
+    """The pod's findings with their counts. They are not filtered by ACLs, so no client may receive them."""
 
 
 class PodValue(NamedTuple):
@@ -255,6 +259,8 @@ class ReplicaFacade(Protocol):
     """Tracks the views that stay open for as long as a client takes to receive them."""
     isolation: Isolation
     """Reports when the watches stop firing because new entries no longer reach this node."""
+    removals: RecentRemovals
+    """The IDs that were recently deregistered from this node."""
     probing: Probing
     """Connects the health checks that this node runs with its peers."""
 

@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from kvnode.catalog.findings import Finding
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
 from kvnode.feature_levels import version_of
 from kvnode.features import Feature
@@ -188,9 +189,20 @@ def _with_report(row: PodStatus, report: Any) -> PodStatus:
         counts: dict[str, Any] = {name: int(report[name]) for name in _COUNTS}
         latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
         problem, warning = str(report["problem"]), str(report.get("warning", ""))
-        return row._replace(problem=problem, warning=warning, latency=latency, **counts)
+        findings = tuple(map(_counted_finding, report.get("findings", ())))
+        return row._replace(
+            findings=findings, problem=problem, warning=warning, latency=latency, **counts
+        )
     except (TypeError, ValueError, KeyError, OverflowError):
         return row
+
+
+def _counted_finding(fields: Any) -> tuple[Finding, int]:
+    count, kind, text, subject, resource, name, threshold, *_ = fields
+    if not isinstance(name, bytes):
+        raise TypeError("the name in a finding is not a byte string")
+    finding = Finding(str(kind), str(text), str(subject), str(resource), name, int(threshold))
+    return finding, int(count)
 
 
 def _row(address: str, value: _Response, error: KvnodeError | None) -> PodStatus:

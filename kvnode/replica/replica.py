@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from kvnode.catalog.removals import RecentRemovals
 from kvnode.errors import MustStop
 from kvnode.ports import (
     Done,
@@ -43,6 +44,7 @@ from kvnode.replica.subsystems.watchers import Watchers
 from kvnode.space.volume import Volume
 from kvnode.store.changes import (
     CheckChange,
+    Deregistered,
     EventFired,
     IndexChange,
     KeyChange,
@@ -148,6 +150,7 @@ class Replica:
             *earlier, lambda command, done: self.dispatch.dispatcher.propose_now(command, done)
         )
         self.dispatch: Dispatch = Dispatch(*earlier, self.storage, self.timers, self.wall_clock)
+        self.removals = RecentRemovals(node.transport.hello.name, scheduler.time)
         self._connect(node)
         self._bind_facade(node)
         self._ticks = 0
@@ -162,6 +165,7 @@ class Replica:
             EventFired: lambda index: watchers.events.changed(index, b"", True),
             IndexChange: watchers.catalog_changed,
             CheckChange: timers.check_timers.changed,
+            Deregistered: self.removals.deregistered,
             StagingChange: self.storage.restorer.staging_changed,
         })  # fmt: skip
         node.transport.attach(self.dispatch.listener)

@@ -16,6 +16,7 @@ from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     CLUSTER_NODE,
     EXTINCTION_INDEX,
+    MEMBER_CHECK,
     NODE_INDEX,
     SERVICE_INDEX,
     AnyRecord,
@@ -175,7 +176,13 @@ class CatalogReader:
         return iter(sorted(self._source.scan(start, stop)))  # a batch scan is not sorted
 
     def checks_of(self, node: str, service_id: str) -> list[Check]:
-        """Return the checks of a service, or of the node if ``service_id`` is empty, ordered by ID."""
+        """Return the checks of a service, or of the node if ``service_id`` is empty, ordered by ID.
+
+        A node's checks are only those that its services inherit (``affects_services``).
+        """
+        if not service_id and fold(node) == fold(CLUSTER_NODE):
+            health = self.check(node, MEMBER_CHECK)
+            return [] if health is None else [health]
         ids = self.rest(BY_SERVICE, fold(node, service_id) + b"\0")
         raws = [CHECKS + fold(node) + b"\0" + check_id for check_id in ids]
         found = [self._get(raw, decode_check) for raw in raws]

@@ -61,6 +61,14 @@ class CheckChange(NamedTuple):
     """An empty status means that the check was removed. None means that the whole state was replaced."""
 
 
+class Deregistered(NamedTuple):
+    """A single service or check was deregistered. A move to another node does not count."""
+
+    node: str
+    raw: bytes
+    """The raw key of the record."""
+
+
 class StagingChange(NamedTuple):
     """The staged data of a restore has changed (see ``commands.restore``)."""
 
@@ -69,5 +77,12 @@ class StagingChange(NamedTuple):
 
 
 Change = (
-    KeyChange | TtlChange | SessionChange | EventFired | IndexChange | CheckChange | StagingChange
+    KeyChange
+    | TtlChange
+    | SessionChange
+    | EventFired
+    | IndexChange
+    | CheckChange
+    | Deregistered
+    | StagingChange
 )

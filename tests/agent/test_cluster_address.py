@@ -25,7 +25,7 @@ async def test_services_and_sessions_carry_over(old):
     count = HANDOVER_ITEMS_MAX + 2
     for number in range(count):
         await old.lb(2).register(f"web-{number}")
-    sessions = [await old.lb(2).lock(f"lock-{number}") for number in range(count)]
+    sessions = [await old.lb(2).lock(f"lock-{number}", TTL="1h") for number in range(count)]
     bound = await old.lb(2).lock(ServiceChecks=[{"ID": "service:web-1"}])
     await old.finalize()
     await old.remove(2)
@@ -62,7 +62,8 @@ async def test_program_that_addresses_one_node_gets_its_service_back(old):
     assert await client.get("agent/services") == listed
     assert len(await client.get("agent/checks")) == 3
     assert await old.pod(2).get("agent/services") == {}
-    assert await old.pod(2).status(HEARTBEAT) == 500
+    await old.pod(2).put(HEARTBEAT)
+    assert [node for node, *_ in await client.instances()] == ["_cluster"] * 3
     later = await client.lock("later", ServiceChecks=[{"ID": "service:web-1"}])
 
     await client.put(HEARTBEAT)

@@ -9,8 +9,9 @@ from functools import partial
 
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.tasks.background import background
-from kvnode.agent.tasks.cluster_address import Handover
+from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks
 from kvnode.catalog.ownership import Ownership
+from kvnode.diagnosis import analyze
 from kvnode.feature_levels import LEVEL
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.replica.futures import wait_for
@@ -22,11 +23,32 @@ MANAGEMENT = "11111111-2222-4333-8444-555555555555"
 ACLS = {"acl_enabled": True, "acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
 
 
+class WireFrom(Wire):
+    """Connects from a chosen loopback address."""
+
+    def __init__(self, port, source):
+        super().__init__("127.0.0.1", port)
+        self._source = source
+
+    async def connect(self):
+        streams = await asyncio.open_connection(self.host, self.port, local_addr=(self._source, 0))
+        self._writers.append(streams[1])
+        return streams
+
+
+def warning_of(response):
+    return response.headers.get("x-kvnode-warning", "")
+
+
 class Client:
     """Sends requests to one server, with one ``Host`` header and token."""
 
     def __init__(self, wire, host, token):
         self._wire, self._headers = wire, {"Host": host, "X-Consul-Token": token}
+
+    def with_header(self, name, value):
+        self._headers[name] = value
+        return self
 
     async def request(self, method, path, body=None):
         content = body if isinstance(body, bytes) else b"" if body is None else json.dumps(body)
@@ -103,6 +125,31 @@ class Balanced:
         stack.push_async_callback(wire.close)
         handover = Handover(replica, machine.name, ownership, lambda: self.configured)
         await stack.enter_async_context(background(handover.run(), "handover"))
+        locks = report_endless_locks(replica, ownership.findings)
+        await stack.enter_async_context(background(locks, "endless locks"))
+        counts = dict.fromkeys(("free_bytes", "volume_bytes", "reads", "writes", "errors"), 0)
+        report = counts | {"problem": "", "latency": []}
+        replica.node.report_with(lambda: report | {"findings": ownership.findings.report()})
+
+    def client(self, number, host="lb:8500", source="127.0.0.1", token=MANAGEMENT):
+        """Return a client with a connection of its own."""
+        wire = WireFrom(self.port(number), source)
+        self._stacks[number].push_async_callback(wire.close)
+        return Client(wire, host, token)
+
+    def port(self, number):
+        return self._wires[number].port
+
+    async def get(self, path, token=MANAGEMENT):
+        """Read a path outside of ``/v1``."""
+        return (await self._wires[1]("GET", path, b"", {"X-Consul-Token": token})).json
+
+    async def findings(self, token=MANAGEMENT):
+        """Return the warnings of ``kvnode status``, which must be those of the web UI."""
+        diagnosis = analyze(await self.get("/pods?format=json", token))
+        assert diagnosis.problems == []
+        assert diagnosis.warnings == (await self.get("/ui/api/cluster", token))["warnings"]
+        return diagnosis.warnings
 
     def lb(self, number, token=MANAGEMENT):
         """Return a client whose requests to the load balancer reach this server."""

@@ -100,7 +100,7 @@ async def test_node_maintenance_and_node_checks_affect_only_the_node(servers):
     client = servers.lb(0)
     await client.register()
     await client.put("agent/maintenance?enable=true")
-    await client.put("agent/check/register", {"Name": "disk", "TTL": "1m"})
+    await servers.pod(0).put("agent/check/register", {"Name": "disk", "TTL": "1m"})
     await client.put("agent/check/warn/disk")
     assert await client.instances("?passing") == [WEB]
     assert (await client.get("agent/health/service/id/web-1"))["AggregatedStatus"] == "passing"
@@ -174,7 +174,7 @@ async def test_locks_and_instances_outlive_the_server_that_received_them(servers
 
 
 async def test_session_with_a_check_of_the_node_stays_there(servers):
-    await servers.lb(1).put(
+    await servers.pod(1).put(
         "agent/check/register", {"Name": "disk", "TTL": "1m", "Status": "passing"}
     )
     session = await servers.lb(1).lock(NodeChecks=["serfHealth", "disk"])

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from typing import Final
+from typing import Final, TypeVar
 
 import structlog
 
+from kvnode.catalog import advice
+from kvnode.catalog.findings import PER_KIND_MAX, Findings
 from kvnode.catalog.ownership import Ownership, reason_to_stay
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import Address
@@ -17,7 +19,14 @@ from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, write_internal
 from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.handover import HANDOVER_ITEMS_MAX, HandOver
-from kvnode.store.encoding.catalog import MEMBER_SERVICE, fold
+from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
+    MEMBER_SERVICE,
+    checks_of,
+    fold,
+    is_membership_check,
+)
+from kvnode.store.encoding.records import HELD, key_range
 from kvnode.store.view import View
 from kvnode.transport.resolve import Resolve
 
@@ -26,7 +35,10 @@ _LOG: Final = structlog.get_logger("kvnode.agent")
 POLL_S: Final = 0.25
 RESOLVE_INTERVAL_S: Final = 60.0
 RESOLVE_TIMEOUT_S: Final = 10.0
+LOCK_SCAN_INTERVAL_S: Final = 20.0
 _ROWS_PER_ITERATION: Final = 100
+
+T = TypeVar("T")
 
 
 async def resolve_hosts(hosts: ClusterHosts, resolve: Resolve) -> None:
@@ -43,6 +55,47 @@ async def resolve_hosts(hosts: ClusterHosts, resolve: Resolve) -> None:
             await asyncio.sleep(pause_s)
 
     await asyncio.gather(*map(follow, hosts.names))
+
+
+async def report_endless_locks(replica: ReplicaFacade, findings: Findings) -> None:
+    """On the leader, report the cluster's locks that nothing releases if their holders exit."""
+    scanned_at = 0
+    sessions: list[str] = []
+    while True:
+        await asyncio.sleep(LOCK_SCAN_INTERVAL_S)
+        status = replica.status()
+        if status.leader_id != status.node_id:
+            continue
+        with suppress(KvnodeError), closing(replica.store.view()) as view:  # it may have no data
+            if view.meta.session_index != scanned_at:
+                sessions = await _collect(_endless_sessions(view))
+                scanned_at = view.meta.session_index
+            keys = await _collect(_held_keys(view, sessions, PER_KIND_MAX + 1))
+            lifetime_s = 1.5 * LOCK_SCAN_INTERVAL_S
+            for key in keys[:PER_KIND_MAX]:
+                findings.note(advice.endless_lock(key), lifetime_s)
+            if len(keys) > PER_KIND_MAX:
+                findings.note(advice.more_endless_locks(), lifetime_s)
+
+
+def _endless_sessions(view: View) -> Iterator[str | None]:
+    for session in view.each_session():
+        yield None
+        if session is None or session.node != CLUSTER_NODE or session.ttl_ns:
+            continue
+        if all(map(is_membership_check, checks_of(session))):
+            yield session.session_id
+
+
+def _held_keys(view: View, sessions: list[str], limit: int) -> Iterator[bytes | None]:
+    for session_id in sessions:
+        yield None
+        start, stop = key_range(HELD, session_id.encode())
+        for raw, _ in view.scan(start, stop):
+            yield raw[len(start) :]
+            limit -= 1
+            if not limit:
+                return
 
 
 class Handover:
@@ -98,10 +151,17 @@ class Handover:
 
     def _own_sessions(self, view: View) -> Iterator[str | None]:
         for session in view.each_session():
-            yield session.session_id if session and session.node == self._node else None
+            yield None
+            # Without a TTL, only the failure of its node would ever end a session.
+            if (
+                session
+                and session.node == self._node
+                and (session.ttl_ns or not session.node_checks)
+            ):
+                yield session.session_id
 
 
-async def _collect(ids: Iterator[str | None]) -> list[str]:
+async def _collect(ids: Iterator[T | None]) -> list[T]:
     found = []
     for count, each in enumerate(ids, 1):
         if each is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvnode.agent.tasks.security import Security
+from kvnode.catalog.findings import Findings
 from kvnode.http.request_counters import RequestCounters
 from kvnode.process.histogram import Histogram
 from kvnode.replica.replica import Replica
@@ -15,6 +16,7 @@ def report(
     space: DiskSpaceMonitor,
     volume_bytes: int,
     requests: RequestCounters,
+    findings: Findings,
 ) -> dict[str, object]:
     """Return the reported fields of ``PodStatus``. ``volume_bytes`` is the volume's size at startup."""
     status, traffic, latency = replica.status(), requests.client_traffic(), Histogram()
@@ -30,7 +32,9 @@ def report(
     )
     return {
         "problem": status.reason or status.behind,
-        "warning": "; ".join(filter(None, warnings)),
+        "warning": "\n".join(filter(None, warnings)),
+        # Earlier releases ignore this key. They would show a warning without applying the ACLs to it.
+        "findings": findings.report(),
         "free_bytes": space.free or 0,
         "volume_bytes": 0 if space.free is None else max(volume_bytes, space.free),
         "reads": traffic.requests["read"],

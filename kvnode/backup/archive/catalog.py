@@ -148,7 +148,7 @@ def _service_fields(service: Service) -> Fields:
         b"Tags": list(service.tags) or None,
         b"Address": service.address,
         b"TaggedAddresses": addresses or None,
-        **_service_meta(service.meta),
+        **_service_meta(service),
         b"Port": service.port,
         b"Weights": {b"Passing": passing, b"Warning": warning},
         b"EnableTagOverride": service.enable_tag_override,
@@ -156,18 +156,29 @@ def _service_fields(service: Service) -> Fields:
     }
 
 
-def _service_meta(meta: Pairs) -> Fields:
-    """Return the fields for the metadata of a service.
+def _service_meta(service: Service) -> Fields:
+    """Return the fields for the metadata of a service, and kvnode's own fields.
 
     Consul panics during a restore if a pair breaks its rules. Such pairs go only into kvnode's own field.
     """
+    meta = service.meta
     valid = [
         (key, value)
         for key, value in meta
         if _is_consul_meta_key(key) and len(value.encode()) <= _CONSUL_META_VALUE_BYTES
     ][:_CONSUL_META_PAIRS]
-    own = {} if len(valid) == len(meta) else {EXTRA: {b"Meta": dict(meta)}}
-    return {b"Meta": dict(valid) or None, **own}
+    own = {
+        b"Meta": None if len(valid) == len(meta) else dict(meta),
+        b"Source": service.source,
+        b"Displaced": list(service.displaced),
+    }
+    return {b"Meta": dict(valid) or None, **_own_fields(own)}
+
+
+def _own_fields(fields: Fields) -> Fields:
+    """Return the fields that only kvnode reads, without the empty ones."""
+    present = {name: value for name, value in fields.items() if value}
+    return {EXTRA: present} if present else {}
 
 
 def _check_fields(check: Check) -> Fields:
@@ -185,7 +196,9 @@ def _check_fields(check: Check) -> Fields:
         b"ServiceTags": list(check.service_tags) or None,
         b"Type": check.type,
         b"Definition": {name: values[field] for name, field in _DEFINITION_FIELDS.items()},
-        **({EXTRA: {b"Local": True}} if check.is_local else {}),
+        **_own_fields(
+            {b"Local": check.is_local, b"SharedID": check.shared_id, b"Source": check.source}
+        ),
         **indexes(check),
     }
 
@@ -392,6 +405,8 @@ def _service(fields: Fields, node: str) -> Service:
         (_signed(weights, b"Passing"), _signed(weights, b"Warning")) if weights else (1, 1),
         fields.get(b"EnableTagOverride") is True,
         *read_indexes(fields),
+        source=text(extra(fields), b"Source"),
+        displaced=text_list(extra(fields), b"Displaced"),
     )
 
 
@@ -412,6 +427,8 @@ def _check(fields: Fields, node: str) -> Check:
         is_local=b"Local" in extra(fields),
         create_index=create_index,
         modify_index=modify_index,
+        shared_id=text(extra(fields), b"SharedID"),
+        source=text(extra(fields), b"Source"),
     )
 
 

@@ -153,10 +153,10 @@ def deregister(
 
 
 async def _ids_of_cluster(kv: KvnodeClient, kind: str) -> set[str]:
-    """Return the lowercased IDs of the services, or of their checks, that belong to the cluster."""
+    """Return the lowercased IDs of the services, or of the checks, that belong to the cluster."""
     if kind == "check":
-        return {
-            each.check_id.lower() for each in await kv.checks(node=_CLUSTER_NODE) if each.service_id
+        return {each.check_id.lower() for each in await kv.checks(node=_CLUSTER_NODE)} - {
+            "serfhealth"
         }
     node = (await kv.request("GET", f"/v1/catalog/node/{_CLUSTER_NODE}")).json()
     return set(map(str.lower, node["Services"] or ())) if node else set()

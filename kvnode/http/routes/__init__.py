@@ -8,7 +8,9 @@
 ``events``              user events, in log order
 ``catalog``             cluster-wide reads of nodes, services and checks
 ``registration``        registration of nodes, services and checks
-``agent_lists``         the services and checks that are registered with this node
+``agent_reads``         reads of this node's services and checks, built by ``agent_lists``
+``agent_requests``      directs a request at the node that holds its service or check
+``session_placement``   chooses the node of a session that depends on checks
 ``queries``             prepared queries
 ``acl``, ``login``      tokens, policies and roles; auth methods and binding rules
 ``agent``, ``host``     this node's members, metrics, log and host information

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from functools import partial
 
 import structlog
 
+from kvnode.acl.filtered_store import authorizer_of
+from kvnode.acl.rules import Access
+from kvnode.catalog.findings import Finding
+from kvnode.diagnosis import Pod
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, Response, dump_json
 from kvnode.http.operations import Request
@@ -35,9 +40,35 @@ async def _list_pods(context: HttpContext, request: Request) -> Response:
     pods, note = await query_pods(context)
     format_ = _FORMAT.text(request.options)
     if _wants_json(request.headers.get("Accept", "")) or format_ == "json":
-        body = dump_json([pod._asdict() for pod in pods])
+        body = dump_json(pods_json(pods, request))
         return Response(200, JSON_TYPE, body + b"\n")
     return Response(200, TEXT_TYPE, table(pods, note).encode())
+
+
+def pods_json(pods: list[PodStatus], request: Request) -> list[Pod]:
+    """Describe the pods for a client. Each finding becomes a line in the warning of the first pod with it."""
+    counts: Counter[Finding] = Counter()
+    for pod in pods:
+        counts.update(dict(pod.findings))
+    documents = []
+    for pod in pods:
+        lines = pod.warning.splitlines()
+        for finding, _ in pod.findings:
+            if counts.pop(finding, 0) >= finding.threshold:
+                lines.append(finding.message(is_readable=_is_readable(finding, request)))
+        document = pod._asdict() | {"warning": "\n".join(dict.fromkeys(lines))}
+        del document["findings"]
+        documents.append(document)
+    return documents
+
+
+def _is_readable(finding: Finding, request: Request) -> bool:
+    rules = authorizer_of(request.store())
+    if rules is None or not finding.resource:
+        return True
+    reveals_key = finding.resource == "key" and rules.requires_list
+    access = Access.LIST if reveals_key else Access.READ
+    return rules.unaudited().allows(finding.resource, access, finding.name)
 
 
 async def find_pods(context: HttpContext) -> tuple[tuple[str, ...], str]:

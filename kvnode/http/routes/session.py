@@ -11,11 +11,13 @@ from typing import Any, Final
 from kvnode import limits
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.catalog import advice
 from kvnode.catalog.field_rules import SESSION, FieldChecker
-from kvnode.catalog.ownership import Addressee, Ownership
+from kvnode.catalog.ownership import Addressee
 from kvnode.errors import PermissionDenied
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns
+from kvnode.http import idempotency
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import session_json
 from kvnode.http.large_bodies import if_large
@@ -34,9 +36,11 @@ from kvnode.http.operations import (
 from kvnode.http.parameters import BLOCKING, IDEMPOTENCY_KEY, READING, WRITING
 from kvnode.http.query_options import NO_OPTIONS, QueryOptions
 from kvnode.http.router import Priority, Route, data_route
+from kvnode.http.routes.agent_requests import AgentRequests, confirmed, warning_head
 from kvnode.http.routes.session_ids import canonical
+from kvnode.http.routes.session_placement import application_checks, place
 from kvnode.net.api_error import ApiError
-from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.commands.base import Command
 from kvnode.store.commands.sessions import SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.encoding.validation import is_session_id
@@ -72,12 +76,9 @@ _SUMMARIES: Final = {
 class SessionRoutes:
     """The handlers for sessions."""
 
-    def __init__(
-        self, replica: ReplicaFacade, settings: HttpSettings, ownership: Ownership
-    ) -> None:
-        self._replica = replica
+    def __init__(self, settings: HttpSettings, agent: AgentRequests) -> None:
         self._settings = settings
-        self._ownership = ownership
+        self._agent = agent
 
     def routes(self) -> tuple[Route, ...]:
         """Return the session routes."""
@@ -95,14 +96,32 @@ class SessionRoutes:
         )
         return tuple([one._replace(summary=_SUMMARIES[one.path[len(path) :]]) for one in routes])
 
-    def create(self, request: Request) -> Write:
+    def create(self, request: Request) -> Write | Read:
         """Create a session."""
         # The ID is generated before the command is proposed, so that all nodes agree on it (RC-28).
-        scope = self._ownership.scope(self._replica.store, request.headers.get("Host", ""))
+        scope = self._agent.scope(request)
         command = _parse_create(request.body, self._settings, via_cluster=scope.is_cluster)
         if scope.addressee is not Addressee.HOST and not command.via_cluster:
-            self._ownership.keep(command.session_id)
-        return Write(command, partial(_created, command))
+            self._agent.ownership.keep(command.session_id)
+        if application_checks(command):
+            return confirmed(request.options, partial(self._create_with_checks, request, command))
+        is_endless = command.via_cluster and not command.ttl_ns
+        head = warning_head(advice.ENDLESS_SESSION) if is_endless else b""
+        return Write(command, partial(_created, command, head))
+
+    def _create_with_checks(
+        self, request: Request, command: SessionCreate, store: ReadableStore
+    ) -> Write:
+        command, warning = place(self._agent, request, command, store)
+        head = warning_head(warning)
+        stamped: Command = command
+        key = request.headers.get(idempotency.HEADER)
+        if key is not None:  # the runner stamps only a write that the handler itself returns
+            stamp = idempotency.make_stamp(
+                key, request.method, request.path, request.query, request.body, self._settings
+            )
+            stamped = stamp(command)
+        return Write(stamped, partial(_created, command, head), rejection_head=head)
 
     def destroy(self, request: Request) -> Write:
         """Destroy a session. Succeeds if the session does not exist."""
@@ -148,10 +167,10 @@ class SessionRoutes:
         return _list(request, "")
 
 
-def _created(command: SessionCreate, result: Result) -> Response:
+def _created(command: SessionCreate, head: bytes, result: Result) -> Response:
     # An idempotent retry gets the ID that the first request generated.
     session_id = result.value if isinstance(result.value, str) else command.session_id
-    return json_response({"ID": session_id}, head=_INDEX_HEAD % result.index)
+    return json_response({"ID": session_id}, head=head + _INDEX_HEAD % result.index)
 
 
 def _renewed(raw_id: str, session: Session | None) -> Response:

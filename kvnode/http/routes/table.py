@@ -27,6 +27,8 @@ from kvnode.http.routes import (
 )
 from kvnode.http.routes.acl import AclRoutes
 from kvnode.http.routes.agent import AgentRoutes
+from kvnode.http.routes.agent_reads import AgentReadRoutes
+from kvnode.http.routes.agent_requests import AgentRequests
 from kvnode.http.routes.batch import BatchRoutes
 from kvnode.http.routes.catalog import CatalogRoutes
 from kvnode.http.routes.events import EventRoutes
@@ -51,16 +53,17 @@ def build_routes(
 ) -> tuple[Route, ...]:
     """Collect the routes of all modules, in the order in which the manual lists them."""
     replica, settings = context.replica, context.settings
-    ownership = context.ownership or Ownership(settings)
+    agent = AgentRequests(replica, context.ownership or Ownership(settings))
     admission = admission or AdmissionControl(connections_max=0, requests_max=0, bytes_max=0)
     routes = (
         *KeyRoutes(settings).routes(),
         *(feeds or Feeds(replica, settings)).routes(),
-        *SessionRoutes(replica, settings, ownership).routes(),
+        *SessionRoutes(settings, agent).routes(),
         *TxnRoute(settings).routes(),
         *BatchRoutes(settings).routes(),
         *CatalogRoutes(settings).routes(),
-        *RegistrationRoutes(replica, settings, context.local_health, ownership).routes(),
+        *RegistrationRoutes(replica, settings, context.local_health, agent).routes(),
+        *AgentReadRoutes(settings, context.local_health, agent).routes(),
         *QueryRoutes(replica, access, settings).routes(),
         *EventRoutes(settings).routes(),
         *SnapshotRoutes(context, registry).routes(),

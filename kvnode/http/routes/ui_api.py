@@ -21,7 +21,7 @@ from kvnode.http.parameters import STALE
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
 from kvnode.net.api_error import ApiError
-from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, fold
+from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, affects_services, fold
 from kvnode.store.encoding.records import KV, decode_key
 from kvnode.store.view import View
 
@@ -156,7 +156,11 @@ class _Health:
     def load(self, view: View) -> Iterator[None]:
         """Read all checks, including hidden ones, without which a failing instance would look healthy."""
         for check in unfiltered_catalog(view).each_check():
-            if check is not None and check.status != PASSING:
+            if (
+                check is not None
+                and check.status != PASSING
+                and (check.service_id or affects_services(check.node, check.check_id))
+            ):
                 owner = fold(check.node, check.service_id)
                 rank = _STATUSES.index(WARNING if check.status == WARNING else CRITICAL)
                 self._worst[owner] = max(rank, self._worst.get(owner, 0))

@@ -11,7 +11,7 @@ from kvnode.http.messages import JSON_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.route_permissions import OPERATOR_READ, agent
 from kvnode.http.router import Route, operator_route
-from kvnode.http.routes.pods import query_pods
+from kvnode.http.routes.pods import pods_json, query_pods
 
 
 def routes(context: HttpContext) -> tuple[Route, ...]:
@@ -25,10 +25,10 @@ def routes(context: HttpContext) -> tuple[Route, ...]:
     )
 
 
-async def _cluster(context: HttpContext, _request: Request) -> Response:
+async def _cluster(context: HttpContext, request: Request) -> Response:
     """List the members, and the problems that `kvnode status` reports (internal to the web UI)."""
     pods, _ = await query_pods(context)
-    members = [pod._asdict() for pod in pods]
+    members = pods_json(pods, request)
     diagnosis = analyze(members) if members else Diagnosis()
     body = {
         "members": [member | {"up": is_up(member)} for member in members],

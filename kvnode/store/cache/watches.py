@@ -13,7 +13,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from kvnode.store.encoding.catalog import decode_service, fold
+from kvnode.store.encoding.catalog import affects_services, decode_service, fold
 from kvnode.store.encoding.records import (
     BY_NAME,
     BY_SERVICE,
@@ -153,11 +153,11 @@ class RowWatches:
         elif table == _NODES:
             self._change_node(raw[1:], index, state)
         elif table == _BY_SERVICE:  # every change to a check writes this row
-            node, service_id, _ = raw[1:].split(b"\0", 2)
+            node, service_id, check_id = raw[1:].split(b"\0", 2)
             if service_id:
                 service = SERVICES + node + b"\0" + service_id
                 self._change_instance(service, state.get(service), index)
-            else:
+            elif affects_services(node.decode(), check_id.decode()):
                 self._change_node(node, index, state)
         elif table == _INDEXES and raw.startswith(_SERVICE_INDEX):
             # The index of a service can advance without a change to an instance.

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from typing import Annotated, Final, NamedTuple
 
+from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.encoding.validation import Name, NonEmptyName, at_most
 
 REGISTRATION_CHECKS_MAX: Final = 1024
 """Maximum number of checks in one registration."""
+SHARED_SERVICE_ID: Final = 2
+"""The result of a command whose ``sender`` shares a service ID with an instance at another address."""
+SHARED_CHECK_ID: Final = 3
+"""Added to the position of a check whose ID another client has registered, the result of a registration."""
 
 
+@since(sender=Feature.SHARED_IDS)
 class Register(NamedTuple):
     """Register a node, a service and checks atomically.
 
@@ -32,8 +39,13 @@ class Register(NamedTuple):
     """Remove the service's local checks that are not in ``checks``."""
     forced: bool = False
     """Allow the node name to pass to another node ID. The leader sets this for cluster members."""
+    sender: Name = ""
+    """The IP address of a client of the cluster's address, to which ``shared_ids`` applies. A successful
+    result may then also be ``SHARED_SERVICE_ID``, or name a check (``SHARED_CHECK_ID``).
+    """
 
 
+@since(sender=Feature.SHARED_IDS)
 class Deregister(NamedTuple):
     """Remove a check, a service with its checks, or a node with its services and checks.
 
@@ -53,6 +65,8 @@ class Deregister(NamedTuple):
     """When removing a node, preserve its sessions that have no checks. The leader sets this when a
     member has left the cluster, because such sessions do not depend on the member.
     """
+    sender: Name = ""
+    """The client's IP address. A service that has displaced it stays; the result is ``SHARED_SERVICE_ID``."""
 
 
 class UpdateCheck(NamedTuple):

@@ -16,9 +16,16 @@ from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.changes import CheckChange, IndexChange
+from kvnode.store.changes import CheckChange, Deregistered, IndexChange
+from kvnode.store.commands import shared_ids
 from kvnode.store.commands.base import ANY_SESSION, Extent, applies
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.catalog import (
+    SHARED_CHECK_ID,
+    SHARED_SERVICE_ID,
+    Deregister,
+    Register,
+    UpdateCheck,
+)
 from kvnode.store.commands.catalog_rows import advance_index, by_service_key, put_record
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.cluster_node import ensure_cluster_node, read_front_nodes
@@ -27,7 +34,12 @@ from kvnode.store.commands.permissions import (
     to_register,
     to_update_check,
 )
-from kvnode.store.commands.sessions import SessionDestroy, destroy_session, move_session
+from kvnode.store.commands.sessions import (
+    SessionDestroy,
+    destroy_session,
+    move_session,
+    rebind_session,
+)
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     CLUSTER_NODE,
@@ -39,6 +51,7 @@ from kvnode.store.encoding.catalog import (
     Check,
     Node,
     Service,
+    affects_services,
     check_key,
     checks_of,
     decode_check,
@@ -64,7 +77,7 @@ from kvnode.store.encoding.records import (
     key_range,
 )
 from kvnode.store.engine import Rows, RowSource
-from kvnode.store.results import RefusalReason, Refused, Result
+from kvnode.store.results import RefusalReason, Refused, Result, Value
 
 _NO_NODE = "Missing node registration"
 _NO_SERVICE = "Missing service registration"
@@ -80,6 +93,8 @@ class RegistrationError(Exception):
 
 
 def _ended_by_register(command: Register, source: RowSource) -> list[bytes]:
+    if command.sender:
+        return [ANY_SESSION]  # it may rename a check
     service = command.service
     if service is not None and (
         service.node == CLUSTER_NODE or CatalogReader(source).claimed_by(service)
@@ -109,15 +124,15 @@ def register(batch: Batch, index: int, command: Register) -> Steps[Result]:
     """Apply a registration, or none of it if any part is invalid."""
     fork = batch.fork()
     try:
-        yield from register_in(fork, index, command)
+        value = yield from register_in(fork, index, command)
     except RegistrationError as error:
         return Result(Refused(RefusalReason.REGISTRY, key=str(error).encode()), index)
     batch.merge(fork)
-    return Result(True, index)
+    return Result(value, index)
 
 
-def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
-    """Write a registration to a forked batch, which the caller must discard on error.
+def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
+    """Write a registration to a forked batch, which the caller must discard on error. Return its result.
 
     Raises:
         RegistrationError: A referenced node or service is missing, or the node name is taken.
@@ -129,10 +144,19 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
         yield from _set_node(batch, index, command.record, found, forced=command.forced)
     elif found is None:
         raise RegistrationError(_NO_NODE)
-    if command.service is not None:
-        yield from _replace_other_instances(batch, index, command.service)
-        yield from set_service(batch, index, command.service)
-    for check in command.checks:
+    value: Value = True
+    service = command.service
+    if service is not None:
+        if command.sender and service.node == CLUSTER_NODE:
+            if shared_ids.replaces_live_instance(CatalogReader(batch), service):
+                value = SHARED_SERVICE_ID
+            service = shared_ids.with_displaced(batch, service)
+        yield from _replace_other_instances(batch, index, service)
+        yield from set_service(batch, index, service)
+    for position, check in enumerate(command.checks):
+        if command.sender and (yield from _claim_check_id(batch, index, check)):
+            value = SHARED_CHECK_ID + position
+            check = check._replace(shared_id=check.check_id if check.service_id else "")
         yield from set_check(batch, index, check, keep_status=command.keep_status)
         yield
     if command.service is not None and command.replace_checks:
@@ -140,6 +164,40 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[None]:
         for check in (yield from _checks_of(batch, command.node, command.service.service_id)):
             if check.is_local and fold(check.check_id) not in kept:
                 yield from remove_check(batch, index, check)
+    return value
+
+
+def _claim_check_id(batch: Batch, index: int, check: Check) -> Steps[bool]:
+    """Free the ID of a new check, and return whether another client uses it too.
+
+    Another instance keeps its check under a new ID, because it would be passing without one.
+    """
+    catalog = CatalogReader(batch)
+    holder = catalog.check(check.node, check.check_id)
+    if holder is not None and fold(holder.service_id) == fold(check.service_id):
+        if holder.source and holder.source != check.source:
+            return shared_ids.is_alive(holder)
+        return bool(holder.shared_id) and shared_ids.has_renamed(batch, check)
+    if holder is not None:
+        service = catalog.service(holder.node, holder.service_id)
+        if service is None:
+            return True
+        new_id = shared_ids.free_id(catalog, holder, service)
+        yield from _rename_check(batch, index, holder._replace(shared_id=holder.check_id), new_id)
+    elif not shared_ids.has_renamed(batch, check):
+        return False
+    for own in (yield from _checks_of(batch, check.node, check.service_id)):
+        if fold(own.shared_id) == fold(check.check_id):  # it had lost the ID earlier
+            yield from _rename_check(batch, index, own, check.check_id)
+    return True
+
+
+def _rename_check(batch: Batch, index: int, check: Check, new_id: str) -> Steps[None]:
+    yield from set_check(batch, index, check._replace(check_id=new_id))
+    for session in (yield from sessions_on(batch, [check])):
+        rebind_session(batch, index, session, check.check_id, new_id)
+        yield
+    yield from remove_check(batch, index, check)
 
 
 def _replace_other_instances(batch: Batch, index: int, service: Service) -> Steps[None]:
@@ -187,7 +245,7 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
     """Remove a service, a check or a node."""
     if (result := (yield from batch.apply_precomputed(index, command))) is not None:
         return result
-    node, service_id, check_id, if_critical, keeps_unbound = command
+    node, service_id, check_id, if_critical, keeps_unbound, sender = command
     if if_critical:
         check = CatalogReader(batch).check(node, if_critical)
         if check is None or check.status != CRITICAL or check.service_id != service_id:
@@ -196,6 +254,12 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
         service = CatalogReader(batch).service(node, service_id)
         if service is None:
             return Result(not _was_handed_over(batch, node, service_id), index)
+        if sender in service.displaced:
+            return Result(SHARED_SERVICE_ID, index)
+        shared_ids.retain_displaced(batch, service)
+        batch.changes.append(Deregistered(node, service_key(node, service_id)))
+        for each in (yield from _checks_of(batch, node, service_id)):
+            batch.changes.append(Deregistered(node, check_key(node, each.check_id)))
         if node == CLUSTER_NODE and not if_critical:
             yield from _remove_members_copies(batch, index, service)
         yield from remove_service(batch, index, service)
@@ -204,6 +268,7 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
         if check is None:
             moved = CatalogReader(batch).check(CLUSTER_NODE, check_id)
             return Result(not (moved and _was_handed_over(batch, node, moved.service_id)), index)
+        batch.changes.append(Deregistered(node, check_key(node, check_id)))
         yield from remove_check(batch, index, check)
     else:
         found = CatalogReader(batch).node(node)
@@ -428,8 +493,18 @@ def _check_touched(batch: Batch, index: int, check: Check) -> Steps[None]:
     advance_index(batch, index, CHECK_INDEX)
     if check.service_id:
         advance_index(batch, index, service_index_name(check.service_name))
-    else:
+    elif _is_inherited(batch, check):
         yield from _touch_services_of(batch, index, check.node)
+
+
+def _is_inherited(batch: Batch, check: Check) -> bool:
+    """Whether a change to a check advances the indexes of all services on its node."""
+    if check.service_id:
+        return False
+    return (
+        affects_services(check.node, check.check_id)
+        or read_level(batch.get) < Feature.SHARED_IDS.level
+    )
 
 
 def _check_left(batch: Batch, index: int, check: Check) -> Steps[None]:
@@ -439,7 +514,7 @@ def _check_left(batch: Batch, index: int, check: Check) -> Steps[None]:
     """
     if read_level(batch.get) < Feature.FORMER_OWNER_INDEX.level:
         return
-    if not check.service_id:
+    if _is_inherited(batch, check):
         yield from _touch_services_of(batch, index, check.node)
     elif (service := CatalogReader(batch).service(check.node, check.service_id)) is not None:
         advance_index(batch, index, service_index_name(service.name))
@@ -449,7 +524,7 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
     """Remove an existing check and invalidate its sessions."""
     yield from _check_touched(batch, index, check)
     yield from _check_left(batch, index, check)
-    if not check.service_id:
+    if _is_inherited(batch, check):
         advance_index(batch, index, SERVICE_INDEX)
     _drop(batch, check_key(check.node, check.check_id))
     batch.overlay[by_service_key(check)] = None

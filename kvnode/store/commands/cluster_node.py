@@ -72,7 +72,7 @@ def ensure_cluster_node(batch: Batch, index: int) -> None:
 
 def read_front_nodes(get: _Get) -> dict[str, bool]:
     """Return the members that serve the cluster's address, and whether each has finished its handover."""
-    return dict(_read(get, _FRONT_NODES_KEY))
+    return dict(read_items(get, _FRONT_NODES_KEY))
 
 
 def add_front_node(batch: Batch, name: str, *, has_finished: bool) -> None:
@@ -83,7 +83,7 @@ def add_front_node(batch: Batch, name: str, *, has_finished: bool) -> None:
         if batch.get(node_key(each)) is not None
     }
     nodes[name] = has_finished
-    _write(batch, _FRONT_NODES_KEY, tuple(sorted(nodes.items())))
+    write_items(batch, _FRONT_NODES_KEY, tuple(sorted(nodes.items())))
 
 
 @since(Feature.CLUSTER_NODE)
@@ -96,20 +96,22 @@ class SetProbers(NamedTuple):
 @applies(SetProbers, 14, INTERNAL)
 def set_probers(batch: Batch, index: int, command: SetProbers) -> Result:
     """Store the servers that run the cluster's probes."""
-    _write(batch, _PROBERS_KEY, command.names)
+    write_items(batch, _PROBERS_KEY, command.names)
     return Result(True, index)
 
 
 def read_probers(get: _Get) -> tuple[str, ...]:
     """Return the names of the servers that run the cluster's probes."""
-    return _read(get, _PROBERS_KEY)
+    return read_items(get, _PROBERS_KEY)
 
 
-def _write(batch: Batch, raw: bytes, items: tuple[Any, ...]) -> None:
+def write_items(batch: Batch, raw: bytes, items: tuple[Any, ...]) -> None:
+    """Store a tuple as a record of table ``p``."""
     batch.put(raw, marked(raw, bytes((_VERSION,)) + pack(items)), batch.get(raw))
 
 
-def _read(get: _Get, raw: bytes) -> tuple[Any, ...]:
+def read_items(get: _Get, raw: bytes) -> tuple[Any, ...]:
+    """Return the tuple that ``write_items`` has stored, or an empty one."""
     record = get(raw)
     if record is None:
         return ()

@@ -220,6 +220,22 @@ def move_session(batch: Batch, index: int, session: Session, node: str) -> None:
     _put_session(batch, index, session._replace(node=node, modify_index=index))
 
 
+def rebind_session(batch: Batch, index: int, session: Session, old_id: str, new_id: str) -> None:
+    """Bind a session to the new ID of one of its checks."""
+
+    def current(check_id: str) -> str:
+        return new_id if fold(check_id) == fold(old_id) else check_id
+
+    for row in bound_keys(session):
+        batch.overlay[row] = None
+    rebound = session._replace(
+        node_checks=tuple(map(current, session.node_checks)),
+        service_checks=tuple([(current(name), space) for name, space in session.service_checks]),
+        modify_index=index,
+    )
+    _put_session(batch, index, rebound)
+
+
 def _put_session(batch: Batch, index: int, session: Session) -> None:
     raw = SESSIONS + session.session_id.encode("ascii")
     for row in bound_keys(session):

@@ -77,7 +77,12 @@ class Node(NamedTuple):
     modify_index: Signed = 0
 
 
-@since(former_node=Feature.CLUSTER_NODE, via_cluster=Feature.CLUSTER_NODE)
+@since(
+    former_node=Feature.CLUSTER_NODE,
+    via_cluster=Feature.CLUSTER_NODE,
+    source=Feature.SHARED_IDS,
+    displaced=Feature.SHARED_IDS,
+)
 class Service(NamedTuple):
     """One instance of a service."""
 
@@ -101,6 +106,10 @@ class Service(NamedTuple):
     """On the cluster's node: the member that handed the instance over, and may take it back."""
     via_cluster: bool = False
     """On a member: the instance and the cluster's instance with the same ID and name replace each other."""
+    source: Name = ""
+    """On the cluster's node: the IP address from which the instance was registered, if that is its own."""
+    displaced: tuple[str, ...] = ()
+    """The ``source`` of each earlier instance with this ID. Requests from there leave this one alone."""
 
 
 @since(
@@ -160,6 +169,7 @@ class CheckDefinition(NamedTuple):
     """The ID of the service that an alias check follows. Empty means only the node."""
 
 
+@since(shared_id=Feature.SHARED_IDS, source=Feature.SHARED_IDS)
 class Check(NamedTuple):
     """One health check, of a node or of a service."""
 
@@ -185,6 +195,10 @@ class Check(NamedTuple):
     """
     create_index: Signed = 0
     modify_index: Signed = 0
+    shared_id: Name = ""
+    """The ID under which the check was registered, if another instance has registered that ID too."""
+    source: Name = ""
+    """For a check of the cluster without a service: the IP address from which it was registered."""
 
 
 Record = Node | Service | Check
@@ -249,6 +263,14 @@ def fold(*names: str) -> bytes:
 def is_membership_check(check_id: str) -> bool:
     """Whether the leader maintains this check for members. The agent API neither lists nor changes it."""
     return fold(check_id) in (fold(MEMBER_CHECK), fold(UNREACHABLE_CHECK))
+
+
+def affects_services(node: str, check_id: str) -> bool:
+    """Whether a check without a service counts toward the health of its node's services.
+
+    On the cluster's node it is one application's check, which must not fail the services of all others.
+    """
+    return fold(node) != fold(CLUSTER_NODE) or fold(check_id) == fold(MEMBER_CHECK)
 
 
 def is_expired(check: Check) -> bool:

@@ -2,6 +2,7 @@
 
 - A move ends no session and loses no address, unless another instance with that ID has the same address.
 - Every session's node and checks exist, and every check's service does.
+- A client of the cluster's address takes no other instance's check, and does not deregister its successor.
 - Only a current prober can report on one of the cluster's checks.
 - After faults stop, exactly the running voters run the cluster's probes.
 """
@@ -45,6 +46,10 @@ class Handovers(Workload):
         self._numbers = 0
         self._state: tuple[set[str], set[tuple[str, str]]] = (set(), set())
         """The live sessions of this workload, and the ID and address of each instance."""
+        self._checked: set[str] = set()
+        """The IDs of the cluster's instances that have a check."""
+        self._displaced: set[tuple[str, str]] = set()
+        """Each ID of the cluster with the addresses that it has displaced."""
 
     def turn(self, client: Client) -> None:
         rng, bench = client.rng, self.bench
@@ -57,8 +62,20 @@ class Handovers(Workload):
             return
         via_cluster = rng.random() < 0.3
         target = CLUSTER_NODE if via_cluster else owner
+        sender = rng.choice("ab") if via_cluster and node.level >= Feature.SHARED_IDS.level else ""
         command: Command
         match rng.choices(("register", "session", "hand", "back", "drop"), (4, 3, 3, 2, 1))[0]:
+            case "register" if sender:
+                service = Service(target, service_id, NAME, address=sender, source=sender)
+                check = Check(
+                    target,
+                    rng.choice(IDS),
+                    "",
+                    PASSING,
+                    service_id=rng.choice((service_id, service_id, "")),
+                    is_local=True,
+                )
+                command = Register(target, service=service, checks=(check,), sender=sender)
             case "register":
                 service = Service(target, service_id, NAME, address=rng.choice("ab"))
                 check = Check(target, service_id, "", PASSING, service_id=service_id, is_local=True)
@@ -79,7 +96,7 @@ class Handovers(Workload):
             case "back":
                 command = TakeBack(owner, service_id)
             case _:
-                command = Deregister(target, service_id)
+                command = Deregister(target, service_id, sender=sender)
         bench.write(client, node, command)
 
     def committed(self, index: int, command: Command, value: Value) -> None:
@@ -89,6 +106,7 @@ class Handovers(Workload):
             and command.prober not in read_probers(self.bench.oracle.engine.get)
         ):
             raise Violation(f"{index}: {command} was stored, although its sender is not a prober")
+        self._check_shared_ids(index, command)
         if not self._numbers and not isinstance(command, (Register, Deregister, HandOver)):
             return
         oracle = self.bench.oracle
@@ -110,6 +128,23 @@ class Handovers(Workload):
         for check in catalog.checks():
             if check.service_id and catalog.service(check.node, check.service_id) is None:
                 raise Violation(f"{index}: {check} outlived its service")
+
+    def _check_shared_ids(self, index: int, command: Command) -> None:
+        catalog = self.bench.oracle.catalog()
+        services = list(filter(None, [catalog.service(CLUSTER_NODE, each) for each in IDS]))
+        checked = {
+            one.service_id for one in services if catalog.checks_of(one.node, one.service_id)
+        }
+        displaced = {(one.service_id, address) for one in services for address in one.displaced}
+        if isinstance(command, Register) and command.sender and self._checked - checked:
+            raise Violation(f"{index}: {command} took the check of {self._checked - checked}")
+        if (
+            isinstance(command, Deregister)
+            and (command.service_id, command.sender) in self._displaced - displaced
+        ):
+            raise Violation(f"{index}: {command} removed its sender's successor")
+        self._checked = checked
+        self._displaced = displaced
 
     def missing(self) -> str | None:
         bench, membership = self.bench, self.bench.invariants.membership

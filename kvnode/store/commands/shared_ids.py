@@ -1,0 +1,105 @@
+"""Rules for clients that register the same ID through the cluster's address (decision 0018).
+
+With an agent of its own, each of them would have its own record. Here an ID names the latest registration,
+and these rules keep the earlier ones from harming it, or from being harmed by it.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from hashlib import blake2b
+from typing import Final
+
+from kvnode.store.batch import Batch
+from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.cluster_node import read_items, write_items
+from kvnode.store.encoding.catalog import CRITICAL, Check, Service, fold
+from kvnode.store.encoding.records import BOUND, CHECKS, PARAMETERS, key_range
+from kvnode.store.engine import RowSource
+
+# Changing either limit would make replicas diverge.
+DISPLACED_MAX: Final = 64
+"""The number of displaced addresses that an instance retains."""
+_VACANT_MAX: Final = 16
+_VACANT_KEY: Final = PARAMETERS + b"vacant-ids"
+"""The displaced addresses of the shared IDs that were deregistered last."""
+_RENAMED: Final = " (of "
+
+
+def is_alive(check: Check) -> bool:
+    """Whether a check has not failed. A new one is critical too, but has no output yet."""
+    return check.status != CRITICAL or not check.output
+
+
+def replaces_live_instance(catalog: CatalogReader, service: Service) -> bool:
+    """Whether registering a service would remove another instance that may still run."""
+    former = catalog.service(service.node, service.service_id)
+    if former is None or (former.address, former.port) == (service.address, service.port):
+        return False
+    return all(map(is_alive, catalog.checks_of(former.node, former.service_id)))
+
+
+def with_displaced(batch: Batch, service: Service) -> Service:
+    """Return a new registration with the addresses of the instances that had its ID before.
+
+    Only a client that connects from its instance's address can be recognized later. Behind a proxy, all
+    clients have one address, and ignoring it would lock out the successor too.
+    """
+    former = CatalogReader(batch).service(service.node, service.service_id)
+    if former is not None and former.address == service.address:
+        return service._replace(source=service.source or former.source, displaced=former.displaced)
+    if not service.source:
+        return service
+    earlier = (*former.displaced, former.source) if former else _take_vacant(batch, service)
+    displaced = [address for address in earlier if address not in ("", service.source)]
+    return service._replace(displaced=tuple(displaced[-DISPLACED_MAX:]))
+
+
+def retain_displaced(batch: Batch, service: Service) -> None:
+    """Retain the displaced addresses of a removed instance for the next one with its ID.
+
+    A rolling update may stop the replica that holds the ID first, while those that it displaced still run.
+    """
+    if service.displaced:
+        vacant = (*read_items(batch.get, _VACANT_KEY), (_digest(service), service.displaced))
+        write_items(batch, _VACANT_KEY, vacant[-_VACANT_MAX:])
+
+
+def _take_vacant(batch: Batch, service: Service) -> tuple[str, ...]:
+    vacant = dict(read_items(batch.get, _VACANT_KEY))
+    displaced = tuple(vacant.pop(_digest(service), ()))
+    if displaced:
+        write_items(batch, _VACANT_KEY, tuple(vacant.items()))
+    return displaced
+
+
+def _digest(service: Service) -> bytes:
+    return blake2b(fold(service.name, service.service_id), digest_size=16).digest()
+
+
+def renamed_id(check_id: str, owner: str) -> str:
+    """Return the ID under which an instance keeps a check whose ID another one has taken."""
+    return f"{check_id}{_RENAMED}{owner})"
+
+
+def free_id(catalog: CatalogReader, check: Check, service: Service) -> str:
+    """Return an unused ID for a check. Its client's requests find it by the source in that ID."""
+    check_id = renamed_id(check.check_id, service.source or service.service_id)
+    while catalog.check(check.node, check_id) is not None:
+        check_id = renamed_id(check_id, service.service_id)
+    return check_id
+
+
+def has_renamed(source: RowSource, check: Check) -> bool:
+    """Whether another instance keeps a check that had this one's ID."""
+    return _has_rows(source, CHECKS, fold(check.node, check.check_id + _RENAMED))
+
+
+def has_sessions(source: RowSource, check: Check) -> bool:
+    """Whether a session depends on a check."""
+    return _has_rows(source, BOUND, fold(check.node, check.check_id, ""))
+
+
+def _has_rows(source: RowSource, table: bytes, prefix: bytes) -> bool:
+    with closing(source.scan(*key_range(table, prefix))) as rows:
+        return next(rows, None) is not None
