@@ -17,7 +17,7 @@ from kvnode.scheduling.expiring import ExpiringMap
 
 LIFETIME_S: Final = 600.0
 PER_KIND_MAX: Final = 10
-SUBJECT: Final = "{subject}"
+SUBJECT: Final = "<subject>"
 _SHOWN_CHARACTERS_MAX: Final = 200
 
 _LOG: Final = structlog.get_logger("kvnode.catalog")
