@@ -228,12 +228,9 @@ class Machine:
                 scale=self.scale,
                 on_fatal=self.on_fatal,
                 trace=self.on_event,
+                **({"flusher": self.flusher} if build.level >= 5 else {}),
                 **(
-                    {
-                        "wall_clock": self.wall_clock,
-                        "volume": self._volume(),
-                        "flusher": self.flusher,
-                    }
+                    {"wall_clock": self.wall_clock, "volume": self._volume()}
                     if build.level >= 4
                     else {}
                 ),
