@@ -136,6 +136,7 @@ def _launcher(environment: Mapping[str, str]) -> socket.socket:
             process = subprocess.Popen(
                 [sys.executable, "-P", __file__, str(theirs.fileno())],
                 pass_fds=[theirs.fileno()], env=dict(environment), stdin=subprocess.DEVNULL, cwd=ROOT,
+                start_new_session=True,  # after Ctrl-C, the cleanup must still learn when nodes exit
             )  # fmt: skip
         _launchers[key] = ours
         atexit.register(process.wait)
