@@ -64,8 +64,11 @@ class TransportListener:
         ignored = (InstallSnapshot, AppendEntries) if drops_entries else InstallSnapshot
         try:
             for message in messages:
-                if not isinstance(message, ignored):
-                    node.raft.step(message)
+                if isinstance(message, ignored) or (
+                    node.write_refusal and self._is_excessive(message)
+                ):
+                    continue
+                node.raft.step(message)
         except CommitConflict as conflict:
             self._forks.stop(str(conflict))
             return
@@ -75,6 +78,20 @@ class TransportListener:
         if sender.node_id == node.raft.leader_id:
             self._contact.heard()
         self._on_stepped()
+
+    def _is_excessive(self, message: Message) -> bool:
+        """Return whether entries must be dropped because earlier ones have yet to take their space (RC-70).
+
+        A node that catches up could otherwise fill its volume between two checks. Entries that only wait
+        for their commit do not count, because that may depend on later ones.
+        """
+        if not isinstance(message, AppendEntries):
+            return False
+        node = self._node
+        log = node.raft.log
+        unsaved = log.bytes_after(log.stable_index)
+        unapplied = log.bytes_after(log.applied_index) - log.bytes_after(log.commit_index)
+        return unsaved + unapplied > node.volume.thresholds.unstored_log_at(node.free_bytes)
 
     def _listens_to(self, sender: Hello) -> bool:
         node = self._node

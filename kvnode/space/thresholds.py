@@ -98,6 +98,10 @@ class Thresholds:
         """Return the bytes that may be logged before the next check, if the latest one found ``free``."""
         return max(self.unchecked_log, (free - self.reserve) // _BYTES_PER_LOGGED_BYTE)
 
+    def unstored_log_at(self, free: int) -> int:
+        """Return the bytes that may wait to be saved or applied on a follower below the reserve."""
+        return max(self.unchecked_log, free // _BYTES_PER_LOGGED_BYTE)
+
     @staticmethod
     def of_volume(size_bytes: int) -> Thresholds:
         """Return the thresholds of a volume, whose reserve is a quarter of it and at most 256 MiB."""

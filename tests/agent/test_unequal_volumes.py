@@ -25,7 +25,9 @@ SIZES = pytest.mark.parametrize("mib", [64, pytest.param(1024, marks=pytest.mark
 @asynccontextmanager
 async def unequal(directory: Path, mib: int) -> AsyncIterator[Cluster]:
     """Run three servers. The last one's volume has ``mib`` MiB, and the others have twice as much."""
-    nodes = cluster_nodes(directory, 3, flags=[*LONG_TIMEOUTS, f"--log-bytes-max={mib << 15}"])
+    nodes = cluster_nodes(
+        directory, 3, flags=[*LONG_TIMEOUTS, "--dns-port=-1", f"--log-bytes-max={mib << 15}"]
+    )
     async with AsyncExitStack() as stack:
         for node, factor in zip(nodes, (2, 2, 1), strict=True):
             stack.enter_context(volume(node.data, factor * mib))

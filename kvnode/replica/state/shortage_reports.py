@@ -10,8 +10,6 @@ pauses.
 
 from __future__ import annotations
 
-import math
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError
@@ -40,33 +38,46 @@ class ShortageReporter:
         self._book = book
         self._is_reported = False
         self._due_at = 0.0
-        self._excused_term = 0
-        self._excused_until = -math.inf
+        self._term = 0
+        """The term of the latest report."""
+        self._is_excused = False
+        self._expires_at = 0.0
 
     @property
     def is_excused(self) -> bool:
-        """Whether the current leader has recently confirmed that it commits without this node."""
-        node = self._node
-        return node.raft.term == self._excused_term and node.scheduler.time() < self._excused_until
+        """Whether the latest response was that the cluster commits without this node.
+
+        It outlasts an election, because the new leader would otherwise send its whole backlog first.
+        """
+        return self._is_excused
 
     def poll(self, *, is_short: bool) -> None:
-        """Send a report if one is due."""
+        """Send a report if one is due, and let the latest response expire."""
         node = self._node
-        now = node.scheduler.time()
         leader = node.raft.leader_id
-        is_due = is_short != self._is_reported or (is_short and now >= self._due_at)
-        if not is_due or leader is None or node.is_leader:
+        if leader is None or not (is_short or self._is_reported):
             return
-        if REPORT_SHORTAGE.is_known_to(self._book.hello_of(leader)):
+        now = node.scheduler.time()
+        if node.is_leader or not REPORT_SHORTAGE.is_known_to(self._book.hello_of(leader)):
+            self._is_excused = False
+            return
+        if node.raft.term != self._term:
+            self._term = node.raft.term
+            self._due_at = now
+            self._expires_at = now + VALID_S
+        if now >= self._expires_at:
+            self._is_excused = False
+        if is_short != self._is_reported or now >= self._due_at:
             self._is_reported = is_short
             self._due_at = now + INTERVAL_S
-            done = partial(self._on_response, node.raft.term)
-            node.transport.request(leader, REPORT_SHORTAGE.name, is_short, VALID_S, done)
+            node.transport.request(
+                leader, REPORT_SHORTAGE.name, is_short, VALID_S, self._on_response
+            )
 
-    def _on_response(self, term: int, is_excused: object, error: KvnodeError | None) -> None:
+    def _on_response(self, is_excused: object, error: KvnodeError | None) -> None:
         if error is None:
-            self._excused_term = term
-            self._excused_until = self._node.scheduler.time() + (VALID_S if is_excused else 0.0)
+            self._is_excused = is_excused is True
+            self._expires_at = self._node.scheduler.time() + VALID_S
 
 
 class _Report(NamedTuple):

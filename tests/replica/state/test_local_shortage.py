@@ -6,6 +6,7 @@ import pytest
 
 from kvnode.errors import DiskNearlyFull
 from kvnode.feature_levels import LEVEL
+from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.operation.unfit_leader import (
     HISTORY_PATIENCE_S,
     WRITE_PATIENCE_S,
@@ -238,6 +239,23 @@ def test_paused_follower_resumes_when_the_quorum_needs_it(fault: str) -> None:
         other.journal.hold = True
     write = leader.write(b"key")
     cluster.until(lambda: write.value, 3.0)
+
+
+def test_pause_outlasts_a_change_of_leader() -> None:
+    cluster, small = paused()
+    cluster.transfer_leadership_to(1)
+    cluster.run(5.0)
+    assert not small.events("replication_resumed")
+
+
+@fails_with(TransportListener.on_messages, "self._is_excessive(message)", "False")
+def test_short_follower_accepts_no_more_unsaved_entries_than_fit() -> None:
+    cluster, small = unequal()
+    cluster.fill(small)
+    small.journal.hold = True
+    write_tree(cluster, b"excess/", 0.25)
+    log = small.replica.raft.log
+    assert 0 < log.bytes_after(log.stable_index) < small.free_bytes() // 4
 
 
 def test_paused_follower_catches_up_after_the_large_writes_have_ended() -> None:
