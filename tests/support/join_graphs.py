@@ -19,11 +19,12 @@ def join_graph(
         expect: The value of ``bootstrap_expect`` on each machine that has no role.
         seed: The cluster's seed.
         roles: The names of ``agents``, and of servers without the flag: ``plain`` ones, and
-            ``stand_ins`` for Consul.
+            ``stand_ins`` for Consul. The servers in ``bootstrap`` have ``--bootstrap``.
     """
     changes: dict[str, dict[str, Any]] = {
         "agents": {"read_replica": True},
         "plain": {},
+        "bootstrap": {"bootstrap_expect": 1},
         "stand_ins": {"pledges_without_expect": True},
     }
     cluster = Cluster(0, seed=seed, bootstrap_expect=expect)
@@ -33,7 +34,8 @@ def join_graph(
         machine.settings = replace(machine.settings, retry_join=tuple(machine.seeds))
         for role, names in roles.items():
             if name in names:
-                machine.settings = replace(machine.settings, bootstrap_expect=0, **changes[role])
+                settings = {"bootstrap_expect": 0} | changes[role]
+                machine.settings = replace(machine.settings, **settings)
     return cluster
 
 

@@ -54,6 +54,12 @@ def test_neighbor_at_an_outdated_address_forms_its_own_cluster() -> None:
     assert cluster.machines[0].events("node_not_invited") == [expected]
 
 
+def test_neighbor_with_bootstrap_forms_its_own_cluster() -> None:
+    cluster = production(dict.fromkeys("xyz", "xyz"), bootstrap="ay")
+    start_others(cluster)
+    assert_separate(cluster)
+
+
 def test_restart_does_not_make_a_cluster_new() -> None:
     cluster = production(NEIGHBORS)
     for machine in cluster.machines[:3]:

@@ -63,6 +63,39 @@ def test_connected_nodes_form_one_cluster(lists: dict[str, str], options: dict[s
     form(start(lists, **options))
 
 
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize(
+    ("lists", "bootstrap"),
+    [
+        (dict.fromkeys("abc", "abc"), "a"),
+        (dict.fromkeys("abc", "abc"), "c"),
+        (dict.fromkeys("abc", "abc"), "bc"),
+        (dict.fromkeys("abc", "abcx"), "b"),
+        (dict.fromkeys("ab", "ab"), "b"),
+        (STAR, "a"),
+        (STAR, "c"),
+        ({"a": "bc", "b": "", "c": ""}, "a"),
+        (dict.fromkeys("abcd", "abc"), "d"),
+    ],
+    ids=[
+        "first name", "last name", "twice", "silent address", "fewer than expected", "center", "leaf",
+        "listed by nobody", "the others suffice",
+    ],
+)  # fmt: skip
+def test_bootstrap_beside_bootstrap_expect_forms_one_cluster(
+    lists: dict[str, str], bootstrap: str, seed: int
+) -> None:
+    form(start(lists, bootstrap=bootstrap, seed=seed))
+
+
+def test_bootstrap_and_one_wiped_server_wait_for_the_server_that_has_the_data() -> None:
+    cluster = form(start(dict.fromkeys("abc", "abc"), bootstrap="a"))
+    a, b, c = cluster.machines
+    c.kill()
+    start_empty(b, a)
+    assert "c:1, which does not respond" in reason_of_waiting(cluster)
+
+
 def test_join_command_on_the_middle_node_forms_the_cluster() -> None:
     cluster = start(dict.fromkeys("abc", ""))
     for address in ("a:1", "c:1"):

@@ -152,9 +152,16 @@ def initial_members(
     servers = _servers(own, expect, responses, lambda response: bool(response.hello.expect))
     if isinstance(servers, str):
         return servers
-    if servers[0].node_id != own.node_id:
-        return f"waiting for {servers[0].name} to bootstrap"
-    return tuple(sorted(servers[:expect]))
+    first = _bootstrapper(own, expect, servers, responses)
+    if first.node_id != own.node_id:
+        return f"waiting for {first.name} to bootstrap"
+    largest = max((each.hello.expect for each in responses), default=0)
+    if largest <= expect:
+        return tuple(sorted(servers[:expect]))
+    # This node has ``--bootstrap``. The others must pledge, or they could form a cluster without it.
+    if len(servers) < largest:
+        return f"found {len(servers)} of {largest} expected nodes"
+    return tuple(sorted(servers))
 
 
 def connected_members(
@@ -175,13 +182,28 @@ def connected_members(
         if not excluded:
             return servers
         return f"{servers}; not counted without --bootstrap-expect: {', '.join(sorted(excluded))}"
-    candidates = {own.node_id, *(each.hello.node_id for each in responses if each.hello.expect)}
-    first = next(server for server in servers if server.node_id in candidates)
+    first = _bootstrapper(own, expect, servers, responses)
     if first.node_id != own.node_id:
         return f"waiting for {first.name} to bootstrap"
     if doubt:
         return f"found {len(servers)} servers, but a cluster may already exist: {doubt}"
     return tuple(sorted(servers))
+
+
+def may_collect(expect: int, other_expect: int) -> bool:
+    """Whether a server may collect the pledge of another one, given the ``bootstrap_expect`` of both.
+
+    As in Consul, a server with ``--bootstrap`` creates the cluster for servers that expect more nodes.
+    """
+    return other_expect > 0 and expect in (1, other_expect)
+
+
+def _bootstrapper(
+    own: Member, expect: int, servers: Sequence[Member], responses: Sequence[WhoResponse]
+) -> Member:
+    """Return the first of the servers that expect the same number as this one."""
+    peers = {each.hello.node_id for each in responses if each.hello.expect == expect}
+    return next(server for server in servers if server == own or server.node_id in peers)
 
 
 def _may_pledge(response: WhoResponse) -> bool:
@@ -201,7 +223,9 @@ def _servers(
         hello = response.hello
         if hello.node_id == own.node_id or (response.empty and not counts(response)):
             continue
-        if not response.empty or hello.expect not in (0, expect):
+        if response.empty and hello.expect == 1 < expect:
+            return f"waiting for {hello.name} to bootstrap"
+        if not response.empty or (hello.expect and not may_collect(expect, hello.expect)):
             return f"{hello.name} holds data or expects {hello.expect} nodes, not {expect}"
         member = Member(hello.node_id, hello.name, hello.address)
         if found.setdefault(hello.name, member).node_id != hello.node_id:

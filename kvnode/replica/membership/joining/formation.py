@@ -7,7 +7,8 @@ to each:
 - If ``bootstrap_expect`` nodes are found, all empty and expecting the same number, and this node's name
   sorts first, it bootstraps. Each node first makes a durable *pledge* to join this cluster and no
   other, and the first log entry is written only after all have pledged. Two nodes that discovered
-  overlapping sets of peers can therefore never both succeed.
+  overlapping sets of peers can therefore never both succeed. Among nodes that expect different numbers,
+  only one that expects 1 (``--bootstrap``) collects pledges.
 - Otherwise it looks further, along the join addresses of other nodes (``join_graph``). It joins a cluster
   that invites it, or bootstraps if the whole graph responds and is empty (RC-85).
 - Otherwise it waits and retries. Discovery only supplies addresses; it decides nothing.
@@ -33,6 +34,7 @@ from kvnode.replica.membership.joining.bootstrap import (
     connected_members,
     first_entries,
     initial_members,
+    may_collect,
 )
 from kvnode.replica.membership.joining.join_graph import JoinGraph
 from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S, ManualJoins
@@ -296,7 +298,9 @@ class Formation:
             or self._joining
             or not self._node.is_empty
             or sender.node_id != pledge.bootstrapper
-            or not (sender.expect == expect or (not expect and settings.pledges_without_expect))
+            or not (
+                may_collect(sender.expect, expect) if expect else settings.pledges_without_expect
+            )
             or not 0 < sender.expect <= len(pledge.members)
             or self._node.raft.id not in {m.node_id for m in pledge.members}
             # The same bootstrapper may retry, because it has not created the cluster of the old pledge.
