@@ -117,6 +117,8 @@ class Status(NamedTuple):
     """
     behind: str = ""
     """If this node lags without catching up, a description of how far and for how long. Otherwise empty."""
+    address: str = ""
+    """This node's advertised peer address."""
 
 
 class UpgradeStatus(NamedTuple):

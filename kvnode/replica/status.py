@@ -55,6 +55,7 @@ def describe(
         snapshot_term=log.base.term,
         last_contact_ms=contact.age_ms(node.is_leader),
         leader_lost_ms=contact.lost_ms(),
+        address=node.transport.hello.address,
         catch_up_index=lag.start_index,
         behind=f"{behind}; {copying}" if behind and copying else behind,
         voters=len(raft.membership.voters),

@@ -147,7 +147,7 @@ class AgentRoutes:
     def _describe(self, registered: dict[str, int]) -> dict[str, Any]:
         status = self._replica.status()
         settings = self._settings
-        me = next((m for m in status.members if m.node_id == status.node_id), None)
+        me = next((m for m in self._known_members(status) if m.node_id == status.node_id), None)
         return {
             "Config": {
                 "Datacenter": settings.datacenter,
@@ -167,7 +167,9 @@ class AgentRoutes:
                 "Adjustment": 0,
                 "Height": 0.00001,
             },
-            "Member": self._member(me) if me else self._absent_member(status),
+            "Member": self._member(me)
+            if me
+            else self._member(self._as_member(status)) | {"Status": 0},
             "Stats": self._stats(status, registered),
             "Meta": dict(node_meta(settings.node_meta)),
             "xDS": None,
@@ -209,7 +211,7 @@ class AgentRoutes:
 
         def list_members(store: ReadableStore, *_: object) -> Response:
             listed = []
-            for member in self._replica.status().members:
+            for member in self._known_members(self._replica.status()):
                 if suffix and member.read_replica:  # the WAN pool has only servers
                     continue
                 document = self._member(member)
@@ -351,13 +353,16 @@ class AgentRoutes:
             return "0" if member.acl_mode == "off" else "1"
         return "1" if self._settings.acl_enabled and member.version != RELEASES[0] else "0"
 
-    def _absent_member(self, status: Status) -> dict[str, Any]:
-        """Describe this node before it has joined a cluster."""
-        me = MemberStatus(
-            status.node_id, status.name, "", "", voter=False, leader=False, connected=True,
-            match_index=Index(0), read_replica=self._settings.read_replica,
+    def _known_members(self, status: Status) -> tuple[MemberStatus, ...]:
+        """Return the members, or this node alone before it has joined a cluster, as in Consul."""
+        return status.members or (self._as_member(status),)
+
+    def _as_member(self, status: Status) -> MemberStatus:
+        """Describe this node while the membership does not include it."""
+        return MemberStatus(
+            status.node_id, status.name, status.address, "", voter=False, leader=False, connected=True,
+            match_index=Index(0), read_replica=self._settings.read_replica, version=__version__,
         )  # fmt: skip
-        return self._member(me) | {"Status": 0}
 
     def _stats(self, status: Status, registered: dict[str, int]) -> dict[str, dict[str, str]]:
         """Return the statistics that ``consul info`` prints. All values are strings."""

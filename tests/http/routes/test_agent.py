@@ -37,10 +37,11 @@ async def test_self_has_the_fields_that_clients_read(start: Start) -> None:
     assert (stats["serf_lan"]["members"], stats["serf_lan"]["failed"]) == ("3", "1")
 
 
-async def test_self_works_before_the_node_has_joined(node: Node) -> None:
+async def test_node_lists_itself_before_it_has_joined(node: Node) -> None:
     node.replica.report(members=())
     member = (await node.wire("GET", "/v1/agent/self")).json["Member"]
-    assert (member["Name"], member["Status"], member["Addr"]) == ("kvnode-0", 0, "")
+    assert (member["Name"], member["Status"], member["Addr"]) == ("kvnode-0", 1, "10.0.0.1")
+    assert (await node.wire("GET", "/v1/agent/members")).json == [member]
     assert member["Tags"]["role"] == "consul"
 
 
