@@ -85,6 +85,7 @@ from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.tasks import racing
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
+from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
@@ -163,24 +164,25 @@ class Agent:
         self._process.take_signals(loop, self._begin_reload)
         async with self._stack:
             self._security = Security(self._config)
-            with self._startup_probes() as progress:
-                await wait_for_free_space(self._config.data_dir, progress, self._process.stop)
-                if self._process.stop.is_set():
-                    return 0
-                disk = await self._open_disk(progress)
-                bootstrap = self._decide_bootstrap(disk.data_dir)
-                files = file_bounds(raise_file_limit())
-                transport = self._build_transport(disk, files, bootstrap.expect)
-                api = self._build_kubernetes_client()
-                replica = self._build_replica(disk, transport, api, bootstrap)
-                self._access = AccessControl.if_enabled(replica, self._config)
-                ownership = Ownership(self._config)
-                monitors = self._build_monitors(replica, files)
-                http = self._build_http(disk, replica, transport, files, monitors, ownership)
+            probes = self._open_startup_probes()
+            progress = partial(self._report_progress, probes)
+            await wait_for_free_space(self._config.data_dir, progress, self._process.stop)
+            if self._process.stop.is_set():
+                return 0
+            disk = await self._open_disk(progress)
+            bootstrap = self._decide_bootstrap(disk.data_dir)
+            files = file_bounds(raise_file_limit())
+            transport = self._build_transport(disk, files, bootstrap.expect)
+            api = self._build_kubernetes_client()
+            replica = self._build_replica(disk, transport, api, bootstrap)
+            self._access = AccessControl.if_enabled(replica, self._config)
+            ownership = Ownership(self._config)
+            monitors = self._build_monitors(replica, files)
+            http = self._build_http(disk, replica, transport, files, monitors, ownership)
             await self._keep_running(self._security.watch(), "certificates")
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
-            await self._start(replica, transport, http)
+            await self._start(replica, transport, http, probes)
             await self._start_dns(replica)
             await self._start_monitors(monitors)
             await self._keep_running(
@@ -189,6 +191,7 @@ class Agent:
             _start_scrubber(disk, replica)
             await self._start_registrations(disk.data_dir, replica, monitors.checks)
             await self._start_tasks(replica, api, ownership)
+            await probes.resume(http.make_protocol)
             if self._observer is not None:
                 await self._keep_running(self._observer(replica, http.port), "observer")
             systemd.ready()
@@ -200,20 +203,18 @@ class Agent:
         _LOG.info("node_stopped")
         return 0
 
-    @contextmanager
-    def _startup_probes(self) -> Iterator[Callable[[str], None]]:
-        """Serve probes on the HTTP port, and yield the function that reports the startup's progress."""
+    def _open_startup_probes(self) -> StartupProbeServer:
+        """Open the HTTP port, on which probes are served until the HTTP server starts."""
         config, tls = self._config, self._security.http
         probes = StartupProbeServer(config.node_name, config.client, config.http_port, tls)
+        self._stack.callback(probes.close)
+        probes.open()
+        return probes
 
-        def progress(step: str) -> None:
-            if self._replica is None:  # snapshots are also read later
-                probes.report(step)
-                systemd.starting(step)
-
-        with closing(probes):
-            probes.open()
-            yield progress
+    def _report_progress(self, probes: StartupProbeServer, step: str) -> None:
+        if self._replica is None:  # snapshots are also read later
+            probes.report(step)
+            systemd.starting(step)
 
     async def _open_disk(self, progress: Callable[[str], None]) -> _Disk:
         """Open the data directory, and adapt the settings to its node name and volume."""
@@ -375,6 +376,7 @@ class Agent:
                 dns_addresses=lambda: self._dns_addresses,
                 reload=self._reload_or_raise,
                 leave=partial(self._leave, replica),
+                save_registration=self._save_registration,
                 follow_log=self._logs.follow,
                 changed_at=times.find,
                 activity=self._activity,
@@ -467,12 +469,19 @@ class Agent:
             pass  # the attempt may still finish while it is being cancelled
         return not work.cancelled() and work.result()
 
-    async def _start(self, replica: Replica, transport: TcpTransport, http: HttpServer) -> None:
+    async def _start(
+        self,
+        replica: Replica,
+        transport: TcpTransport,
+        http: HttpServer,
+        probes: StartupProbeServer,
+    ) -> None:
         """Start the HTTP server before the transport, because peers learn its address in the handshake."""
         config = self._config
+        probes.hand_over()
         if config.http_port >= 0:
             with _listen_errors("--http-port", config.client, config.http_port):
-                await http.start(config.client, config.http_port)
+                await http.start(config.client, config.http_port, probes.sockets)
             address = http_address(config, http.port)
             transport.hello = transport.hello._replace(http_address=address)
         with _listen_errors("--peer-port", config.bind, config.peer_port):
@@ -552,6 +561,14 @@ class Agent:
     def _notes(self) -> dict[str, str]:
         """Return notes for the readiness report, where a failing discovery shows before it does harm."""
         return {"discovery": self._discovery.problem} if self._discovery.failed else {}
+
+    def _save_registration(
+        self, command: Register | Deregister, index: int, then: Callable[[], None]
+    ) -> None:
+        if self._registrations is None:
+            then()
+        else:
+            self._registrations.record(command, index, then)
 
     def _begin_reload(self) -> None:
         task = self._loop.create_task(self._reload(), name="reload")

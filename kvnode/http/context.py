@@ -16,10 +16,14 @@ from kvnode.config import Config
 from kvnode.net.addresses import Address
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling import budget_table
+from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.tls.listener import HandshakeRejection
 
 CONSUL_VERSION: Final = "1.22.0"
 """The version that is reported to Consul's clients, which compare it with 1.x."""
+
+SaveRegistration = Callable[[Register | Deregister, int, Callable[[], None]], None]
+"""Takes a committed command, its index, and the function to call once it is saved."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -118,6 +122,8 @@ class HttpContext:
     """Returns the IP addresses and the port on which the DNS server listens, if it runs."""
     reload: Callable[[], Awaitable[None]] | None = None
     """Implements ``PUT /v1/agent/reload``, and may raise ``ApiError``. If None, the route fails."""
+    save_registration: SaveRegistration | None = None
+    """Copies a catalog write to this node's disk before the client gets its response."""
     follow_log: Callable[[str, bool, bool, bool], AsyncGenerator[bytes, None]] | None = None
     """Streams new log lines, given the lowest level (``trace`` … ``error``), whether to use JSON,
     whether to include the audit log, and whether to begin with recent lines. If None, the route fails.

@@ -25,7 +25,7 @@ from kvnode.http.admission import LARGE_RESPONSE_BYTES
 from kvnode.http.blocking import BlockingQuery, BlockingQueryManager, Cancellable
 from kvnode.http.bodies import Stream
 from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
-from kvnode.http.context import HttpSettings
+from kvnode.http.context import HttpSettings, SaveRegistration
 from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
 from kvnode.http.idempotency import Stamp
@@ -62,6 +62,7 @@ from kvnode.scheduling.fair_budget import FairBudget
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Refused, TxnOutcome
 
@@ -90,8 +91,10 @@ class Runner:
         access: AccessControl | None = None,
         revocations: Revocations | None = None,
         memory: FairBudget | None = None,
+        save_registration: SaveRegistration | None = None,
     ) -> None:
         self._replica = replica
+        self._save_registration = save_registration
         self._lists = lists
         self._blocking = blocking
         self._settings = settings
@@ -570,6 +573,12 @@ class Runner:
                 if not isinstance(built, Response):
                     self._long_responses.begin(_respond_in_steps(built, operation.v1, respond))
                     return
+                save = self._save_registration
+                if save is not None and isinstance(operation, Write):
+                    command = operation.command
+                    if type(command) is Register or type(command) is Deregister:
+                        save(command, value.index, partial(respond, built))
+                        return
                 response = built
         except Exception as failure:  # noqa: BLE001
             response = errors.error_response(failure, v1=operation.v1, write=writes)

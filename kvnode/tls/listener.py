@@ -11,7 +11,7 @@ import asyncio
 import errno
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -99,13 +99,20 @@ class TlsListener:
         self.port = 0
         """The bound port, set by ``start``."""
 
-    async def start(self, host: str, port: int, backlog: int = 100) -> None:
+    async def start(
+        self, host: str, port: int, backlog: int = 100, bound: Sequence[socket.socket] = ()
+    ) -> None:
         """Start listening on ``host`` (see ``kvnode.net.addresses.listen_hosts``). Port 0 picks a free
-        port.
+        port. If another listener has ``bound`` the sockets already, duplicates of those are used.
 
         Raises:
             OSError: An address cannot be bound.
         """
+        if bound:
+            self._sockets = [each.dup() for each in bound]
+            self.port = port
+            self._resume()
+            return
         rows = [
             row
             for one in listen_hosts(host)
@@ -130,6 +137,10 @@ class TlsListener:
             self.close()
             raise
         self._resume()
+
+    def duplicate_sockets(self) -> list[socket.socket]:
+        """Return duplicates of the listening sockets, which keep the port open after ``close``."""
+        return [each.dup() for each in self._sockets]
 
     def close(self) -> None:
         """Stop listening and cancel handshakes in progress. Idempotent."""

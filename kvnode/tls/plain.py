@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -42,9 +42,11 @@ class PlainListener:
         self.port = 0
         """The bound port, set by ``start``."""
 
-    async def start(self, hosts: str, port: int, backlog: int = 100) -> None:
+    async def start(
+        self, hosts: str, port: int, backlog: int = 100, bound: Sequence[socket.socket] = ()
+    ) -> None:
         """Start listening on ``hosts`` (see ``kvnode.net.addresses.listen_hosts``). Port 0 picks a free
-        port.
+        port. If another listener has ``bound`` the sockets already, duplicates of those are used.
 
         Raises:
             OSError: An address cannot be bound.
@@ -52,22 +54,32 @@ class PlainListener:
         loop = asyncio.get_running_loop()
         self.port = port
         accepted = partial(self._accepted, loop)
+
+        async def add(server: asyncio.Server) -> None:
+            self._servers.append(server)
+            if self._waiting_max:
+                for each in server.sockets:
+                    self._sockets.append(each.dup())
+                    self._sockets[-1].setblocking(False)
+                    for _ in range(SERVERS_PER_SOCKET - 1):
+                        self._servers.append(
+                            await loop.create_server(accepted, sock=each.dup(), backlog=backlog)
+                        )
+            self.port = server.sockets[0].getsockname()[1]
+
         try:
-            for host in listen_hosts(hosts):
-                server = await loop.create_server(accepted, host, self.port, backlog=backlog)
-                self._servers.append(server)
-                if self._waiting_max:
-                    for each in server.sockets:
-                        self._sockets.append(each.dup())
-                        self._sockets[-1].setblocking(False)
-                        for _ in range(SERVERS_PER_SOCKET - 1):
-                            self._servers.append(
-                                await loop.create_server(accepted, sock=each.dup(), backlog=backlog)
-                            )
-                self.port = server.sockets[0].getsockname()[1]
+            for listening in bound:
+                await add(await loop.create_server(accepted, sock=listening.dup(), backlog=backlog))
+            for host in () if bound else listen_hosts(hosts):
+                await add(await loop.create_server(accepted, host, self.port, backlog=backlog))
         except OSError:
             self.close()
             raise
+
+    def duplicate_sockets(self) -> list[socket.socket]:
+        """Return duplicates of the listening sockets, which keep the port open after ``close``."""
+        unique = {each.getsockname(): each for server in self._servers for each in server.sockets}
+        return [each.dup() for each in unique.values()]
 
     def _accepted(self, loop: asyncio.AbstractEventLoop) -> asyncio.Protocol:
         if self._sockets:

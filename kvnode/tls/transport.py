@@ -194,6 +194,15 @@ class TlsTransport(asyncio.Protocol):
                 sent += self._tls.write(rest[sent:])
         self._socket.write(self._outgoing.read())
 
+    def set_protocol(self, protocol: asyncio.Protocol) -> None:
+        """Replace the application's protocol."""
+        self._protocol = protocol
+
+    @property
+    def socket_transport(self) -> asyncio.Transport:
+        """The transport that carries the encrypted data."""
+        return self._socket
+
     def can_write_eof(self) -> bool:
         """Return False, because the server side cannot be half-closed."""
         return False

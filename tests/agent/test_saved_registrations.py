@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,8 +13,10 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.agent.tasks.saved_registrations import FILE, SavedRegistrations
 from kvnode.config import Definition
+from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Service
+from tests.suites.conformance.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
@@ -130,3 +133,64 @@ async def test_corrupt_file_is_not_restored(tmp_path: Path) -> None:
     file.write_bytes(file.read_bytes().replace(b"web", b"wab"))
     async with running(replica := rejoined(), tmp_path):
         assert ports(replica) == {}
+
+
+async def record(saved: SavedRegistrations, command: Register | Deregister, index: int) -> None:
+    responded = asyncio.Event()
+    saved.record(command, index, responded.set)
+    await responded.wait()
+
+
+async def test_write_that_the_store_has_not_applied_is_restored(
+    first: ObservedReplica, tmp_path: Path
+) -> None:
+    commands = (
+        Register(NODE, None, Service(NODE, "new", "new", port=3), (check("alive", "new"),)),
+        Register(NODE, None, Service(NODE, "web", "web", port=4), replace_checks=True),
+        Deregister(NODE, "db"),
+        Deregister(NODE, check_id="disk"),
+        Register("other", None, Service("other", "foreign", "foreign")),
+    )
+    async with running(first, tmp_path, CONFIGURED) as saved:
+        for index, command in enumerate(commands, first.store.data_index + 100):
+            await record(saved, command, index)
+    async with running(replica := rejoined(), tmp_path):
+        assert ports(replica) == {"web": 4, "new": 3}
+        restored = [replica.store.catalog().check(NODE, name) for name in ("alive", "up", "disk")]
+        assert [each and each.status for each in restored] == ["critical", None, None]
+
+
+async def test_recorded_write_does_not_outlast_a_later_deregistration(tmp_path: Path) -> None:
+    command = Register(NODE, None, Service(NODE, "web", "web"))
+    async with running(replica := ObservedReplica(), tmp_path) as saved:
+        replica.apply(command)
+        await record(saved, command, replica.store.data_index)
+        replica.apply(Deregister(NODE, "web"))
+    async with running(replica := rejoined(), tmp_path):
+        assert ports(replica) == {}
+
+
+async def test_client_gets_its_response_if_the_file_is_never_written(tmp_path: Path) -> None:
+    replica = ObservedReplica()
+    configured = ConfiguredServices(replica, NODE, str(tmp_path), ())
+    saved = SavedRegistrations(replica, NODE, str(tmp_path), configured)
+    await record(saved, Deregister(NODE, "web"), 1)
+    assert not (tmp_path / FILE).exists()
+
+
+async def test_registration_is_in_the_file_when_the_client_gets_its_response(
+    tmp_path: Path,
+) -> None:
+    async with running(replica := ObservedReplica(), tmp_path) as saved:
+        settings = HttpSettings(node_name=NODE)
+        server = HttpServer(
+            HttpContext(replica=replica, settings=settings, save_registration=saved.record)
+        )
+        await server.start("127.0.0.1", 0)
+        wire = Wire("127.0.0.1", server.port)
+        try:
+            await wire("PUT", "/v1/agent/service/register", b'{"Name": "billing"}')
+            assert b"billing" in (tmp_path / FILE).read_bytes()
+        finally:
+            await wire.close()
+            await server.close()

@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+import http.client
 import socket
 import ssl
 import urllib.error
 import urllib.request
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from kvnode.agent.startup import startup_probe
 from kvnode.agent.startup.startup_probe import StartupProbeServer
+from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.suites.chaos.machines import lacks_strace, tool
 from tests.suites.deployment.api_server import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import Node
+from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S, block_until
 
 
@@ -30,6 +33,12 @@ def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
             return error.code, error.read().decode()
 
 
+@pytest.fixture
+def long_startup(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(startup_probe, "HOLD_S", 0.1)
+
+
+@pytest.mark.usefixtures("long_startup")
 def test_probes_are_served_and_the_port_is_released() -> None:
     (port,) = free_ports(1)
     probes = StartupProbeServer("n0", "127.0.0.1", port, None)
@@ -54,6 +63,7 @@ def test_probes_are_served_and_the_port_is_released() -> None:
         probes.close()
 
 
+@pytest.mark.usefixtures("long_startup")
 def test_write_with_a_body_gets_a_complete_response() -> None:
     """After a connection reset, the client could not know whether its write was stored."""
     (port,) = free_ports(1)
@@ -100,11 +110,11 @@ def test_clients_that_connect_during_the_handover_are_disconnected(
     clients: list[socket.socket] = []
 
     class Server(StartupProbeServer):
-        async def _end(self) -> None:
+        async def _end(self, *, hands_over: bool) -> None:
             clients.extend(socket.create_connection(("127.0.0.1", port), HANG_S) for _ in range(4))
             for _ in range(iterations):
                 await asyncio.sleep(0)
-            await super()._end()
+            await super()._end(hands_over=hands_over)
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     probes = Server("n0", "127.0.0.1", port, (lambda: context) if secure else None)
@@ -139,6 +149,51 @@ def test_probe_server_uses_https_if_the_node_does(tmp_path: Path) -> None:
         assert get(f"https://127.0.0.1:{port}/health/live", client)[0] == 200
     finally:
         probes.close()
+
+
+@pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
+async def test_main_server_serves_the_held_requests(
+    secure: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(startup_probe, "HOLD_S", 2 * HANG_S)
+    ca, crt, key = certificates(tmp_path, ["127.0.0.1"])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(crt, key)
+    trust = ssl.create_default_context(cafile=str(ca))
+    trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    tls = (lambda: context) if secure else None
+    (port,) = free_ports(1)
+    url = f"{'https' if secure else 'http'}://127.0.0.1:{port}"
+    value = b"v" * 400_000
+    server = HttpServer(HttpContext(replica=ObservedReplica(), settings=HttpSettings(), tls=tls))
+    with closing(StartupProbeServer("n0", "127.0.0.1", port, tls)) as probes:
+        probes.open()
+        reader, writer = await asyncio.open_connection(
+            "127.0.0.1", port, ssl=trust if secure else None
+        )
+        writer.write(b"PUT /v1/kv/a HTTP/1.0\r\nContent-Length: 400000\r\n\r\n" + value)
+        assert (await asyncio.to_thread(get, f"{url}/health/live", trust))[0] == 200
+        probes.hand_over()
+        socket.create_connection(("127.0.0.1", port)).close()  # the port stays open
+        await server.start("127.0.0.1", port, probes.sockets)
+        await probes.resume(server.make_protocol)
+    try:
+        assert (await reader.read()).strip().endswith(b"true")
+        assert await asyncio.to_thread(get, f"{url}/v1/kv/a?raw", trust) == (200, value.decode())
+    finally:
+        writer.close()
+        await server.close()
+    socket.create_server(("127.0.0.1", port)).close()
+
+
+def test_failed_startup_rejects_the_held_requests() -> None:
+    (port,) = free_ports(1)
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=HANG_S)) as client:
+        with closing(StartupProbeServer("n0", "127.0.0.1", port, None)) as probes:
+            probes.open()
+            client.request("PUT", "/v1/kv/a")
+            assert get(f"http://127.0.0.1:{port}/health/live")[0] == 200
+        assert client.getresponse().read() == b"No cluster leader"
 
 
 @pytest.mark.integration

@@ -2,15 +2,19 @@
 
 Opening the data blocks the event loop, and can take minutes with a long log or a partly loaded
 snapshot. Kubernetes' startup probe waits that long, and operators want to see the progress. Meanwhile,
-an aiohttp server on a second event loop listens on the HTTP port. One probe may fail while the main
-server takes over. If this server cannot listen, it stays silent, and the main server reports the error
-later.
+an aiohttp server on a second event loop listens on the HTTP port. If it cannot listen, it stays silent,
+and the main server reports the error later.
+
+Scripts send their first request as soon as the port is open, because Consul lets it wait. All requests
+except probes are therefore held at first, and the main server takes them over together with the port.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import re
+import socket
 import ssl
 import threading
 import time
@@ -20,6 +24,7 @@ from typing import Any
 
 from aiohttp import web
 
+from kvnode.agent.startup.early_connection import EarlyConnection
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import NO_LEADER
@@ -29,6 +34,11 @@ from kvnode.process.event_loop import loop_factory
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 
+HOLD_S = 5.0
+"""Requests are held for this long after the port opens. Afterwards clients should try another node."""
+_HELD_MAX = 64
+"""Further requests are rejected immediately."""
+_IS_PROBE = re.compile(rb"\S+ /health[/? ]").match
 _CLIENT_S = 2.0
 """The timeout for one connection."""
 _CLIENTS_MAX = 64
@@ -41,8 +51,11 @@ _SILENT.disabled = True
 
 
 class StartupProbeServer:
-    """The temporary HTTP server. Call ``open``, then ``report`` at each startup step, and then
-    ``close``.
+    """The temporary HTTP server. Call ``open``, then ``report`` at each startup step, then ``hand_over``
+    and ``resume``, and in any case ``close``.
+
+    Attributes:
+        sockets: The listening sockets after ``hand_over``. New connections wait in their backlog.
     """
 
     def __init__(
@@ -63,6 +76,10 @@ class StartupProbeServer:
         self._since = time.monotonic()
         self._loop: asyncio.AbstractEventLoop | None = None
         """The thread's event loop, while the server runs."""
+        self.sockets: list[socket.socket] = []
+        self._held: list[EarlyConnection] = []
+        self._is_holding = True
+        self._detached: list[EarlyConnection] = []
 
     def open(self) -> None:
         """Start the thread and listen."""
@@ -79,10 +96,27 @@ class StartupProbeServer:
         """Set the startup step that responses show."""
         self._doing = doing
 
+    def hand_over(self) -> None:
+        """Stop serving, but keep the port and the held connections open for the main server."""
+        self._stop(hands_over=True)
+
+    async def resume(self, make_protocol: Callable[[], asyncio.Protocol]) -> None:
+        """Pass the held connections to the main server, which must already listen on ``sockets``."""
+        for connection in self._detached:
+            await connection.resume(make_protocol)
+        self.close()
+
     def close(self) -> None:
-        """Release the port. Idempotent."""
+        """Reject the held requests, and release the port. Idempotent."""
+        self._stop(hands_over=False)
+        while self.sockets:
+            self.sockets.pop().close()
+        while self._detached:
+            self._detached.pop().close()
+
+    def _stop(self, *, hands_over: bool) -> None:
         if self._loop is not None:
-            self._run(self._end())
+            self._run(self._end(hands_over=hands_over))
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
             self._loop.close()
@@ -97,7 +131,32 @@ class StartupProbeServer:
         self._server = web.Server(self._respond, access_log=None, logger=_SILENT)
         self._listener: PlainListener | TlsListener | None = None
         with suppress(OSError):
-            self._listener = await listen(self._host, self._port, self._connect, self._tls)
+            self._listener = await listen(self._host, self._port, self._accept, self._tls)
+        asyncio.get_running_loop().call_later(HOLD_S, self._stop_holding)
+
+    def _accept(self) -> asyncio.Protocol:
+        if not self._is_holding or len(self._held) >= _HELD_MAX:
+            return self._connect()
+        connection = EarlyConnection(self._on_request, self._forget)
+        self._held.append(connection)
+        return connection
+
+    def _on_request(self, connection: EarlyConnection, line: bytes) -> None:
+        if _IS_PROBE(line) or not self._is_holding:
+            self._serve(connection)
+
+    def _serve(self, connection: EarlyConnection) -> None:
+        self._forget(connection)
+        connection.serve_with(self._connect)
+
+    def _forget(self, connection: EarlyConnection) -> None:
+        if connection in self._held:
+            self._held.remove(connection)
+
+    def _stop_holding(self) -> None:
+        self._is_holding = False
+        for connection in [each for each in self._held if each.is_open]:
+            self._serve(connection)
 
     def _connect(self) -> asyncio.Protocol:
         client = self._server()
@@ -105,11 +164,20 @@ class StartupProbeServer:
         asyncio.get_running_loop().call_later(limit_s, client.force_close)
         return client
 
-    async def _end(self) -> None:
+    async def _end(self, *, hands_over: bool) -> None:
         if self._listener is not None:
+            if hands_over:
+                self.sockets = self._listener.duplicate_sockets()
             self._listener.close()
             await self._listener.wait_closed()
         await asyncio.sleep(0)  # the server learns of an accepted connection in the next iteration
+        if hands_over:
+            self._detached = [each for each in self._held if each.is_open]
+            self._held.clear()
+            for connection in self._detached:
+                connection.detach()
+        self._stop_holding()
+        await asyncio.sleep(0)  # the server begins the requests that it has just received
         await self._server.shutdown(_SHUTDOWN_TIMEOUT_S)
 
     async def _respond(self, request: web.BaseRequest) -> web.Response:

@@ -3,13 +3,17 @@
 The leader deregisters a member that has left, or was down for too long. When that node starts again, it joins
 as a new member with an empty store. Consul's agents keep their registrations in files, so applications
 expect them to return. While the node remains a member, the catalog alone counts.
+
+The copy is read from the local store, which can be seconds behind. A client's write is therefore added to the
+file before the client gets its response, and stays there until the copy includes it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import zlib
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -17,6 +21,7 @@ from typing import Final, NamedTuple
 import msgpack
 import structlog
 
+from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.catalog.ownership import placed_on
 from kvnode.disk.atomic_file import write_atomically
@@ -26,13 +31,15 @@ from kvnode.replica import codec
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, write_internal
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import (
     CHECK_INDEX,
     CRITICAL,
     MEMBER_SERVICE,
     SERVICE_INDEX,
     Check,
+    Service,
     fold,
     is_membership_check,
 )
@@ -46,6 +53,9 @@ SAVE_INTERVAL_S: Final = 1.0
 REST_PER_ROW_S: Final = 0.005
 """Lengthens the interval for many registrations, because any change in the cluster rereads them."""
 CATCH_UP_S: Final = 1.0
+RESPONSE_DELAY_MAX_S: Final = 1.0
+"""How long a response waits for the file. The write is committed, so a slow disk must not fail it."""
+RECENT_WRITES_MAX: Final = 10_000
 _ROWS_PER_ITERATION: Final = 100
 
 
@@ -56,7 +66,7 @@ class _Saved(NamedTuple):
     create_index: int
     """The index of this node's catalog entry. Another one shows that it was deregistered in between."""
     commands: list[bytes]
-    """Encoded ``Register`` commands."""
+    """Encoded ``Register`` commands, followed in the file by the recent writes."""
 
 
 class SavedRegistrations:
@@ -76,10 +86,68 @@ class SavedRegistrations:
         """The index of the catalog at the last save."""
         self._rows = 0
         self._lock = asyncio.Lock()
+        self._recent: deque[tuple[int, bytes]] = deque(maxlen=RECENT_WRITES_MAX)
+        """The index and the command of each client's write that ``_saved`` may lack."""
+        self._written = self._saved
+        """The content of the file."""
+        self._file_lock = asyncio.Lock()
+        self._waiting: dict[Callable[[], None], asyncio.TimerHandle] = {}
+        """The responses that wait for the file, with their deadlines."""
+        self._has_recent = asyncio.Event()
 
     async def run(self) -> None:
         """Restore the registrations of an earlier identity, and then save each change until cancelled."""
         self._saved, commands = await asyncio.to_thread(self._read)
+        self._written = self._saved
+        async with background(self._write_recent(), "recent registrations"):
+            await self._restore_and_save(commands)
+
+    def record(self, command: Register | Deregister, index: int, then: Callable[[], None]) -> None:
+        """Add a client's committed write to the file if it concerns this node, and call ``then``."""
+        if fold(command.node) != fold(self._node) or self._is_configured(command):
+            then()
+            return
+        self._recent.append((index, codec.encode(command)))
+        loop = asyncio.get_running_loop()
+        self._waiting[then] = loop.call_later(RESPONSE_DELAY_MAX_S, self._release, then)
+        self._has_recent.set()
+
+    def _is_configured(self, command: Register | Deregister) -> bool:
+        if isinstance(command, Deregister):
+            return False
+        is_configured = self._configured.is_configured
+        if command.service is not None:
+            return is_configured("service", command.service.service_id)
+        return any(is_configured("check", check.check_id) for check in command.checks)
+
+    def _release(self, then: Callable[[], None]) -> None:
+        if (deadline := self._waiting.pop(then, None)) is not None:
+            deadline.cancel()
+            then()
+
+    async def _write_recent(self) -> None:
+        """Write the file once for all the responses that are waiting, until cancelled."""
+        while True:
+            await self._has_recent.wait()
+            self._has_recent.clear()
+            waiting = list(self._waiting)
+            if not self._saved.commands:  # otherwise it may await its restore
+                created = self._create_index(self._replica.store.catalog())
+                self._saved = _Saved(self._replica.status().node_id, created, [])
+            with suppress(KvnodeError):  # the log reports a full or failed volume
+                await self._update_file()
+            for then in waiting:
+                self._release(then)
+
+    async def _update_file(self) -> None:
+        async with self._file_lock:
+            recent = [command for _, command in sorted(self._recent)]
+            content = self._saved._replace(commands=self._saved.commands + recent)
+            if content != self._written and (content.commands or self._written.commands):
+                await asyncio.to_thread(self._write, content)
+                self._written = content
+
+    async def _restore_and_save(self, commands: list[Register]) -> None:
         while commands and self._saved.node_id != self._replica.status().node_id:
             with suppress(KvnodeError):  # there is no leader
                 if self._create_index(self._replica.store.catalog()):
@@ -109,12 +177,14 @@ class SavedRegistrations:
                     catalog = view.catalog()
                     index = catalog.index(SERVICE_INDEX, CHECK_INDEX)
                     created = self._create_index(catalog)
-                    if index == self._index or not created:
+                    applied = self._replica.store.data_index
+                    if (index == self._index and not self._recent) or not created:
                         return
-                    latest = _Saved(status.node_id, created, await self._encode(catalog))
-                if latest != self._saved and (latest.commands or self._saved.commands):
-                    await asyncio.to_thread(self._write, latest)
-                self._saved, self._index = latest, index
+                    self._saved = _Saved(status.node_id, created, await self._encode(catalog))
+                newer = [(at, command) for at, command in self._recent if at > applied]
+                self._recent = deque(newer, RECENT_WRITES_MAX)
+                await self._update_file()
+                self._index = index
 
     def _create_index(self, catalog: CatalogReader) -> int:
         """Return the index of this node's catalog entry, or 0 unless the entry has this node's ID."""
@@ -195,13 +265,40 @@ class SavedRegistrations:
         except (OSError, TypeError, ValueError, KvnodeError) as error:
             _LOG.warning("registration_not_restored", name=str(path), reason=str(error))
             return self._saved._replace(commands=[b""]), []  # the next save replaces the file
-        return saved, [
-            placed_on(self._node, each) for each in decoded if isinstance(each, Register)
-        ]
+        return saved, [placed_on(self._node, each) for each in _net_effect(decoded)]
 
     def _write(self, saved: _Saved) -> None:
         content = msgpack.packb(saved)
         write_atomically(OsFileSystem(), self._directory, FILE, _checksum(content) + content)
+
+
+def _net_effect(commands: Iterable[Command]) -> Iterator[Register]:
+    """Yield each service that remains after the commands with its checks, and then the other checks."""
+    services: dict[bytes, Service] = {}
+    checks: dict[bytes, Check] = {}
+    for command in commands:
+        if isinstance(command, Register):
+            if command.service is not None:
+                services[fold(command.service.service_id)] = command.service
+                if command.replace_checks:
+                    checks = _without_service(checks, command.service.service_id)
+            checks |= {fold(each.check_id): each for each in command.checks if each.is_local}
+        elif isinstance(command, Deregister) and command.service_id:
+            services.pop(fold(command.service_id), None)
+            checks = _without_service(checks, command.service_id)
+        elif isinstance(command, Deregister):
+            checks.pop(fold(command.check_id), None)
+    by_service: dict[bytes, list[Check]] = {}
+    for check in checks.values():
+        by_service.setdefault(fold(check.service_id), []).append(check._replace(status=CRITICAL))
+    for key, service in services.items():
+        yield Register(service.node, None, service, tuple(by_service.pop(key, ())))
+    for others in by_service.values():
+        yield from (Register(check.node, checks=(check,)) for check in others)
+
+
+def _without_service(checks: dict[bytes, Check], service_id: str) -> dict[bytes, Check]:
+    return {key: each for key, each in checks.items() if fold(each.service_id) != fold(service_id)}
 
 
 def _checksum(content: bytes) -> bytes:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.revocation import Revocations
@@ -58,6 +59,7 @@ async def listen(
     *,
     refused: Callable[[HandshakeRejection], None] = lambda _: None,
     handshakes_max: int = 256,
+    bound: Sequence[socket.socket] = (),
 ) -> PlainListener | TlsListener:
     """Listen for clients, over TLS if there is a context. See ``PlainListener`` and ``TlsListener``.
 
@@ -77,7 +79,7 @@ async def listen(
             waiting_max=handshakes_max,
             grace_s=_HANDSHAKE_GRACE_S,
         )
-    await listener.start(host, port, _BACKLOG)
+    await listener.start(host, port, _BACKLOG, bound)
     return listener
 
 
@@ -112,7 +114,14 @@ class HttpServer:
         )
         self.access = access
         runner = Runner(
-            context.replica, lists, self._blocking, settings, access, revocations, self.memory
+            context.replica,
+            lists,
+            self._blocking,
+            settings,
+            access,
+            revocations,
+            self.memory,
+            context.save_registration,
         )
         self.registry = build_registry(context, self.recorder, self.admission_control)
         feeds = Feeds(context.replica, settings, self.memory, runner.client_of)
@@ -145,8 +154,10 @@ class HttpServer:
         assert server is not None, "not started"
         return server.port
 
-    async def start(self, host: str, port: int) -> None:
+    async def start(self, host: str, port: int, bound: Sequence[socket.socket] = ()) -> None:
         """Start listening (see ``kvnode.net.addresses.listen_hosts``). Port 0 selects a free port.
+
+        ``bound`` holds the listening sockets if the port is open already. The caller closes them.
 
         Raises:
             OSError: The address cannot be bound.
@@ -158,10 +169,15 @@ class HttpServer:
             self._tls,
             refused=self._tls_refused,
             handshakes_max=self._settings.handshakes_max,
+            bound=bound,
         )
         self._fast_server.start()
         if self.access is not None:
             self.access.freshness.start(asyncio.get_running_loop())
+
+    def make_protocol(self) -> asyncio.Protocol:
+        """Return the protocol for a connection that was accepted before ``start``."""
+        return self._fast_server.make_connection()
 
     def start_draining(self) -> None:
         """Start draining before a shutdown: keep serving, but close each connection after its next
