@@ -104,6 +104,8 @@ class Feature(Enum):
 
     CONFIRMED_PROBES = 5, "rejecting outdated results of the cluster's health checks"
     """Servers also repeat each other's probes, and report to the leader which checks they run."""
+    CLUSTER_RECORD = 5, "an address and metadata for the node `_cluster`"
+    """A leader of an earlier release would not keep them current."""
     SHORTAGE_REPORTS = (
         5,
         "pausing a follower that is [short of space](disk-space.md#one-server-is-short-of-space)",

@@ -4,6 +4,7 @@ files.
 - ``definitions`` parses registrations, and ``field_rules`` lists the fields that they may contain.
 - ``validation`` checks one node, service or check on its own: field sizes and reserved IDs.
 - ``growth`` checks a write against the stored catalog and the writes that are in flight.
+- ``cluster_node_guard`` rejects writes that would remove, rename or fail the cluster's node.
 - ``ownership`` decides whether a request means this node's services or the cluster's.
 - ``targets`` finds the record that an ID names outside that scope, unless ``removals`` forbids it.
 - ``findings`` collects clients' mistakes for ``kvnode status``, and ``advice`` has their texts.

@@ -21,6 +21,7 @@ from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
     CRITICAL,
     MEMBER_SERVICE,
     PASSING,
@@ -39,6 +40,7 @@ STATUSES: Final = (PASSING, WARNING, CRITICAL)
 OUTPUT_MAX: Final = 4096
 """The number of bytes to which long check output is truncated."""
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}").fullmatch
+_REMOVES_NODE: Final = "remove the whole node; set ServiceID or CheckID, or omit the field"
 _INTERVAL: Final = "Invalid check: Interval must be > 0 for Script, HTTP, or TCP checks"
 
 
@@ -319,6 +321,8 @@ def catalog_registration(body: bytes, datacenter: str) -> Register:
         if not check.check_id:
             raise RejectedDefinition("failed inserting check: Must provide a check name or id")
         check_limits(check)
+    if node.name == CLUSTER_NODE and (service.address if service is not None else checks):
+        skip = True  # the route requires the node's address, but this registration does not use it
     return Register(node.name, node, service, tuple(checks), skip_node_update=skip)
 
 
@@ -387,10 +391,16 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
     """Parse the body of ``PUT /v1/catalog/deregister``."""
     fields = FieldChecker()
     with _decoding():
-        parsed = _object_fields(fields, load(body), known.DEREGISTRATION)
+        document = load(body)
+        parsed = _object_fields(fields, document, known.DEREGISTRATION)
         command = Deregister(parsed.text("Node"), parsed.text("ServiceID"), parsed.text("CheckID"))
         is_other_datacenter = parsed.text("Datacenter").lower() not in ("", datacenter.lower())
-        parsed.text("Address")
+        address = parsed.text("Address")
+        if command.node and not (command.service_id or command.check_id):
+            known.reject_unknown(document, known.DEREGISTRATION, _REMOVES_NODE)
+            # Outside a node's record, an ID is probably that of a service.
+            if (node_id := parsed.text("ID")) and not (address and _UUID(node_id)):
+                raise ValueError(f'json: unknown field "ID" - ignoring it would {_REMOVES_NODE}')
     if is_other_datacenter:
         raise RejectedDefinition("No path to datacenter")
     if not command.node:

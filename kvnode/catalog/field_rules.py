@@ -6,6 +6,8 @@ is close to that of an implemented field: then it is taken for a typo and reject
 Consul rejects all unknown fields, but version 0.1.0 accepted them and clients rely on that. A field with
 a zero value is never rejected, because clients send every field of their types. Names match regardless of
 case and underscores, since clients send both ``EnableTagOverride`` and ``enable_tag_override``.
+
+A request that deletes a whole node or tree accepts no unknown field (``reject_unknown``).
 """
 
 from __future__ import annotations
@@ -75,6 +77,19 @@ class FieldChecker:
         return len(key) <= _TYPO_LENGTH_MAX and bool(
             get_close_matches(key, known, 1, TYPO_SIMILARITY)
         )
+
+
+def reject_unknown(given: Any, rules: FieldRules, consequence: str) -> None:
+    """Reject every non-zero unknown field of a delete, because it may have been meant to narrow it.
+
+    Raises:
+        ValueError: There is such a field. The message ends with ``consequence``.
+    """
+    for name, value in given.items() if isinstance(given, dict) else ():
+        key = normalize_name(name)
+        is_known = key in rules.implemented or key in rules.ignored or key in _ENTERPRISE
+        if not is_known and is_non_zero(value):
+            raise ValueError(f"json: unknown field {quote(name)} - ignoring it would {consequence}")
 
 
 def normalize_name(name: str) -> str:
@@ -218,7 +233,17 @@ CATALOG_DEFINITION: Final = _rules(
 silently.
 """
 
-DEREGISTRATION: Final = _rules("Datacenter Node ServiceID CheckID Address", _TOKEN, _PEERS)
+DEREGISTRATION: Final = _rules(
+    "Datacenter Node ServiceID CheckID Address",
+    _TOKEN
+    | _INDEXES
+    | _LOCALITY
+    | {"WriteRequest": "python-consul repeats the token of the request in it"}
+    | dict.fromkeys(
+        ("ID", "TaggedAddresses", "Meta", "NodeMeta"), "clients send back the node's own record"
+    ),
+    _PEERS,
+)
 """The fields of ``catalog/deregister``."""
 
 # -- transactions ---------------------------------------------------------------------------------
@@ -228,6 +253,7 @@ TXN_KV: Final = _rules(
     "Verb Key Value Flags Index Session", _INDEXES | {"LockIndex": "the cluster sets it"}, {}
 )
 TXN_RECORD: Final = _rules("Verb Node Service Check", {}, {})
+TXN_NODE_OPERATION: Final = _rules("Verb Node", {}, {})
 TXN_NODE: Final = _rules(
     "ID Node Address TaggedAddresses Meta ModifyIndex",
     _INDEXES | _LOCALITY | {"Datacenter": "there is only one datacenter"},

@@ -95,6 +95,21 @@ class ClusterHosts:
         return any(f"{label}-".startswith(f"{own}-") for own in ("localhost", *self._own_labels))
 
 
+def routable_hosts(hosts: Sequence[str]) -> list[str]:
+    """Return the hosts in ``cluster_hosts`` that mean the same on every machine, without their ports.
+
+    A name without a domain may be known only to a proxy, or within one Kubernetes namespace.
+    """
+    names = [_parse(host).host for host in hosts if host and host != ANY_HOST]
+    return [name for name in names if _is_routable(name)]
+
+
+def _is_routable(host: str) -> bool:
+    if is_ip(host):
+        return not ipaddress.ip_address(host).is_loopback
+    return "." in host and "localhost" not in host.split(".")
+
+
 def _parse(text: str) -> Address:
     host, port = parse_address(text, _ANY_PORT)
     return Address(

@@ -11,6 +11,9 @@ const STATUSES = ["critical", "warning", "passing"];
 export const serviceHash = (name) => `#services/${encodeURIComponent(name)}`;
 export const nodeHash = (name) => `#nodes/${encodeURIComponent(name)}`;
 
+// `_cluster` holds the cluster's own services. It is listed among the nodes, but is not a machine.
+export const isMachine = ({ Name }) => Name !== "_cluster";
+
 // `counts` has the number of instances for each status.
 export const total = (counts) => counts.critical + counts.warning + counts.passing;
 export const isDown = (counts) => counts.critical > 0 && counts.critical === total(counts);
@@ -69,9 +72,9 @@ async function serviceList() {
 }
 
 async function nodeList() {
-  const nodes = failingFirst(await getJson("api/nodes")).sort(byStatus(({ Status }) => Status));
+  const nodes = failingFirst(await getJson("api/nodes")).sort(byStatus(({ Status }) => Status)).sort((a, b) => isMachine(b) - isMachine(a));
   const columns = [
-    ["Node", ({ Name }) => link(nodeHash(Name), Name), "name"],
+    ["Node", (node) => make("span", {}, link(nodeHash(node.Name), node.Name), isMachine(node) ? "" : quiet(" (all servers)")), "name"],
     ["Health", ({ Status }) => badge(Status, Status)],
     ["Address", ({ Address }) => code(Address)],
     ["Services", ({ Instances }) => (total(Instances) ? healthBadge(Instances) : quiet(may.readAllServices ? "none" : "none visible"))],
@@ -80,7 +83,7 @@ async function nodeList() {
   const textOf = ({ Name, Address, Status, Meta, Instances }) => [Name, Address, Status, worstIn(Instances), ...pairs(Meta)];
   return {
     title: "Nodes",
-    badge: quiet(nodes.length.toLocaleString()),
+    badge: quiet(nodes.filter(isMachine).length.toLocaleString()),
     filter: "Filter by name, address or health",
     note: catalogNote(),
     body: () => [table(columns, filtered(nodes, textOf), absent("No nodes are registered."))],

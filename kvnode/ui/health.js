@@ -1,7 +1,7 @@
 // The health of the cluster, its services and its nodes, and the indicator that every view shows.
 
 import { getJson, leaderSeen } from "./api.js";
-import { catalogNote, failingFirst, healthText, isDown, nodeHash, serviceHash } from "./catalog.js";
+import { catalogNote, failingFirst, healthText, isDown, isMachine, nodeHash, serviceHash } from "./catalog.js";
 import { $, counted } from "./dom.js";
 import { readCluster } from "./members.js";
 import { may } from "./permissions.js";
@@ -42,7 +42,8 @@ export async function loadHealth() {
   const failures = new Set();
   const read = (request) => request.catch((error) => { failures.add(error.message); return null; });
   const [cluster, services, nodes] = await Promise.all([
-    may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)), read(getJson("api/nodes?stale")),
+    may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)),
+    read(getJson("api/nodes?stale").then((all) => all.filter(isMachine))),
   ]);
   const leader = cluster ? cluster.leader : await read(getJson("../v1/status/leader")); // needs no permission
   if (leader) leaderSeen();

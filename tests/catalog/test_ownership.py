@@ -189,16 +189,6 @@ async def test_ttls_of_the_clusters_checks_and_sessions_expire(servers):
     assert await servers.lb(0).holder() is None
 
 
-async def test_the_clusters_node_and_its_check_come_back(servers):
-    client = servers.lb(0)
-    await client.lock()
-    await client.put("catalog/deregister", {"Node": "_cluster", "CheckID": "serfHealth"})
-    await until(lambda: client.get("health/node/_cluster"))
-    await client.put("catalog/deregister", {"Node": "_cluster"})
-    await client.register()
-    assert await client.instances("?passing") == [WEB]
-
-
 async def test_alias_follows_a_service_of_the_cluster(servers):
     await servers.lb(0).register("db-1", name="db")
     await servers.lb(1).register(Check={"AliasService": "db-1"})

@@ -82,6 +82,19 @@ async def test_failing_services_come_first_and_decide_the_indicator(site: Site) 
     await tab.until("document.getElementById('health').textContent === 'healthy'")
 
 
+async def test_node_of_the_cluster_is_listed_but_not_counted(site: Site) -> None:
+    service = {"Service": "shared", "Address": "192.0.2.1"}
+    await call(
+        site, "catalog/register", {"Node": "_cluster", "SkipNodeUpdate": True, "Service": service}
+    )
+    await call(site, "catalog/deregister", {"Node": "_cluster", "ServiceID": "shared"})
+    await site.tab.open(f"{site.url}/ui/#nodes")
+    await site.tab.wait_for_text("(all servers)")
+    *machines, last = await site.tab.texts("#page td.name")
+    assert last == "_cluster (all servers)"
+    assert await site.tab.texts("#page-badge") == [str(len(machines))]
+
+
 @pytest.mark.parametrize(("width", "scheme"), [(1440, "dark"), (390, "light"), (320, "dark")])
 async def test_every_view_fits_and_shows_markup_as_text(
     site: Site, width: int, scheme: str

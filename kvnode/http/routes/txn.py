@@ -17,7 +17,15 @@ from kvnode.acl.filtered_store import authorize_transaction
 from kvnode.acl.rules import Access
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.errors import InvalidDefinition
-from kvnode.catalog.field_rules import TXN, TXN_KV, TXN_RECORD, FieldChecker
+from kvnode.catalog.field_rules import (
+    TXN,
+    TXN_KV,
+    TXN_NODE,
+    TXN_NODE_OPERATION,
+    TXN_RECORD,
+    FieldChecker,
+    reject_unknown,
+)
 from kvnode.catalog.serializers import Json, check_json, node_json, service_json
 from kvnode.gocompat.go_json import JsonFields, kind_of, load
 from kvnode.gocompat.go_text import quote
@@ -158,13 +166,20 @@ class _TxnBuilder:
         if value is not None:
             self._fields.check(value, TXN_KV)
             self._add_kv(JsonFields(value, "TxnOp.KV", "api.KVTxnOp", "KVTxnOp.KV"))
+            if self._ops[-1].verb == Verb.DELETE_TREE:
+                reject_unknown(value, TXN_KV, "delete every key under Key; omit the field")
             return
         for kind in _RECORDS:
             value = fields.get(kind)
             if value is not None:
                 self._fields.check(value, TXN_RECORD)
                 name = f"{kind}TxnOp"
-                self._add_record(kind, JsonFields(value, f"TxnOp.{kind}", f"api.{name}", name))
+                operation = JsonFields(value, f"TxnOp.{kind}", f"api.{name}", name)
+                self._add_record(kind, operation)
+                if kind == "Node" and self._ops[-1].verb in (Verb.DELETE, Verb.DELETE_CAS):
+                    consequence = "remove the whole node; use a Service or Check operation"
+                    reject_unknown(value, TXN_NODE_OPERATION, consequence)
+                    reject_unknown(operation.get(kind), TXN_NODE, consequence)
                 return
 
     def _add_record(self, kind: str, members: JsonFields) -> None:

@@ -9,6 +9,7 @@ steps down.
 - ``session_timers``, ``sessions``: session expiry. ``renewals``: requests to renew a session.
 - ``key_timers``: keys with a TTL. ``check_timers``: local health checks.
 - ``registrar``: registers members in the catalog and maintains their health.
+- ``cluster_record``: chooses the address and the metadata of the cluster's node.
 - ``probers``: tracks which members run their health checks.
 - ``lock_delays``: every node records when sessions ended, so that no lock-delay is shortened (RC-62).
 - ``wall_clock``: the time of day, by which tokens expire. Every node compares it with the voters' (RC-83).

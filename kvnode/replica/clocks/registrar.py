@@ -31,6 +31,7 @@ from typing import Final
 from kvnode.features import Feature
 from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
+from kvnode.replica.clocks.cluster_record import ClusterRecord
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.replica.clocks.probers import ProberMonitor
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
@@ -63,6 +64,8 @@ SETTLED_S: Final = 5.0
 """In a large cluster, a member that has been reachable for this long is reconciled less often."""
 STABLE_PER_ROUND: Final = 16
 """The number of such stable members that are reconciled per round."""
+RECORD_ROUNDS: Final = 4
+"""The address and the metadata of the cluster's node are reconciled after this many rounds."""
 SWEEP_ROUNDS: Final = 240
 """The catalog is scanned for former members after this many rounds (one minute), and after each
 membership change.
@@ -109,6 +112,7 @@ class Registrar:
         self._propose_now = propose
         self._book = book
         self._probers = probers
+        self._cluster_record = ClusterRecord(node.settings.cluster_hosts)
         self._contacts: dict[str, _Contact] = {}
         self._pending: set[str] = set()
         """The names of nodes for which a proposal is in flight."""
@@ -136,6 +140,7 @@ class Registrar:
         """Clear all state, because this node is no longer the leader."""
         self._contacts.clear()
         self._pending.clear()
+        self._cluster_record = ClusterRecord(self._node.settings.cluster_hosts)
 
     def _register_new_members(self) -> None:
         """Register the members that are missing from the catalog, ahead of any queued request.
@@ -184,6 +189,23 @@ class Registrar:
         if names and tuple(names) != before and CLUSTER_NODE not in self._pending:
             self._node.trace("probers_changed", {"probers": ",".join(names)})
             self._propose(CLUSTER_NODE, SetProbers(tuple(names)))
+        if names and self._node.store.level() >= Feature.CLUSTER_RECORD.level:
+            self._update_cluster_record(catalog, names)
+
+    def _update_cluster_record(self, catalog: CatalogReader, live: list[str]) -> None:
+        stored = catalog.node(CLUSTER_NODE)
+        if stored is None or (stored.address and self._rounds % RECORD_ROUNDS):
+            return
+        membership = self._node.raft.membership
+        names = sorted(
+            each.name for each in membership.members if each.node_id in membership.voters
+        )
+        voters = [voter for name in names if (voter := catalog.node(name)) is not None]
+        if not voters:
+            return
+        record = self._cluster_record.updated(stored, voters, live, self._clock.now)
+        if record != stored:
+            self._propose(CLUSTER_NODE, Register(CLUSTER_NODE, record, checks=(CLUSTER_HEALTH,)))
 
     def _can_probe(self, members: list[Member], *, is_prober: bool) -> bool:
         """Whether a voter is live and keeps up. To become a prober, it must also have recovered."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.catalog.cluster_node_guard import check_cluster_node
 from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.features import Feature
@@ -272,7 +273,7 @@ class Dispatcher:
 
     def _check(self, batch: list[WriteRequest]) -> tuple[list[WriteRequest], list[bytes]]:
         """Reject locks during a lock-delay (RC-62), commands that a member could not read, and catalog writes
-        above the limits. Defer the deletions of large trees.
+        that exceed the limits or harm the cluster's node. Defer the deletions of large trees.
 
         Returns:
             The requests that remain, and the data to propose for each.
@@ -287,11 +288,11 @@ class Dispatcher:
                 if error is not None:
                     pending.finish(request, None, error)
                     continue
-            limit_error = self._growth.admit(
+            catalog_error = check_cluster_node(command, self._node.store) or self._growth.admit(
                 command, self._node.raft.log.last_index + len(accepted) + 1
             )
-            if limit_error is not None:
-                pending.finish(request, None, limit_error)
+            if catalog_error is not None:
+                pending.finish(request, None, catalog_error)
                 continue
             if self._deletions.defer(request):
                 continue

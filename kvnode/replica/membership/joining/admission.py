@@ -15,6 +15,7 @@ from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+from kvnode.store.encoding.catalog import CLUSTER_NODE, fold
 
 _Text = Annotated[str, lambda text: 0 < len(text) <= 512]
 
@@ -80,6 +81,11 @@ class Admission:
         if request.level < level:
             message = version_too_old_message(request.name, request.version, level)
             done(None, MembershipRefused(message))
+        elif fold(request.name) == fold(CLUSTER_NODE):  # its failure would be that of every service
+            done(
+                None,
+                MembershipRefused(f"the name {CLUSTER_NODE} is reserved; set another node_name"),
+            )
         else:
             member = Member(NodeId(request.node_id), request.name, request.address)
             self._manager.admit(member, done, read_replica=request.read_replica)
