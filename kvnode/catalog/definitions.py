@@ -395,11 +395,12 @@ def catalog_deregistration(body: bytes, datacenter: str) -> Deregister:
         parsed = _object_fields(fields, document, known.DEREGISTRATION)
         command = Deregister(parsed.text("Node"), parsed.text("ServiceID"), parsed.text("CheckID"))
         is_other_datacenter = parsed.text("Datacenter").lower() not in ("", datacenter.lower())
-        address = parsed.text("Address")
+        parsed.text("Address")
         if command.node and not (command.service_id or command.check_id):
             known.reject_unknown(document, known.DEREGISTRATION, _REMOVES_NODE)
             # Outside a node's record, an ID is probably that of a service.
-            if (node_id := parsed.text("ID")) and not (address and _UUID(node_id)):
+            node_id = parsed.text("ID")
+            if node_id and (parsed.get("Address") is None or not _UUID(node_id)):
                 raise ValueError(f'json: unknown field "ID" - ignoring it would {_REMOVES_NODE}')
     if is_other_datacenter:
         raise RejectedDefinition("No path to datacenter")
