@@ -39,6 +39,11 @@ resources:
 # triggers a rolling restart. Settings that the chart manages (names, addresses, ports, directories) are rejected.
 settings: {}
 
+# -- More names under which clients reach an arbitrary pod, such as an ExternalName, your own Service or a sidecar's
+# `localhost:8501`. They extend the setting `cluster_hosts`, which already lists the chart's Services. `["*"]` covers every
+# name except a pod's own and `localhost`; do not use it if you have an alias for a single pod.
+extraClusterHosts: []
+
 # ## Storage
 
 persistence:
@@ -277,6 +282,9 @@ restore:
     existingSecret: ""
     # -- Name of the key file in that Secret.
     key: key.txt
+  # -- Let the install succeed although the restore skipped records, such as the services of Consul's agents. The Job's log
+  # names them.
+  allowSkipped: false
   # -- Time limit of the restore in seconds.
   activeDeadlineSeconds: 1800
 
@@ -440,13 +448,16 @@ networkPolicy:
   # -- NetworkPolicy peers that may connect to the HTTP port. Empty allows all. Without ACLs (`acl.enabled`), list your
   # clients here. Pods of the same release are always allowed.
   allowHttpFrom: []
+  # -- Let the pods connect to every pod in the Kubernetes cluster, which HTTP, TCP and gRPC health checks need. Any client
+  # that may register a check can then probe those pods. For fewer or other targets, use `extraEgress`.
+  allowHealthChecks: false
   # -- Ports of the cluster's DNS servers. OpenShift uses 5353.
   dnsPorts: [53]
   # -- Ports of the API server, for `membership.automaticRemoval`, `leaderService`, `syncServices` and `acl.kubernetes`.
   apiServerPorts: [443, 6443]
   # -- Additional ingress rules.
   extraIngress: []
-  # -- Additional egress rules. HTTP, TCP and gRPC health checks fail unless a rule here allows their targets.
+  # -- Additional egress rules, for example for health checks of targets outside Kubernetes.
   extraEgress: []
 
 ingress:

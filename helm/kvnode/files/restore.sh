@@ -1,5 +1,6 @@
 # Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails if the
 # cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is used.
+# It exits with 3 if the restore skipped records. The Job does not retry that, because a retry would report success.
 if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
@@ -55,6 +56,7 @@ until [ "$attempts" -ge 5 ]; do
                 exit 1
             fi
             echo "already restored from $(kvnode kv get kvnode/restored)"
+            echo "if that restore skipped records, the pod that received it logged restore_skipped"
             exit 0
         fi
         if [ -d "$SNAPSHOT" ]; then
@@ -74,6 +76,13 @@ until [ "$attempts" -ge 5 ]; do
         # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response is
         # lost.
         kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" --once "$SNAPSHOT" && exit 0
+        if [ $? = 3 ]; then
+            # Images before 0.3.0 have no --allow-skipped.
+            [ -z "${ALLOW_SKIPPED:-}" ] || exit 0
+            echo "the cluster now serves the snapshot without the records above; to accept that and complete the release," \
+                "run helm upgrade with the same values (restore.allowSkipped accepts it in advance)" >&2
+            exit 3
+        fi
         attempts=$((attempts + 1))
     fi
     tries=$((tries + 1))

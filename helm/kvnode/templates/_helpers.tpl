@@ -156,7 +156,9 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 
 {{/*
 The setting cluster_hosts: each address that leads to an arbitrary pod. The nodes derive the shorter names and the cluster IPs
-from a Service's full name. `*` is added only if clients can also use an address that the chart does not know.
+from a Service's full name. `*` is added only if clients can also use an address that the chart does not know. It is
+not the default, because a user's alias of one pod would then name the cluster.
+`settings.cluster_hosts` replaces the chart's names, and `extraClusterHosts` extends either list.
 */}}
 {{- define "kvnode.clusterHosts" -}}
 {{- $services := list (include "kvnode.fullname" .) (include "kvnode.headless" .) -}}
@@ -181,6 +183,8 @@ from a Service's full name. `*` is added only if clients can also use an address
 {{- $host := tpl (. | default "*") $ | default "*" -}}
 {{- $hosts = append $hosts (contains "*" $host | ternary "*" $host) -}}
 {{- end -}}
+{{- if hasKey .Values.settings "cluster_hosts" }}{{ $hosts = .Values.settings.cluster_hosts | default list }}{{ end -}}
+{{- range .Values.extraClusterHosts }}{{ $hosts = append $hosts (tpl . $) }}{{ end -}}
 {{- uniq $hosts | join "," -}}
 {{- end -}}
 
@@ -406,6 +410,9 @@ do not apply to the Service type are rejected here, because Kubernetes would dro
 {{- define "kvnode.validate" -}}
 {{- if not .Values.enabled -}}
 {{- fail "enabled: false works only in a parent chart that declares `condition: kvnode.enabled`" -}}
+{{- end -}}
+{{- if and .Values.extraClusterHosts (list .Values.extraEnv .Values.extraArgs | toJson | regexMatch `"KVNODE_CLUSTER_HOSTS"|"--?cluster-hosts`) -}}
+{{- fail "extraClusterHosts: it would have no effect, because extraEnv or extraArgs sets cluster_hosts; list all names in one place" -}}
 {{- end -}}
 {{- if and (gt (len .Values.service.ipFamilies) 1) (not (contains "DualStack" .Values.service.ipFamilyPolicy)) -}}
 {{- fail "service.ipFamilies: two families need service.ipFamilyPolicy PreferDualStack or RequireDualStack" -}}

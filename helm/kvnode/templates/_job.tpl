@@ -141,8 +141,8 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 
 {{/*
 A hook Job. Arguments: (dict "root" $ "name" name "component" name "hook" events "retries" number "deadline" seconds
-"pod" yaml), and optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure, and
-"input" for data that it reads from elsewhere.
+"pod" yaml), and optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure,
+"finalExitCode" for a failure that must not be retried, and "input" for data that it reads from elsewhere.
 
 `kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and are deleted as soon
 as they finish, so that a return to earlier values runs them again.
@@ -166,6 +166,14 @@ metadata:
   {{- include "kvnode.jobMetadata" (dict "root" .root "name" $name "component" .component "annotations" $annotations) | nindent 2 }}
 spec:
   backoffLimit: {{ .retries }}
+  {{- with .finalExitCode }}
+  podFailurePolicy:
+    rules:
+      - action: FailJob
+        onExitCodes: {operator: In, values: [{{ . }}]}
+        # The schema of Kubernetes 1.27 requires this field.
+        onPodConditions: []
+  {{- end }}
   activeDeadlineSeconds: {{ int64 .deadline }}
   {{- if and $isOffline (ne .component "restore") }}
   ttlSecondsAfterFinished: 0

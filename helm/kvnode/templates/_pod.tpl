@@ -142,7 +142,8 @@ containers:
       {{- $env := include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podEnv" .) "more" .Values.extraEnv "key" "name") }}
       {{- $env | nindent 6 }}
       {{- /* A variable, because images before 0.5.0 would reject the flag. It must follow POD_NAMESPACE, which `extraEnv` can move. */}}
-      {{- if not (or (hasKey .Values.settings "cluster_hosts") (regexMatch "(?m)name: KVNODE_CLUSTER_HOSTS$" $env)) }}
+      {{- $isReplaced := or (hasKey .Values.settings "cluster_hosts") (regexMatch "(?m)name: KVNODE_CLUSTER_HOSTS$" $env) }}
+      {{- if or .Values.extraClusterHosts (not $isReplaced) }}
       - name: KVNODE_CLUSTER_HOSTS
         value: {{ include "kvnode.clusterHosts" . | quote }}
       {{- end }}

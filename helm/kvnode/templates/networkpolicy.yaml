@@ -72,6 +72,11 @@ spec:
           protocol: TCP
         {{- end }}
     {{- end }}
+    {{- if .Values.networkPolicy.allowHealthChecks }}
+    # Health checks may reach any pod, but no address outside Kubernetes.
+    - to:
+        - namespaceSelector: {}
+    {{- end }}
     {{- with .Values.networkPolicy.extraEgress }}
     {{- include "kvnode.evaluated" (dict "value" . "root" $) | nindent 4 }}
     {{- end }}

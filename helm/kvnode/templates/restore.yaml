@@ -2,7 +2,7 @@
 {{- /* This runs only after the first install. Upgrades never restore a snapshot. */ -}}
 {{- if .Values.restore.enabled }}
 {{- $name := include "kvnode.named" (list . "restore" "Job") }}
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "restore" "hook" "post-install" "retries" 3 "deadline" .Values.restore.activeDeadlineSeconds "pod" (include "kvnode.restorePod" .)) }}
+{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "restore" "hook" "post-install" "keep" true "showsLog" true "finalExitCode" 3 "retries" 3 "deadline" .Values.restore.activeDeadlineSeconds "pod" (include "kvnode.restorePod" .)) }}
 {{- end }}
 
 {{- define "kvnode.restorePod" -}}
@@ -30,6 +30,10 @@ containers:
       {{- with .Values.restore.source }}
       - name: SOURCE
         value: {{ . | quote }}
+      {{- end }}
+      {{- if .Values.restore.allowSkipped }}
+      - name: ALLOW_SKIPPED
+        value: "true"
       {{- end }}
       {{- if $identity.existingSecret }}
       - name: KVNODE_AGE_IDENTITY_FILE

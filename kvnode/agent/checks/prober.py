@@ -21,7 +21,7 @@ OUTPUT_LENGTH_MAX: Final = 2 * OUTPUT_MAX
 """Characters of output that are stored: ``OUTPUT_MAX`` for a response body, and as many for the rest."""
 _EGRESS_NOTE: Final = (
     "; if the target is up, check that a NetworkPolicy lets kvnode's pods reach it "
-    "(networkPolicy.extraEgress in the Helm chart)"
+    "(networkPolicy.allowHealthChecks or networkPolicy.extraEgress in the Helm chart)"
 )
 
 

@@ -25,6 +25,7 @@ from tests.suites.deployment.charts import (
     KUBERNETES,
     ROOT,
     Object,
+    environment,
     expanded,
     helm,
     pod_specs,
@@ -258,6 +259,10 @@ def test_disruption_budget_never_blocks_all_drains(name: str) -> None:
         ("httpRoute: {enabled: true, parentRefs: [{name: a}]}", OUTSIDE),
         ("openshift: {route: {enabled: true}}", OUTSIDE),
         ("service: {type: NodePort}", OUTSIDE),
+        ("extraClusterHosts: ['{{ .Release.Name }}.example']", ["kvnode.example"]),
+        ("extraClusterHosts: ['*']", OUTSIDE),
+        ("extraClusterHosts: ['localhost:8500']", ["localhost"]),
+        ("extraClusterHosts: ['localhost:8501']", []),
     ],
 )  # fmt: skip
 def test_addresses_that_lead_to_any_pod_name_the_cluster(
@@ -278,6 +283,19 @@ def test_users_cluster_hosts_replace_the_charts(hosts: list[str], tmp_path: Path
         objects = render("helm-4", values)
         config = agent_config(objects, voters(objects), "kvnode-0", tmp_path)
         assert config.cluster_hosts == tuple(hosts)
+
+
+def test_extra_cluster_hosts_extend_the_users_list(tmp_path: Path) -> None:
+    objects = render("helm-4", "{settings: {cluster_hosts: [a]}, extraClusterHosts: [b]}")
+    assert agent_config(objects, voters(objects), "kvnode-0", tmp_path).cluster_hosts == ("a", "b")
+
+
+def test_one_value_lets_health_checks_reach_only_pods() -> None:
+    default, allowing = (
+        the(render("helm-4", values), "NetworkPolicy", "kvnode")["spec"]["egress"]
+        for values in ("replicas: 3", "networkPolicy: {allowHealthChecks: true}")
+    )
+    assert allowing == [*default, {"to": [{"namespaceSelector": {}}]}]
 
 
 def test_scaling_up_restarts_no_pods() -> None:
@@ -565,6 +583,28 @@ def test_jobs_pass_only_the_options_that_the_image_has(is_current: bool, tmp_pat
     ]
 
 
+@pytest.mark.parametrize(
+    ("command_code", "allows_skipped", "job_code", "attempts"),
+    [(3, False, 3, 1), (3, True, 0, 1), (1, True, 1, 5)],
+)
+def test_restore_job_retries_failures_but_not_skipped_records(
+    command_code: int, allows_skipped: bool, job_code: int, attempts: int, tmp_path: Path
+) -> None:
+    kvnode = f'case "$*" in kv*) echo 0 ;; *--once*) echo attempt; exit {command_code} ;; esac'
+    for name, script in (("kvnode", kvnode), ("sleep", "")):
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    values = {"enabled": True, "existingClaim": "a", "file": "b", "allowSkipped": allows_skipped}
+    job = the(render("helm-4", {"restore": values}), "Job", "kvnode-restore")
+    (container,) = job["spec"]["template"]["spec"]["containers"]
+    env = environment(container) | {"PATH": f"{tmp_path}:/usr/bin:/bin"}
+    done = subprocess.run(container["command"], env=env, check=False, capture_output=True)
+    assert (done.returncode, done.stdout.count(b"attempt")) == (job_code, attempts)
+    (rule,) = job["spec"]["podFailurePolicy"]["rules"]
+    assert (rule["action"], rule["onExitCodes"]["values"]) == ("FailJob", [3])
+    assert job["metadata"]["annotations"]["helm.sh/hook-delete-policy"] == "before-hook-creation"
+
+
 def test_job_extras_reach_every_job() -> None:
     mount = {"name": "ca", "mountPath": "/ca"}
     jobs = {
@@ -702,6 +742,11 @@ REJECTED = {
         "recipients",
     ),
     "an invalid schedule": ("backup: {schedule: daily}", "schedule"),
+    "a partial wildcard as a cluster host": ("extraClusterHosts: ['*.a']", "extraClusterHosts"),
+    "extra cluster hosts that a flag overrides": (
+        "{extraClusterHosts: [a], extraArgs: [--cluster-hosts=b]}",
+        "extraClusterHosts",
+    ),
     "a restore without a source": ("restore: {enabled: true}", "restore"),
     "a source of a single snapshot": (
         "restore: {enabled: true, s3Url: 's3://b/kv/one', source: kv.a}",
@@ -842,8 +887,13 @@ def test_notes_reflect_the_values(values: str) -> None:
 
 def test_notes_warn_only_if_the_network_policy_blocks_health_checks() -> None:
     assert "networkPolicy.extraEgress" in notes("replicas: 3")
-    for values in ("enabled: false", "extraEgress: [{}]"):
+    for values in ("enabled: false", "allowHealthChecks: true", "extraEgress: [{}]"):
         assert "health checks" not in notes(f"networkPolicy: {{{values}}}")
+
+
+def test_notes_mention_aliases_unless_all_are_covered() -> None:
+    assert "extraClusterHosts={*}" in notes("replicas: 3")
+    assert "extraClusterHosts" not in notes("extraClusterHosts: ['*']")
 
 
 def test_notes_warn_only_about_backups_that_are_not_encrypted() -> None:

@@ -381,7 +381,8 @@ kind: Job
 metadata:
   annotations:
     helm.sh/hook: post-install
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed
   labels:
     app.kubernetes.io/component: restore
     app.kubernetes.io/instance: kvnode
@@ -394,6 +395,14 @@ metadata:
 spec:
   activeDeadlineSeconds: 1800
   backoffLimit: 3
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
   template:
     metadata:
       annotations:
@@ -411,7 +420,8 @@ spec:
         - -euc
         - "# Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails
           if the\n# cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is
-          used.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n'
+          used.\n# It exits with 3 if the restore skipped records. The Job does not retry that, because a retry would report
+          success.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n'
           \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n# Convert file names to their sources: NAME.NAMESPACE, or only NAME for
           chart 0.2.0 and other programs.\nsources() { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\\.snap$/\\1/p; t; s/[-_.0-9:TZ]*\\.snap$//p';
           }\n# Print the newest snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.\nnewest()
@@ -436,17 +446,21 @@ spec:
           keys=$(count_keys); then\n        if [ \"$keys\" != 0 ]; then\n            if [ \"$(kvnode kv list --count kvnode/restored)\"
           = 0 ]; then\n                echo \"the cluster already has keys; to replace them, run: kvnode snapshot restore\"
           >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
-          \           exit 0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest \"$SNAPSHOT\")\n
-          \       fi\n        # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot inspect
-          --help) in\n        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\"
-          ;;\n        *) kvnode snapshot inspect \"$@\" \"$SNAPSHOT\" ;;\n        esac || {\n            case $SNAPSHOT in\n
-          \           s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2 ;;\n
-          \           esac\n            echo \"if the snapshot is encrypted, restore.identity must name the Secret with its
-          private key\" >&2\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
-          so the next attempt can detect success if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout
-          \"$TIMEOUT\"} \"$@\" --once \"$SNAPSHOT\" && exit 0\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries
-          + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit
-          1\n"
+          \           echo \"if that restore skipped records, the pod that received it logged restore_skipped\"\n            exit
+          0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n
+          \       # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot inspect --help) in\n
+          \       *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\" ;;\n        *)
+          kvnode snapshot inspect \"$@\" \"$SNAPSHOT\" ;;\n        esac || {\n            case $SNAPSHOT in\n            s3://*/)
+          echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2 ;;\n            esac\n            echo
+          \"if the snapshot is encrypted, restore.identity must name the Secret with its private key\" >&2\n            exit
+          1\n        }\n        # --once writes the key kvnode/restored with the data, so the next attempt can detect success
+          if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" --once
+          \"$SNAPSHOT\" && exit 0\n        if [ $? = 3 ]; then\n            # Images before 0.3.0 have no --allow-skipped.\n
+          \           [ -z \"${ALLOW_SKIPPED:-}\" ] || exit 0\n            echo \"the cluster now serves the snapshot without
+          the records above; to accept that and complete the release,\" \\\n                \"run helm upgrade with the same
+          values (restore.allowSkipped accepts it in advance)\" >&2\n            exit 3\n        fi\n        attempts=$((attempts
+          + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\"
+          >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
