@@ -1,5 +1,6 @@
 # Three nodes on one machine, for development: docker compose up --build --wait
 # They have no TLS or ACLs, so their HTTP ports (8500 to 8502) are published on loopback only.
+# Each published port addresses one node. Other containers use kvnode:8500, which addresses the cluster as a whole.
 name: kvnode
 
 x-node: &node
@@ -9,6 +10,11 @@ x-node: &node
     KVNODE_CLIENT: 0.0.0.0
     KVNODE_BOOTSTRAP_EXPECT: "3"
     KVNODE_RETRY_JOIN: kvnode-0,kvnode-1,kvnode-2
+    KVNODE_CLUSTER_HOSTS: kvnode
+    KVNODE_DIRECT_CLIENTS: "true"
+  networks:
+    default:
+      aliases: [kvnode]
   healthcheck:
     test: [CMD, python3, -m, kvnode.cli.container_probe, ready]
     interval: 5s

@@ -1,5 +1,5 @@
-# A typical Consul manifest with only the image changed. kvnode accepts Consul's flags, and logs and ignores those that
-# do not apply. `curl POD_IP:8500` returns <a href="/ui/">Moved Permanently</a>.
+# A typical Consul manifest with the image changed and one optional variable added. kvnode accepts Consul's flags, and logs
+# and ignores those that do not apply. `curl POD_IP:8500` returns <a href="/ui/">Moved Permanently</a>.
 #
 # As with Consul, remove the members before you scale down, or the rest may lose the quorum:
 #
@@ -69,6 +69,9 @@ spec:
             - -domain=cluster.local
             - -disable-host-node-id
           env:
+            # Added: applications can register through the Service `consul` or any alias of it, without an agent.
+            - name: KVNODE_CLUSTER_HOSTS
+              value: "*"
             - name: PODIP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: NAMESPACE

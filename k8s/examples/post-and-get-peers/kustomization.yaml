@@ -5,7 +5,7 @@
 #   kubectl rollout status statefulset kubia
 #   kubectl proxy &
 #   api=localhost:8001/api/v1/namespaces/default
-#   curl -X POST -d 'The sun is shining' $api/services/kubia-public/proxy/
+#   curl --retry 6 --retry-connrefused -X POST -d 'The sun is shining' $api/services/kubia-public/proxy/
 #   curl $api/services/kubia-public/proxy/             # a line for each pod, all with the same text
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -4,7 +4,7 @@
 #   kubectl rollout status statefulset kubia
 #   kubectl proxy &
 #   api=localhost:8001/api/v1/namespaces/default
-#   curl $api/pods/kubia-0/proxy/                      # You've hit kubia-0 … No data posted yet
+#   curl --retry 6 --retry-connrefused $api/pods/kubia-0/proxy/    # You've hit kubia-0 … No data posted yet
 #   curl -X POST -d 'Hey there!' $api/pods/kubia-0/proxy/
 #   curl $api/pods/kubia-0/proxy/                      # Data stored on this pod: Hey there!
 #   kubectl delete pod kubia-0

@@ -10,6 +10,7 @@ import yaml
 
 from kvnode import __version__
 from kvnode.config.loading import LoadedConfig, load
+from kvnode.net.cluster_hosts import ClusterHosts
 from tests.suites.deployment.charts import (
     COMPONENT,
     KUBECTLS,
@@ -128,7 +129,7 @@ def test_agent_accepts_the_arguments(file: Path, tmp_path: Path) -> None:
 
 
 def test_a_hand_written_consul_manifest_comes_up_as_three_servers(tmp_path: Path) -> None:
-    """Only the image is changed, so the agent must accept every Consul flag."""
+    """The arguments are unchanged, so the agent must accept every Consul flag."""
     loaded = load_args(ROOT / "k8s/examples/consul/consul.yaml", "consul-1", tmp_path)
     config = loaded.config
     assert config.bootstrap_expect == 3
@@ -139,6 +140,22 @@ def test_a_hand_written_consul_manifest_comes_up_as_three_servers(tmp_path: Path
     assert (config.data_dir, config.log_file) == ("/consul/data", "/consul/log")
     assert config.http_port == 8500
     assert config.peer_port == 8300
+
+
+def test_consul_manifest_names_the_cluster_by_its_service() -> None:
+    (container,) = containers(ROOT / "k8s/examples/consul/consul.yaml")
+    variables = {each["name"]: each.get("value") for each in container["env"]}
+    hosts = ClusterHosts([variables["KVNODE_CLUSTER_HOSTS"]], ["consul-1"])
+    assert hosts.includes("consul:8500")
+    assert not hosts.includes("consul-1.consul:8500")
+
+
+def test_compose_alias_names_the_cluster_and_published_ports_name_nodes() -> None:
+    for name, service in yaml.safe_load((ROOT / "compose.yaml").read_text())["services"].items():
+        hosts = ClusterHosts([service["environment"]["KVNODE_CLUSTER_HOSTS"]], [name])
+        assert service["networks"]["default"]["aliases"] == ["kvnode"]
+        assert hosts.includes("kvnode:8500")
+        assert not any(hosts.includes(f"{host}:8500") for host in (name, "localhost", "127.0.0.1"))
 
 
 @pytest.mark.parametrize("kubectl", KUBECTLS)

@@ -31,6 +31,11 @@ IMAGE = f"docker.io/library/kvnode:{__version__}"
 SET = "kv-kvnode"
 UPGRADE = "helm upgrade kv helm/kvnode --reset-then-reuse-values --wait"
 PATIENCE_S = 900
+RESTRICTED = {
+    "runAsNonRoot": True, "allowPrivilegeEscalation": False,
+    "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+}  # fmt: skip
+"""The security context of a container that meets the "restricted" standard."""
 
 _PRELUDE = f"""
 trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
@@ -38,7 +43,6 @@ helm() {{
     case $1 in install | upgrade | test | rollback) set -- "$@" --timeout {PATIENCE_S}s ;; esac
     command "${{HELM:-helm}}" "$@"
 }}
-await_port() {{ for _ in $(seq 240); do ss -Hltn "sport = $1" | grep -q . && return; sleep .5; done; false; }}
 """
 
 
@@ -126,10 +130,10 @@ class Namespace:
         """Run shell commands until one fails, and return their output and any error message."""
         commands = re.sub(r"(-n|--namespace|grow-volumes.sh) kv\b", rf"\1 {self.name}", commands)
         commands = commands.replace("namespaces/default", f"namespaces/{self.name}")
-        # A user waits for these background commands to listen. The lock keeps parallel tests off the port.
+        # The lock keeps parallel tests off the port.
         for command, port in (("port-forward", 8500), ("proxy", 8001)):
-            waiting = rf"exec 9>/run/{port}.lock; flock 9\n\g<0>\nawait_port {port}"
-            commands = re.sub(rf"(?m)^kubectl .*{command}.* &$", waiting, commands)
+            locked = rf"exec 9>/run/{port}.lock; flock 9\n\g<0>"
+            commands = re.sub(rf"(?m)^kubectl .*{command}.* &$", locked, commands)
         done = subprocess.run(
             [SCRIPT, "run", "env", f"KUBECONFIG={self.directory}/kubeconfig",
              "bash", "-eo", "pipefail", "-c", _PRELUDE + commands],
@@ -207,11 +211,7 @@ class Namespace:
 
     def start_pod(self, name: str, command: list[str], container: Any = None, **spec: Any) -> None:
         """Start a pod of the current image that meets the "restricted" standard."""
-        security = {
-            "runAsNonRoot": True, "allowPrivilegeEscalation": False,
-            "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
-        }  # fmt: skip
-        own = {"name": name, "image": IMAGE, "command": command, "securityContext": security}
+        own = {"name": name, "image": IMAGE, "command": command, "securityContext": RESTRICTED}
         spec |= {"containers": [own | (container or {})], "restartPolicy": "Never"}
         spec |= {"terminationGracePeriodSeconds": 1}
         self.apply({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec})
