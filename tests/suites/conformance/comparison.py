@@ -22,12 +22,16 @@ COMPARED = {
 _NEWER_FIELDS = re.compile(rb'"Interval": ?"[^"]*",\s*"Timeout": ?"[^"]*",\s*"ExposedPort": ?0,\s*')
 
 
+def without_newer_fields(response: WireResponse) -> WireResponse:
+    """Remove the fields of checks that are newer than the compared Consul."""
+    return replace(response, body=_NEWER_FIELDS.sub(b"", response.body))
+
+
 class OlderWire(Wire):
-    """Removes the fields of checks that are newer than the compared Consul from kvnode's responses."""
+    """Applies ``without_newer_fields`` to kvnode's responses."""
 
     async def __call__(self, *arguments: Any, **options: Any) -> WireResponse:
-        response = await super().__call__(*arguments, **options)
-        return replace(response, body=_NEWER_FIELDS.sub(b"", response.body))
+        return without_newer_fields(await super().__call__(*arguments, **options))
 
 
 class Side:
