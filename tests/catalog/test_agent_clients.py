@@ -295,6 +295,8 @@ FAILING = {"Node": "_cluster", "CheckID": "alive", "Name": "alive", "Status": "c
 async def test_check_without_a_service_neither_fails_nor_wakes_services(servers, path, body):
     client = servers.lb(1)
     await client.register()
+    # The leader's first write of the node's address and metadata advances the index too.
+    await until(lambda: client.instances("?node-meta=consul-network-segment:"))
     index = (await client.request("GET", "health/service/web")).index
     watcher = asyncio.create_task(servers.client(2).instances(f"?index={index}"))
     await client.put(path, body)
