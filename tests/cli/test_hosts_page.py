@@ -1,6 +1,7 @@
 """The commands of "Running on hosts" produce a secure cluster, whose lost quorum ``status`` explains.
 
-Those of "Adding and retiring hosts" then replace one of its hosts.
+Those of "Adding and retiring hosts" then replace one of its hosts. Finally, applications go through a rolling
+update behind the load balancer.
 
 Each host is a directory and a loopback address. The steps that need root or systemd are replaced: the
 test runs the unit's ``ExecStart`` itself.
@@ -11,19 +12,51 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
 from tests.cli.conftest import Node
 from tests.cli.examples import run_example
+from tests.suites.consul_clients.haproxy import running_haproxy
+from tests.suites.deployment.agent_clients import rollout
+from tests.suites.deployment.agent_clients.processes import Processes
 from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S, block_until
 
 ROOT = Path(__file__).parents[2]
 HOSTS = {f"n{i}.example": f"127.0.0.{i + 1}" for i in (1, 2, 3, 4)}
 NEEDS_ROOT = ("python3 -m venv", "ln -s", "useradd", "chgrp", "systemctl")
+LOAD_BALANCER = "localhost"
+APPLICATION_RULES = " ".join(
+    f'{kind}_prefix "{prefix}" {{ policy = "write" }}'
+    for kind, prefix in (("service", ""), ("key", ""), ("node", "n"), ("session", "n"))
+)
+
+
+def check_load_balancer(directory: Path, port: int, admin: dict[str, str]) -> None:
+    """Run applications behind the page's HAProxy, with only its addresses, paths and user changed."""
+    page = (ROOT / "docs/operations/hosts.md").read_text()
+    (configuration,) = re.findall(r"```haproxy\n(.*?)```", page, re.DOTALL)
+    changes = {"bind :": "bind 127.0.0.1:", ":8500": f":{port}", "/etc/haproxy": f"{directory}/ca"}
+    configuration = configuration.replace("n1", "n4")  # the host was replaced
+    for documented, actual in (HOSTS | changes).items():
+        configuration = configuration.replace(documented, actual)
+    configuration = re.sub(r" +(user|group) haproxy\n", "", configuration)
+    run_example(
+        f"kvnode acl policy create --name app --rules '{APPLICATION_RULES}'", admin, directory
+    )
+    created = run_example("kvnode acl token create --policy-name app", admin, directory)
+    (token,) = re.findall(r"SecretID: +(\S+)", created.stdout)
+    application = Processes(directory, f"https://{LOAD_BALANCER}:{port}", token, admin)
+    with running_haproxy(directory, port, configuration), closing(application):
+        rollout.check_rolling_update(application, is_direct=False)
+        assert "extraClusterHosts" not in application.status()
+        application.environment["HOST_HEADER"] = "consul.example"
+        application.roll_out("unlisted-alias")
+        rollout.await_finding(application, "consul.example", "cluster_hosts")
+        print(application.status())
 
 
 @pytest.mark.integration
@@ -34,6 +67,7 @@ def test_pages_secure_three_hosts_and_replace_one(tmp_path: Path) -> None:
     def local(text: str) -> str:
         for name, address in HOSTS.items():
             text = text.replace(name, address)
+        text = text.replace("kv.example", LOAD_BALANCER)
         return re.sub(r"/(?=etc/|var/lib/)", "", text).replace(":8500", f":{http}")
 
     def shell(script: str, folder: Path) -> str:
@@ -123,3 +157,4 @@ def test_pages_secure_three_hosts_and_replace_one(tmp_path: Path) -> None:
         assert run_example(leave.strip(), admin, tmp_path).code == 0
         assert retired.process.wait(HANG_S) == 0
         await_output(check_gone.strip(), r"^Healthy.*\n\nname.*\nn2 .*\nn3 .*\nn4 .*\n$")
+        check_load_balancer(tmp_path, http, admin)

@@ -35,19 +35,26 @@ listen kvnode
 @contextmanager
 def haproxy(directory: Path, port: int, nodes: list[Node]) -> Iterator[str]:
     """Run HAProxy, which sends each request to the next ready node, and yield its URL."""
+    servers = [f"    server {node.name} {node.host}:{node.http_port}\n" for node in nodes]
+    with running_haproxy(directory, port, CONFIGURATION.format(port=port) + "".join(servers)):
+        yield f"http://127.0.0.1:{port}"
+
+
+@contextmanager
+def running_haproxy(directory: Path, port: int, configuration: str) -> Iterator[None]:
+    """Run HAProxy with a configuration that listens on this port of 127.0.0.1."""
     program = shutil.which("haproxy", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         pytest.skip("needs HAProxy (package haproxy)")
-    servers = [f"    server {node.name} {node.host}:{node.http_port}\n" for node in nodes]
     file = directory / "haproxy.cfg"
-    file.write_text(CONFIGURATION.format(port=port) + "".join(servers))
+    file.write_text(configuration)
     with (
         (directory / "haproxy.log").open("wb") as log,
         subprocess.Popen([program, "-db", "-f", file], stdout=log, stderr=log) as process,
     ):
         try:
             block_until(lambda: _listens(port), (directory / "haproxy.log").read_text)
-            yield f"http://127.0.0.1:{port}"
+            yield
         finally:
             process.kill()
 

@@ -7,6 +7,7 @@ import re
 
 import pytest
 
+from tests.backup.archive import archives
 from tests.suites.deployment.live.cluster import (
     IMAGE,
     SET,
@@ -239,3 +240,22 @@ def test_example_scales_both_ways(kv: Namespace, folder: str, name: str, port: i
         run(f"kv put size/{pods} stored")
     assert run("kv get size/4") == run("kv get size/2") == "stored"
     writer.stop(f"{name}-0", f"--http-addr localhost:{port}")
+
+
+def test_restore_that_skips_records_fails_once_and_keeps_its_log(kv: Namespace) -> None:
+    proxy = {b"ID": b"proxy", b"Service": b"proxy", b"Kind": b"connect-proxy"}
+    records = [(0, {b"Node": b"db", b"Service": proxy}), archives.key(b"a", b"restored")]
+    (kv.directory / "consul.snap").write_bytes(archives.archive(archives.state(records)))
+    kv.sh("kubectl create configmap snapshot --from-file consul.snap")
+    values = {
+        "replicas": 1,
+        "acl": {"enabled": True},
+        "restore": {"enabled": True, "existingClaim": "replaced", "file": "consul.snap"},
+        "jobs": {"extraVolumes": [{"name": "backup", "configMap": {"name": "snapshot"}}]},
+    }
+    output = kv.sh("helm install kv helm/kvnode --wait -f -", text=json.dumps(values), check=False)
+    assert "INSTALLATION FAILED" in output
+    assert kv.get(f"job {SET}-restore")["status"]["failed"] == 1
+    kv.sh(UPGRADE)
+    assert kv.kvnode("kv get a") == "restored"
+    assert "db/proxy" in kv.sh(f"kubectl logs job/{SET}-restore")
