@@ -7,7 +7,7 @@ Consul rejects all unknown fields, but version 0.1.0 accepted them and clients r
 a zero value is never rejected, because clients send every field of their types. Names match regardless of
 case and underscores, since clients send both ``EnableTagOverride`` and ``enable_tag_override``.
 
-A request that deletes a whole node or tree accepts no unknown field (``reject_unknown``).
+A request that deletes a whole node or all keys accepts no unknown field (``reject_unknown``).
 """
 
 from __future__ import annotations

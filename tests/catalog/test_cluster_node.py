@@ -124,6 +124,7 @@ async def test_ignored_field_does_not_widen_a_delete():
             assert b"unknown field" in response.body
         assert await client.instances()
         assert await client.get("kv/a")
+        await client.put("txn", [{"KV": {"Verb": "delete-tree", "Key": "b/", "Recurse": True}}])
         record = await node_record(client, "db1")
         for path, body in (
             ("catalog/deregister", record),

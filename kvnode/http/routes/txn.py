@@ -166,8 +166,8 @@ class _TxnBuilder:
         if value is not None:
             self._fields.check(value, TXN_KV)
             self._add_kv(JsonFields(value, "TxnOp.KV", "api.KVTxnOp", "KVTxnOp.KV"))
-            if self._ops[-1].verb == Verb.DELETE_TREE:
-                reject_unknown(value, TXN_KV, "delete every key under Key; omit the field")
+            if self._ops[-1].verb == Verb.DELETE_TREE and not self._ops[-1].key:
+                reject_unknown(value, TXN_KV, "delete every key; set Key, or omit the field")
             return
         for kind in _RECORDS:
             value = fields.get(kind)
