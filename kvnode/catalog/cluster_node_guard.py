@@ -33,7 +33,10 @@ _KEY: Final = fold(CLUSTER_NODE)
 
 def check_cluster_node(command: Command, store: Store) -> BadRequest | None:
     """Return the error for a command that would harm the cluster's node, or None if it may be proposed."""
-    problem = next(_problems(unwrap(command), store), "")
+    command = unwrap(command)
+    if DECLARATIONS[type(command)].registrations is None and type(command) is not Deregister:
+        return None  # with ACLs, every put passes through here
+    problem = next(_problems(command, store), "")
     if not problem or store.level() < Feature.CLUSTER_NODE.level:
         return None
     return BadRequest(
