@@ -147,7 +147,8 @@ async function nodePage(name) {
   const { Node } = found;
   const checksOf = Map.groupBy(checks, ({ ServiceID }) => ServiceID);
   const own = checksOf.get("") ?? [];
-  const instances = (found.Services ?? []).map((Service) => ({ Node, Service, Checks: [...own, ...checksOf.get(Service.ID) ?? []] }));
+  const inherited = isMachine({ Name: Node.Node }) ? own : [];
+  const instances = (found.Services ?? []).map((Service) => ({ Node, Service, Checks: [...inherited, ...checksOf.get(Service.ID) ?? []] }));
   const service = ["Service", ({ Service }) => link(serviceHash(Service.Service), Service.Service)];
   return {
     ...frame,
