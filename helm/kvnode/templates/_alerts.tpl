@@ -123,7 +123,7 @@
   annotations:
     summary: {{`"the volume of {{ $labels.pod }} is nearly full"`}}
     description: >-
-      The node rejects writes before its volume is completely full. Delete keys or expand the volume.
+      Writes are rejected if the other voters lack space too. Delete keys or expand the volume.
 - alert: KvnodeVolumeFillsUp
   expr: predict_linear(kvnode_volume_free_bytes{ {{- $pods -}} }[6h], 3 * 86400) < 0
   for: 1h

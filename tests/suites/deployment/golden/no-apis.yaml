@@ -270,7 +270,7 @@ spec:
         severity: critical
     - alert: KvnodeVolumeFull
       annotations:
-        description: The node rejects writes before its volume is completely full. Delete keys or expand the volume.
+        description: Writes are rejected if the other voters lack space too. Delete keys or expand the volume.
         runbook_url: docs/operations/alerts.md#kvnodevolumefull
         summary: the volume of {{ $labels.pod }} is nearly full
       expr: kvnode_volume_free_bytes{namespace="default",pod=~"kvnode-[0-9]+"} < 134217728 or kvnode_volume_low{namespace="default",pod=~"kvnode-[0-9]+"}
