@@ -168,6 +168,10 @@ class BlockingQueries(Workload):
         node = rng.choice(up)
         watcher.at, watcher.life = node, node.life
         self._get(watcher.client, node, target, partial(self._on_response, watcher))
+        if self._poked is not None and rng.random() < 0.5:
+            # Let the next final change race with this query, which finds gaps between reading and parking.
+            self._check_wake_ups()
+            self._make_next_change()
 
     def _get(
         self, client: Client, node: SimNode, target: bytes, on_response: Done[Response]
@@ -227,7 +231,18 @@ class BlockingQueries(Workload):
     # -- the end ------------------------------------------------------------------------------
 
     def missing(self) -> str | None:
-        behind = [w for w in self._watchers if w.state != _wanted(self.bench.oracle, w.path)]
+        if self._poked is not None:
+            self._check_wake_ups()
+        else:
+            self._make_next_change()
+        if behind := self._behind():
+            return f"{behind[0].client.name} has not seen the last state of {behind[0].path!r}"
+        return "the last changes" if self._poke < len(_CHANGES) else None
+
+    def _behind(self) -> list[_Watcher]:
+        return [w for w in self._watchers if w.state != _wanted(self.bench.oracle, w.path)]
+
+    def _check_wake_ups(self) -> None:
         if self._poked is not None:
             self._note_arrivals(self._poked)
             concerned = [w for w in self._watchers if w.waits and _concerns(self._poke, w)]
@@ -242,14 +257,14 @@ class BlockingQueries(Workload):
             if not asleep:
                 self._poked, self._poke = None, self._poke + 1
                 self.bench.note("watchers poked")
-        elif not behind and not self._poking and self._poke < len(_CHANGES) and self.bench.up():
+
+    def _make_next_change(self) -> None:
+        is_idle = self._poked is None and not self._poking and not self._behind()
+        if is_idle and self._poke < len(_CHANGES) and self.bench.up():
             self._poking = True
             node = self.rng.choice(self.bench.up())
             change = self._change(_CHANGES[self._poke])
             self.bench.write(self._poker, node, change, self._has_poked)
-        if behind:
-            return f"{behind[0].client.name} has not seen the last state of {behind[0].path!r}"
-        return "the last changes" if self._poke < len(_CHANGES) else None
 
     def _has_poked(self, result: Result | None, _error: KvnodeError | None) -> None:
         self._poking = False
