@@ -52,7 +52,8 @@ def unlisted_host(host: str, entry: str) -> Finding:
     text = (
         f'requests with the Host "{host}" miss IDs that another server holds; if that address leads to '
         f'several servers, add "{entry}" to cluster_hosts on each '
-        f"(Helm: --set 'extraClusterHosts={{{entry}}}'), and register the services again"
+        f"(Helm: --set 'extraClusterHosts={{{entry}}}', together with its present entries), and "
+        "register the services again"
     )
     return Finding("unlisted host", text, threshold=_MISSES_MIN)
 
@@ -68,12 +69,19 @@ def inactive_hosts() -> Finding:
 
 def held_by_one_server(record: Service | Check, reason: str) -> Finding:
     """Describe misses through the cluster's address. ``reason`` is the result of ``reason_to_stay``."""
-    reason = reason or "it was not registered through such an address; register it again"
+    name = record.service_name if isinstance(record, Check) else record.name
+    reason = reason or (
+        "it was not registered through such an address; register it again, or deregister it at that "
+        "server if its client is gone"
+    )
+    missed = "an instance of the service" if name else "the check"
     text = (
-        f"requests to an address in cluster_hosts miss the ID {SUBJECT}, which belongs to one server "
+        f"requests to an address in cluster_hosts miss {missed} {SUBJECT}, which belongs to one server "
         f"because {reason}"
     )
-    return _about(record, "held by one server", text, _MISSES_MIN)
+    finding = _about(record, "held by one server", text, _MISSES_MIN)
+    # One finding covers all instances, because every rolling update brings new IDs.
+    return finding._replace(subject=quoted(name)) if name else finding
 
 
 def without_address(service: Service) -> Finding:
