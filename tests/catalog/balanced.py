@@ -80,6 +80,10 @@ class Client:
     async def holder(self, key="lock"):
         return (await self.get(f"kv/{key}"))[0].get("Session")
 
+    async def await_cluster_record(self):
+        """Wait for the leader's first write of the node's address, which changes every listed instance."""
+        await until(lambda: self.instances("?node-meta=consul-network-segment:"))
+
     async def instances(self, query=""):
         """Return the node, ID and address of each instance of the service ``web``."""
         found = await self.get(f"health/service/web{query}")

@@ -142,6 +142,7 @@ async def test_repeated_registration_and_replacing_a_failed_instance_are_not_rep
     servers, replicas
 ):
     await replicas[0].register(address=ADDRESSES[0])
+    await replicas[0].await_cluster_record()
     before = await replicas[0].get("health/service/web")
     await replicas[1].register(address=ADDRESSES[0])
     assert await replicas[0].get("health/service/web") == before
@@ -295,8 +296,7 @@ FAILING = {"Node": "_cluster", "CheckID": "alive", "Name": "alive", "Status": "c
 async def test_check_without_a_service_neither_fails_nor_wakes_services(servers, path, body):
     client = servers.lb(1)
     await client.register()
-    # The leader's first write of the node's address and metadata advances the index too.
-    await until(lambda: client.instances("?node-meta=consul-network-segment:"))
+    await client.await_cluster_record()
     index = (await client.request("GET", "health/service/web")).index
     watcher = asyncio.create_task(servers.client(2).instances(f"?index={index}"))
     await client.put(path, body)

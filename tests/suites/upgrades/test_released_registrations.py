@@ -35,6 +35,7 @@ async def test_failover_leaves_the_clusters_instance_alone(
     async with Balanced() as servers:
         client = servers.lb(0)
         await client.register(Check={"TTL": "1h", "Status": "warning"})
+        await client.await_cluster_record()
         before = await client.get("health/service/web")
         ttl = "1" if next_request == "heartbeat" else "3600"
         addresses = [f"127.0.0.1:{servers.port(number)}" for number in (1, 2)]
