@@ -9,7 +9,7 @@ snapshots/      received snapshots
 spool/          large request bodies, in unnamed temporary files
 configured-services.json
                 the registrations that came from configuration files; see ``agent.tasks.configured_services``
-registrations   the other services and checks of this node; see ``agent.tasks.saved_registrations``
+registrations   the other services and checks of this node; see ``registration_file``
 peer-addresses.json
                 where the peers were last reached; see ``agent.tasks.address_hints``
 DAMAGED         records corruption that was found at run time; see ``quarantine``

@@ -13,7 +13,15 @@ import stat
 from kvnode.disk.identity import DATA_NAMES
 from kvnode.disk.quarantine import QUARANTINE_PREFIX
 
-_NAMES = (*DATA_NAMES, "spool", "acl-tokens.json", "configured-services.json", "registrations")
+_NAMES = (
+    *DATA_NAMES,
+    "spool",
+    "acl-tokens.json",
+    "configured-services.json",
+    "registrations",
+    "registrations-appended",
+    "pending-purges",
+)
 
 
 def restrict_access(directory: str) -> list[str]:

@@ -11,8 +11,9 @@ import pytest
 
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.configured_services import ConfiguredServices
-from kvnode.agent.tasks.saved_registrations import FILE, SavedRegistrations
+from kvnode.agent.tasks.saved_registrations import SavedRegistrations
 from kvnode.config import Definition
+from kvnode.disk.registration_file import FILE
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Service

@@ -11,22 +11,18 @@ file before the client gets its response, and stays there until the copy include
 from __future__ import annotations
 
 import asyncio
-import zlib
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
-from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
-import msgpack
 import structlog
 
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.catalog.ownership import placed_on
-from kvnode.disk.atomic_file import write_atomically
-from kvnode.disk.files import OsFileSystem
-from kvnode.errors import BadRequest, CorruptLog, KvnodeError
+from kvnode.disk.registration_file import RegistrationFile, Saved
+from kvnode.errors import BadRequest, KvnodeError
 from kvnode.replica import codec
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, write_internal
@@ -47,7 +43,6 @@ from kvnode.store.results import Refused
 
 _LOG: Final = structlog.get_logger("kvnode.agent")
 
-FILE: Final = "registrations"
 POLL_S: Final = 0.25
 SAVE_INTERVAL_S: Final = 1.0
 REST_PER_ROW_S: Final = 0.005
@@ -59,16 +54,6 @@ RECENT_WRITES_MAX: Final = 10_000
 _ROWS_PER_ITERATION: Final = 100
 
 
-class _Saved(NamedTuple):
-    """The content of the file."""
-
-    node_id: str
-    create_index: int
-    """The index of this node's catalog entry. Another one shows that it was deregistered in between."""
-    commands: list[bytes]
-    """Encoded ``Register`` commands, followed in the file by the recent writes."""
-
-
 class SavedRegistrations:
     """Saves and restores the registrations of one node, except those of its configuration files."""
 
@@ -77,9 +62,9 @@ class SavedRegistrations:
     ) -> None:
         self._replica = replica
         self._node = node
-        self._directory = directory
+        self._file = RegistrationFile(directory)
         self._configured = configured
-        self._saved = _Saved("", 0, [])
+        self._saved = Saved("", 0, [])
         self._may_save = False
         """False until the file has been read, and restored if necessary."""
         self._index = -1
@@ -88,8 +73,6 @@ class SavedRegistrations:
         self._lock = asyncio.Lock()
         self._recent: deque[tuple[int, bytes]] = deque(maxlen=RECENT_WRITES_MAX)
         """The index and the command of each client's write that ``_saved`` may lack."""
-        self._written = self._saved
-        """The content of the file."""
         self._file_lock = asyncio.Lock()
         self._waiting: dict[Callable[[], None], asyncio.TimerHandle] = {}
         """The responses that wait for the file, with their deadlines."""
@@ -98,7 +81,6 @@ class SavedRegistrations:
     async def run(self) -> None:
         """Restore the registrations of an earlier identity, and then save each change until cancelled."""
         self._saved, commands = await asyncio.to_thread(self._read)
-        self._written = self._saved
         async with background(self._write_recent(), "recent registrations"):
             await self._restore_and_save(commands)
 
@@ -133,19 +115,17 @@ class SavedRegistrations:
             waiting = list(self._waiting)
             if not self._saved.commands:  # otherwise it may await its restore
                 created = self._create_index(self._replica.store.catalog())
-                self._saved = _Saved(self._replica.status().node_id, created, [])
+                self._saved = Saved(self._replica.status().node_id, created, [])
             with suppress(KvnodeError):  # the log reports a full or failed volume
-                await self._update_file()
+                await self._update_file(self._file.extend)
             for then in waiting:
                 self._release(then)
 
-    async def _update_file(self) -> None:
+    async def _update_file(self, write: Callable[[Saved], None]) -> None:
         async with self._file_lock:
             recent = [command for _, command in sorted(self._recent)]
             content = self._saved._replace(commands=self._saved.commands + recent)
-            if content != self._written and (content.commands or self._written.commands):
-                await asyncio.to_thread(self._write, content)
-                self._written = content
+            await asyncio.to_thread(write, content)
 
     async def _restore_and_save(self, commands: list[Register]) -> None:
         while commands and self._saved.node_id != self._replica.status().node_id:
@@ -180,10 +160,10 @@ class SavedRegistrations:
                     applied = self._replica.store.data_index
                     if (index == self._index and not self._recent) or not created:
                         return
-                    self._saved = _Saved(status.node_id, created, await self._encode(catalog))
+                    self._saved = Saved(status.node_id, created, await self._encode(catalog))
                 newer = [(at, command) for at, command in self._recent if at > applied]
                 self._recent = deque(newer, RECENT_WRITES_MAX)
-                await self._update_file()
+                await self._update_file(self._file.replace)
                 self._index = index
 
     def _create_index(self, catalog: CatalogReader) -> int:
@@ -252,24 +232,16 @@ class SavedRegistrations:
             return catalog.check(self._node, command.checks[0].check_id) is not None
         return bool(catalog.service(self._node, service.service_id) or catalog.claimed_by(service))
 
-    def _read(self) -> tuple[_Saved, list[Register]]:
-        path = Path(self._directory, FILE)
+    def _read(self) -> tuple[Saved, list[Register]]:
         try:
-            content = path.read_bytes()
-            if content[:4] != _checksum(content[4:]):
-                raise CorruptLog("the checksum does not match")
-            saved = _Saved(*msgpack.unpackb(content[4:]))
+            saved = self._file.read()
             decoded = [codec.decode(each) for each in saved.commands]
         except FileNotFoundError:
             return self._saved, []
         except (OSError, TypeError, ValueError, KvnodeError) as error:
-            _LOG.warning("registration_not_restored", name=str(path), reason=str(error))
-            return self._saved._replace(commands=[b""]), []  # the next save replaces the file
+            _LOG.warning("registration_not_restored", name=str(self._file.path), reason=str(error))
+            return self._saved, []  # the next save replaces the file
         return saved, [placed_on(self._node, each) for each in _net_effect(decoded)]
-
-    def _write(self, saved: _Saved) -> None:
-        content = msgpack.packb(saved)
-        write_atomically(OsFileSystem(), self._directory, FILE, _checksum(content) + content)
 
 
 def _net_effect(commands: Iterable[Command]) -> Iterator[Register]:
@@ -299,7 +271,3 @@ def _net_effect(commands: Iterable[Command]) -> Iterator[Register]:
 
 def _without_service(checks: dict[bytes, Check], service_id: str) -> dict[bytes, Check]:
     return {key: each for key, each in checks.items() if fold(each.service_id) != fold(service_id)}
-
-
-def _checksum(content: bytes) -> bytes:
-    return zlib.crc32(content).to_bytes(4)
