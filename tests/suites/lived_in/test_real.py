@@ -19,8 +19,8 @@ WHY = lacks_hosting()
 pytestmark = [pytest.mark.integration, pytest.mark.skipif(bool(WHY), reason=WHY or "-")]
 
 VOLUME_MIB = 256
-PATIENT = Timing(delay_max_s=2 * HANG_S, request_timeout_s=10, ttl_s=120, probe_timeout_s=10)
-"""A busy machine may pause all processes for seconds."""
+PATIENT = Timing(delay_max_s=60 + HANG_S, request_timeout_s=10, ttl_s=60, probe_timeout_s=10)
+"""A busy machine may pause all processes for seconds. A new leader restarts the TTL of a dead instance."""
 
 
 async def test_long_form_completes_a_round(tmp_path, capsys):
