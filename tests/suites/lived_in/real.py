@@ -37,6 +37,18 @@ def lacks_hosting() -> str:
     return lacks_volumes() or lacks_strace()
 
 
+class _Listener:
+    """Stops accepting before it closes, because asyncio would leak a connection that it has just accepted."""
+
+    def __init__(self, server: asyncio.Server) -> None:
+        self._server = server
+
+    def close(self) -> None:
+        loop = self._server.get_loop()
+        loop.remove_reader(self._server.sockets[0].fileno())
+        loop.call_soon(self._server.close)
+
+
 class RealHosting(SandboxCluster):
     """Implements ``Hosting``. The instances of services listen on the sandbox's last machine."""
 
@@ -51,13 +63,11 @@ class RealHosting(SandboxCluster):
     async def connect(self, server: int) -> Streams:
         return await open_streams(self.socket, self.nodes[server].host, HTTP_PORT)
 
-    async def listen(
-        self, port: int, make_protocol: Callable[[], asyncio.Protocol]
-    ) -> asyncio.Server:
+    async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> _Listener:
         sock = self.sandbox.machines[-1].socket()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((self.instance_ip, port))
-        return await asyncio.get_running_loop().create_server(make_protocol, sock=sock)
+        return _Listener(await asyncio.get_running_loop().create_server(make_protocol, sock=sock))
 
     async def find_leader(self) -> int:
         return self.nodes.index(await self.leader())

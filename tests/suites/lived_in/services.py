@@ -179,6 +179,8 @@ class _HealthEndpoint(asyncio.Protocol):
     def connection_made(self, transport: Any) -> None:
         self._transport = transport
         self._connections.add(transport)
+        if self._instance.listener is None:
+            transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._connections.remove(self._transport)
@@ -193,3 +195,4 @@ class _HealthEndpoint(asyncio.Protocol):
 def _stop_listening(instance: Instance) -> None:
     if instance.listener is not None:
         instance.listener.close()
+        instance.listener = None

@@ -129,6 +129,8 @@ async def lived_in(hosting: Hosting, seed: int, timing: Timing) -> AsyncIterator
         raise failure from None
     finally:
         cluster.archive.close()
+        for _ in range(4):  # the iterations that asyncio needs to accept and close a last probe
+            await asyncio.sleep(0)
 
 
 async def _until(condition: Callable[[], bool], problem: str) -> None:
