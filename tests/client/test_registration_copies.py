@@ -17,6 +17,7 @@ from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, Timeout
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.support.replicas import ObservedReplica
+from tests.support.waiting import until
 
 TTL_S = 3
 FIRST, SECOND = "kvnode-0", "kvnode-1"
@@ -152,6 +153,11 @@ async def test_instance_that_another_client_has_replaced_is_not_deregistered(nod
 async def test_instance_of_the_cluster_is_not_taken_for_a_copy(nodes: Nodes) -> None:
     async with web(nodes.application(Host="lb"), address="192.0.2.1") as service:
         path = "/v1/catalog/service/web"
+
+        async def has_node_address() -> bool:
+            return bool((await nodes.direct[0].request("GET", path)).json()[0]["Address"])
+
+        await until(has_node_address)  # the leader writes it after the first registration
         (registered,) = (await nodes.direct[0].request("GET", path)).json()
         assert registered["Node"] == "_cluster"
         nodes.faults = {0: "down"}

@@ -100,7 +100,7 @@ def test_final_drain_waits_for_a_request_in_transit() -> None:
     assert simulation.bench.unanswered()
 
 
-@fails_with(BlockingQueries.missing, "and self.bench.up()", "", IndexError)
+@fails_with(BlockingQueries._make_next_change, "and self.bench.up()", "", IndexError)
 def test_blocking_queries_wait_while_all_nodes_are_down() -> None:
     simulation = running(1, BlockingQueries.name)
     (workload,) = simulation.workloads
