@@ -119,13 +119,19 @@ class HistoryIncomplete(Compacted):
         names: Keys whose value is missing, or prefixes under which keys may be missing.
     """
 
-    def __init__(self, index: int, oldest: int, newest: int, names: list[bytes]) -> None:
+    def __init__(
+        self, index: int, oldest: int, newest: int, names: list[bytes], last: int = 0
+    ) -> None:
+        """``last`` is above ``index`` if the request named a time that lies somewhere between them."""
         super().__init__(index, oldest, newest)
         self.names = names
         shown = ", ".join(
             f'"{name.decode(errors="replace")}"' if name else "some keys" for name in names
         )
-        self.args = (f"{self.args[0]}; before that, it lacks {shown or 'that write'}",)
+        message = f"{self.args[0]}; before that, it lacks {shown or 'that write'}"
+        if last > index:
+            message += f"; that time is only known to lie between the indexes {index} and {last}"
+        self.args = (message,)
 
 
 class TimeUnknown(Compacted):

@@ -106,6 +106,11 @@ class Feature(Enum):
     """Servers also repeat each other's probes, and report to the leader which checks they run."""
     CLUSTER_RECORD = 5, "an address and metadata for the node `_cluster`"
     """A leader of an earlier release would not keep them current."""
+    SUBTREE_RETENTION = (
+        5,
+        "[sharing the history](../reference/api/history.md#retention) fairly among subtrees",
+    )
+    """A trim can evict any retained write, and records its gaps by folder."""
     SHORTAGE_REPORTS = (
         5,
         "pausing a follower that is [short of space](disk-space.md#one-server-is-short-of-space)",

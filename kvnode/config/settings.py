@@ -863,8 +863,8 @@ class Config:
     history_entries_max: int = _storage(
         100_000,
         "Maximum number of key changes retained for ?history, ?as_of and resuming change feeds. "
-        "Those of busy keys are dropped first. 0 disables the history, so feeds show only new changes. "
-        "The leader's value applies.",
+        "The subtree that uses the most gives way first. 0 disables the history, so feeds show only new "
+        "changes. The leader's value applies.",
         bounds=(0, 100_000_000),
     )
     history_bytes_max: int = _storage(
@@ -875,7 +875,7 @@ class Config:
     )
     history_keep_s: float = _storage(
         7 * 86_400.0,
-        "How long the history tries to keep the last ten revisions of keys that change rarely, within "
+        "How long the history tries to keep changes that are too old for change feeds, within "
         "three quarters of its limits. With 0, it keeps only the latest changes. The leader's value applies.",
         bounds=(0, 3650 * 86_400),
     )

@@ -13,7 +13,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from kvnode.errors import Compacted, CorruptLog, HistoryIncomplete, ValuePurged
+from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.history import floor
+from kvnode.store.encoding.gaps import Gap, read_gaps
 from kvnode.store.encoding.history import (
     INDEX_MAX,
     REVISION_HEAD,
@@ -38,11 +40,13 @@ from kvnode.store.encoding.records import (
     modify_index_of,
 )
 from kvnode.store.encoding.retention import (
-    Gap,
+    DELETION_GAPS_KEY,
+    Coverage,
     Retention,
     Worth,
     decode_retained,
-    read_gaps,
+    read_coverage,
+    read_prefix_gaps,
     read_retention,
     retained_key,
 )
@@ -53,6 +57,7 @@ _ABSENT: Final = Revision(0, b"", False, b"")
 _DELETING: Final = frozenset({Cause.DELETE, Cause.DELETE_TREE, Cause.EXPIRE})
 _MAYBE_DELETING: Final = frozenset({Cause.SESSION_END, Cause.MOVE})
 _KEYS_PER_SCAN: Final = 32
+_KEYS_PER_SEEK: Final = 8
 _BYTES_PER_SCAN: Final = 256 * 1024
 
 
@@ -101,6 +106,7 @@ class Past:
         self.meta = meta
         self.floor = floor(meta)
         self._reader = RevisionReader(engine)
+        self._known_lengths: tuple[bytes, bytes, list[int]] = b"", b"", []
 
     @cached_property
     def retention(self) -> Retention:
@@ -109,9 +115,17 @@ class Past:
         return state or Retention(self.floor, self.floor)
 
     @cached_property
-    def _gaps(self) -> tuple[Gap, ...]:
-        unexplained = () if self.retention.floor == self.floor else ((b"", self.floor),)
-        return (*read_gaps(self.engine.get), *unexplained)
+    def coverage(self) -> Coverage:
+        """The extent to which gaps account for the dropped changes."""
+        return read_coverage(self.engine.get, self.floor)
+
+    @cached_property
+    def _gaps(self) -> list[Gap]:
+        gaps = read_gaps(self.engine.get, DELETION_GAPS_KEY)
+        gaps += [Gap(prefix, index) for prefix, index in read_prefix_gaps(self.engine.get)]
+        if self.retention.floor != self.floor:
+            gaps.append(Gap(b"", self.floor))
+        return gaps
 
     def first_row(self, start: bytes, stop: bytes, *, reverse: bool = False) -> Row | None:
         """Return the first or the last row in ``[start, stop)``, or None."""
@@ -135,11 +149,11 @@ class Past:
             raise Compacted(index, self.floor, self.meta.data_index)
         return Instant(index, index)
 
-    def gaps_after(self, instant: Instant) -> list[bytes]:
-        """Return the prefixes under which a key may have existed at an instant without leaving a trace."""
+    def gaps_after(self, instant: Instant) -> list[Gap]:
+        """Return the gaps in which a key may have existed at an instant without leaving a trace."""
         if instant.first >= self.floor:
             return []
-        return [prefix for prefix, index in self._gaps if index > instant.first]
+        return [gap for gap in self._gaps if gap.index > instant.first]
 
     def traced(self, key: bytes, instant: Instant) -> Revision | None:
         """Return a revision whose record is the key's state, or None if its value was dropped.
@@ -169,7 +183,7 @@ class Past:
         if (
             found is not None
             and not found.record
-            and any(map(key.startswith, self.gaps_after(instant)))
+            and any(gap.covers(key) for gap in self.gaps_after(instant))
         ):
             return None
         return found
@@ -189,7 +203,9 @@ class Past:
 
     def incomplete(self, instant: Instant, names: list[bytes]) -> HistoryIncomplete:
         """Return the error for keys or prefixes whose state is unknown."""
-        return HistoryIncomplete(instant.first, self.floor, self.meta.data_index, names)
+        return HistoryIncomplete(
+            instant.first, self.floor, self.meta.data_index, names, instant.last
+        )
 
     def change(self, key: bytes, index: int) -> Revision | None:
         """Return the change of a key at an index, or None if it was dropped or never recorded."""
@@ -270,14 +286,11 @@ class Past:
         """Yield in order each raw key of ``KV`` in a range that exists or has an indexed change.
 
         None marks a point at which the caller may pause. ``REVISIONS`` is ordered by the length of the key
-        first, so there is one cursor for each length.
+        first, so there is one cursor for each length that occurs in the range.
         """
         cursors = [self._current_keys(start, stop, reverse=reverse)]
-        length, end = 0, key_range(REVISIONS, b"")[1]
-        while (row := self.first_row(revisions_of_length(length + 1), end)) is not None:
-            length = len(decode_revision_key(row[0])[0])
-            cursors.append(self._changed_keys(length, start, stop, reverse=reverse))
-            yield None
+        lengths = yield from self._changed_lengths(start, stop)
+        cursors += [self._changed_keys(length, start, stop, reverse=reverse) for length in lengths]
         heads: list[tuple[bytes, int, bytes]] = []
 
         def advance(number: int) -> None:
@@ -293,6 +306,40 @@ class Past:
             yield None if raw == last else raw
             last = raw
             advance(number)
+
+    def _changed_lengths(self, start: bytes, stop: bytes) -> Steps[list[int]]:
+        """Return the lengths of the keys in a range that have an indexed change, and possibly others.
+
+        Other keys cost about one seek for each of their lengths, and several sparse lengths share one.
+        A list with a separator scans ever smaller ranges, which reuse the first result.
+        """
+        known_start, known_stop, lengths = self._known_lengths
+        if known_start <= start and stop <= known_stop:
+            return lengths
+        lengths = []
+        position = REVISIONS
+        while found := self._first_keys(position, key_range(REVISIONS, b"")[1], _KEYS_PER_SEEK):
+            for raw in found:
+                if raw < position:
+                    continue
+                key = decode_revision_key(raw)[0]
+                if start <= KV + key < stop:
+                    lengths.append(len(key))
+                length = len(key) if KV + key < start else len(key) + 1
+                position = _first_revision_from(start, length)
+            yield
+        self._known_lengths = start, stop, lengths
+        return lengths
+
+    def _first_keys(self, start: bytes, stop: bytes, limit: int) -> list[bytes]:
+        """Return the first raw keys of a range. A large value ends the scan early."""
+        found: list[bytes] = []
+        with closing(self.engine.scan(start, stop)) as rows:
+            for raw, row in islice(rows, limit):
+                found.append(raw)
+                if len(row) * _KEYS_PER_SCAN > _BYTES_PER_SCAN:
+                    break
+        return found
 
     def _current_keys(self, start: bytes, stop: bytes, *, reverse: bool) -> Iterator[bytes]:
         while start < stop:
@@ -312,12 +359,10 @@ class Past:
     def _changed_keys(
         self, length: int, start: bytes, stop: bytes, *, reverse: bool
     ) -> Iterator[bytes]:
-        head = revisions_of_length(length)
-        low = head + start[1 : length + 1]
+        low = _first_revision_from(start, length)
         high = revisions_of_length(length + 1)
         if stop.startswith(KV):
-            bound = stop[1:]
-            high = head + bound if len(bound) <= length else revision_key(bound[:length], INDEX_MAX)
+            high = _first_revision_from(stop, length)
         while (row := self.first_row(low, high, reverse=reverse)) is not None:
             key = decode_revision_key(row[0])[0]
             if start <= KV + key < stop:
@@ -325,6 +370,14 @@ class Past:
             low, high = (
                 (low, revision_key(key, 0)) if reverse else (revision_key(key, INDEX_MAX), high)
             )
+
+
+def _first_revision_from(raw: bytes, length: int) -> bytes:
+    """Return the position in ``REVISIONS`` at which keys of one length reach a raw key of ``KV``."""
+    key = raw[1:]
+    if len(key) <= length:
+        return revisions_of_length(length) + key
+    return revision_key(key[:length], INDEX_MAX)
 
 
 def _descending(raw: bytes) -> bytes:

@@ -2,14 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from heapq import merge
 from typing import NamedTuple
 
 from kvnode.errors import TimeUnknown
+from kvnode.store.encoding.gaps import Gap, read_gaps
 from kvnode.store.encoding.history import Stamp, decode_change_key
 from kvnode.store.encoding.records import CHANGES, successor
-from kvnode.store.encoding.retention import NOT_RETAINED, Worth, read_samples, retained_key
+from kvnode.store.encoding.retention import (
+    CHANGE_GAPS_KEY,
+    NOT_RETAINED,
+    Worth,
+    read_samples,
+    retained_key,
+)
 from kvnode.store.engine import scan_in_chunks
 from kvnode.store.past import Instant, Past
 
@@ -62,6 +69,8 @@ class WriteLog:
         state = self._past.retention
         if index > self._past.floor or index <= state.reach:
             return self._past.floor < index < self._end
+        if index == self._past.coverage.evicting:
+            return False
         split_index, split_worth = state.split
         if index == split_index and (
             split_worth == NOT_RETAINED or index <= state.evicted[split_worth]
@@ -72,6 +81,19 @@ class WriteLog:
             index >= run.first and self._past.first_row(run.raw(index), run.raw(index + 1))
             for run in (self._window, *runs)
         )
+
+    def complete_after(self, is_relevant: Callable[[Gap], bool]) -> int:
+        """Return the index after which ``has`` is true for every write, except in irrelevant gaps."""
+        past = self._past
+        state = past.retention
+        gaps = read_gaps(past.engine.get, CHANGE_GAPS_KEY)
+        bounds = [state.reach, past.coverage.unknown_upto]
+        bounds += [gap.index for gap in gaps if is_relevant(gap)]
+        # An entry that is being dropped is already unusable, but its remaining keys have no gap yet.
+        bounds += [past.coverage.evicting, *state.evicted]
+        if state.split[0] > past.meta.history_base and not self.has(state.split[0]):
+            bounds.append(state.split[0])
+        return min(max(bounds), past.floor)
 
     def keys_of(self, index: int, prefix: bytes, after: bytes | None = None) -> Iterator[bytes]:
         """Yield in order the keys under a prefix that an entry changed, for which ``has`` is true."""
@@ -88,14 +110,12 @@ class WriteLog:
 
     # -- times --------------------------------------------------------------------------------------
 
-    def oldest(self) -> tuple[int, Stamp | None] | None:
-        """Return the index and stamp of the oldest change, or None if the history is empty."""
-        found = [each for run in self._runs if (each := self._entry_from(run, run.first))]
+    def oldest(self, after: int = 0) -> tuple[int, Stamp | None] | None:
+        """Return the index and stamp of the oldest change after an index, or None if it does not exist."""
+        found = [
+            each for run in self._runs if (each := self._entry_from(run, max(run.first, after + 1)))
+        ]
         return min(found, key=lambda entry: entry[0], default=None)
-
-    def oldest_in_window(self) -> tuple[int, Stamp | None] | None:
-        """Return the index and stamp of the first change from which on every change is recorded."""
-        return self._entry_from(self._window, self._past.floor + 1)
 
     def at_time(self, time_us: int) -> Instant:
         """Return the instant at which the leader's clock showed a time.

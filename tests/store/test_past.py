@@ -3,6 +3,7 @@
 import random
 from collections import Counter
 from contextlib import closing
+from operator import methodcaller
 from types import SimpleNamespace
 
 import pytest
@@ -11,8 +12,9 @@ from kvnode.errors import Compacted, TimeUnknown
 from kvnode.store.commands import history, retention
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import TrimHistory
-from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.encoding import gaps as folder_gaps
 from kvnode.store.encoding import retention as encoding
 from kvnode.store.encoding.records import KV, key_range
 from kvnode.store.encoding.retention import common_prefix, decode_summary, gaps_row
@@ -23,7 +25,7 @@ from kvnode.store.write_log import WriteLog
 from tests.store import applying
 from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import entries, stamps
+from tests.store.random_entries import PREFIXES, entries, stamps
 from tests.support.tiers import sized
 
 
@@ -64,7 +66,7 @@ def verify(store, states, seen):
         except TimeUnknown:
             assert past.retention.reach > 0
         for instant in instants:
-            gaps = tuple(past.gaps_after(instant))
+            gaps = past.gaps_after(instant)
             for key in everything:
                 found = past.state(key, instant)
                 assert found is not None or instant.first < past.floor
@@ -74,11 +76,17 @@ def verify(store, states, seen):
                         key,
                         instant,
                     )
-                assert key in listed or key not in expected or key.startswith(gaps)
+                assert key in listed or key not in expected or any(gap.covers(key) for gap in gaps)
         if index and log.has(index):
             changed = {key for key, _ in expected.items() ^ states[index - 1].items()}
             assert changed <= set(log.keys_of(index, b""))
             seen["write", index <= past.floor] += bool(changed)
+    for prefix in PREFIXES:
+        first = log.complete_after(methodcaller("overlaps", prefix)) + 1
+        seen["complete", first <= past.floor] += 1
+        for index in range(first, len(states)):
+            changed = states[index].items() ^ states[index - 1].items()
+            assert log.has(index) or not any(key.startswith(prefix) for key, _ in changed), index
     for key in everything:
         for revision in past.revisions(key, 1000, 1 << 20).found:
             record = states[revision.index].get(key)
@@ -86,7 +94,10 @@ def verify(store, states, seen):
 
 
 @sized("seeds", 6, 300)
-def test_past_is_exact_or_missing(monkeypatch, seeds):
+@pytest.mark.parametrize("level", [4, 5])
+def test_past_is_exact_or_missing(monkeypatch, seeds, level):
+    monkeypatch.setattr(folder_gaps, "TOTAL_MAX", 16)
+    monkeypatch.setattr(folder_gaps, "KEYS_PER_FOLDER_MAX", 8)
     monkeypatch.setattr(history, "TRIM_ROWS_MAX", 5)
     monkeypatch.setattr(retention, "EVICTED_ROWS_MAX", 3)
     monkeypatch.setattr(encoding, "GAPS_MAX", 6)
@@ -98,6 +109,8 @@ def test_past_is_exact_or_missing(monkeypatch, seeds):
                 (at, each._replace(bytes_max=1 << 20) if isinstance(each, TrimHistory) else each)
                 for at, each in log
             ]
+        upgraded_at = 100 if seed % 2 else 4
+        log[upgraded_at] = upgraded_at + 1, RaiseLevel(level)
         log[200] = 201, PurgeHistory(b"a/", tree=True)
         for entry in log:
             store.apply_batch([entry], stamps([entry]))
@@ -113,9 +126,10 @@ def test_past_is_exact_or_missing(monkeypatch, seeds):
         applying.apply_precomputed(precomputed, log, random.Random(seed), stamps(log))
         assert applying.rows(precomputed) == applying.rows(store)
     assert min(seen[kind, True] for kind in ("exact", "missing", "write")) > 20
+    assert bool(seen["complete", True]) == (level == 5)
 
 
-def test_too_many_gaps_merge_within_their_folders():
+def test_too_many_prefix_gaps_merge_within_their_folders():
     gaps = [(b"queue/%05d" % number, 100 + number) for number in range(1000)]
     row = gaps_row([(b"old", 5), (b"shop/a", 7), (b"shop/b", 8), *gaps], reach=5)
     merged = dict(decode_summary(encoding.GAPS_KEY, row))
@@ -167,3 +181,26 @@ def test_one_step_of_a_list_reads_few_large_values():
         read.clear()
         found += [raw] if raw else []
     assert len(found) == 40
+
+
+@pytest.mark.parametrize("other", [b"a/", b"z/"])
+def test_lengths_of_keys_in_other_folders_cost_a_list_few_scans(other):
+    keys = [b"shop/a", b"shop/bb", *[other + b"x" * length for length in range(200)]]
+    log = list(
+        enumerate([RaiseLevel(5), *[KvSet(key, b"") for key in keys], *map(KvDelete, keys)], 1)
+    )
+    store = Store(MemoryEngine())
+    store.apply_batch(log, stamps(log))
+    scans = []
+
+    def scan(start, stop, *, reverse=False):
+        scans.append(start)
+        return store.engine.scan(start, stop, reverse=reverse)
+
+    past = Past(SimpleNamespace(get=store.engine.get, scan=scan), store.meta)
+    for expected, scans_max in (([b"kshop/a", b"kshop/bb"], 35), ([b"kshop/bb"], 5)):
+        scans.clear()
+        assert (
+            list(filter(None, past.candidates(expected[0], b"kshop0", reverse=False))) == expected
+        )
+        assert len(scans) <= scans_max

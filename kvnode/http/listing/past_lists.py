@@ -14,6 +14,7 @@ from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery, PageFiller
 from kvnode.http.messages import json_string
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
+from kvnode.store.encoding.gaps import Gap
 from kvnode.store.encoding.records import successor
 from kvnode.store.engine import Rows
 from kvnode.store.paging import PageRequest, PageWalk
@@ -48,6 +49,11 @@ def key_filter(view: View) -> Callable[[bytes], bool]:
     """Return a function that tells whether the token behind a view may read a key."""
     rules = authorizer_of(view)
     return (lambda _key: True) if rules is None else partial(rules.allows, "key", Access.READ)
+
+
+def is_relevant_gap(view: View, prefix: bytes, gap: Gap) -> bool:
+    """Whether a gap may cover a key under a prefix that the token behind a view may read."""
+    return gap.overlaps(prefix) and reads_any_below(view, max(gap.prefix, prefix, key=len))
 
 
 class PastListQuery(NamedTuple):
@@ -91,20 +97,18 @@ class PastListQuery(NamedTuple):
         return instant.first
 
 
-def _gaps_within(view: View, gaps: list[bytes], prefix: bytes, page: PageRequest) -> list[bytes]:
+def _gaps_within(view: View, gaps: list[Gap], prefix: bytes, page: PageRequest) -> list[bytes]:
     """Return the gaps that may hide a readable key of a page, each without the part that is not readable."""
     starts, ends = [page.start], [page.end]
     (ends if page.reverse else starts).append(page.after)
     found = set()
     for gap in gaps:
-        below = max(gap, prefix, key=len)
+        below = max(gap.prefix, prefix, key=len)
         stop = successor(below)
-        is_outside = (
-            not (below.startswith(gap) and below.startswith(prefix))
-            or any(end is not None and end <= below for end in ends)
-            or any(start and stop and start >= stop for start in starts)
+        is_outside = any(end is not None and end <= below for end in ends) or any(
+            start and stop and start >= stop for start in starts
         )
-        if not is_outside and reads_any_below(view, below):
+        if not is_outside and is_relevant_gap(view, prefix, gap):
             found.add(below if key_filter(view)(below) else prefix)
     return sorted(found)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.acl.filtered_store import authorizer_of, unfiltered
@@ -11,7 +12,7 @@ from kvnode.acl.rules import Access
 from kvnode.errors import TimeUnknown
 from kvnode.http.kv_serializers import cause_json, stamp_json, timed_entry_json
 from kvnode.http.listing.json_stream import Body, Layout
-from kvnode.http.listing.past_lists import Moment, key_filter
+from kvnode.http.listing.past_lists import Moment, is_relevant_gap, key_filter
 from kvnode.http.messages import json_string
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
@@ -20,7 +21,7 @@ from kvnode.store.encoding.records import KV, decode_key, ttl_of
 from kvnode.store.encoding.retention import common_prefix
 from kvnode.store.past import Instant, Past
 from kvnode.store.readable import ReadableStore
-from kvnode.store.retention_policy import Share
+from kvnode.store.retention.share import Share
 from kvnode.store.view import View
 from kvnode.store.write_log import WriteLog
 
@@ -124,14 +125,15 @@ class WritesQuery(NamedTuple):
                     else self.since.index
                 )
         rows, size = self.undoable if past.meta.recording else (0, 0)
+        complete_after = log.complete_after(partial(is_relevant_gap, view, self.prefix))
         head = (
             b'"Index":%d,"Oldest":%b,"AllSince":%b,"IsComplete":%b,"IsFiltered":%b,'
             b'"Undoable":{"Keys":%d,"Bytes":%d}'
         ) % (
             past.meta.data_index,
             _point(log.oldest()),
-            _point(log.oldest_in_window()),
-            b"true" if since >= past.floor else b"false",
+            _point(log.oldest(complete_after)),
+            b"true" if since >= complete_after else b"false",
             _is_filtered(view, self.prefix),
             rows,
             size,

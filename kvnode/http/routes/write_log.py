@@ -19,7 +19,7 @@ from kvnode.http.router import Group, Route, data_route
 from kvnode.http.routes import kv_parameters
 from kvnode.net.api_error import ApiError
 from kvnode.store.readable import ReadableStore
-from kvnode.store.retention_policy import Share
+from kvnode.store.retention.share import Share
 
 LIMIT_MAX: Final = 10_000
 _LIMIT_DEFAULT: Final = 100

@@ -22,7 +22,8 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.encoding.retention import read_retention
 from kvnode.store.engine import Engine
 from kvnode.store.results import Result
-from kvnode.store.retention_policy import RetentionPolicy, Share, needs_eviction
+from kvnode.store.retention.policy import RetentionPolicy
+from kvnode.store.retention.share import Share
 from kvnode.store.revisions import oldest_changes, trim_bound
 
 TRIM_AT_MOST = 1000
@@ -156,15 +157,14 @@ class HistoryTrimmer:
             oldest
             or is_changed
             or (state and excess > 0)
-            or (state and needs_eviction(state, share))
+            or (state and self._policy.needs_eviction(store.engine, state, share))
         ):
             self._checked = self._state()
             return None
         plan = None
         if state is not None:
-            now = node.scheduler.time()
             plan = yield from self._policy.plan(
-                store.engine, meta, state, oldest, share, now, self._is_old, excess
+                store.engine, state, oldest, share, self._is_old, excess
             )
         return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
 

@@ -128,7 +128,7 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
     upto = removed_upto = min(command.upto, index)
     level = read_level(batch.get)
     state = read_retention(batch.get)
-    retainer = None if state is None else Retainer(batch, command.plan, state)
+    retainer = None if state is None else Retainer(batch, command.plan, state, level)
     removed: list[bytes] = []
     if batch.history_rows and upto > batch.history_base:
         start = change_stop(batch.history_base)  # avoid scanning over rows that are already deleted
@@ -138,7 +138,8 @@ def trim_history(batch: Batch, index: int, command: TrimHistory) -> Steps[Result
                 removed = yield from batch.forget(taken)
             else:
                 listed = list(taken)
-                removed = yield from batch.forget(listed, (yield from retainer.sort(listed)))
+                spared = yield from retainer.retain_or_drop(listed)
+                removed = yield from batch.forget(listed, spared)
             left = next(rows, None)
         if left is not None:
             removed_upto = decode_change_key(left[0])[0] - 1

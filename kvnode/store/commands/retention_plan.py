@@ -24,7 +24,7 @@ class RetentionPlan(NamedTuple):
     evict: tuple[tuple[WorthNumber, Int63], ...] = ()
     """For each worth, the index up to which its entries are evicted."""
     surplus: tuple[Int63, ...] = ()
-    """The indexes of further entries to evict. Those that changed several keys stay."""
+    """The indexes of further entries to evict. Below feature level 5, those with several keys stay."""
     reach: Int63 = 0
     """The index below which the past is given up."""
     samples: bytes = b""

@@ -1,12 +1,16 @@
 """The encoding of the changes that are retained after they have left the window (decision 0019).
 
 A retained change keeps its row in ``REVISIONS``. Its row in ``CHANGES`` is replaced by one in ``RETAINED``,
-which holds the size of the revision and the stamp. Three rows in ``RETENTION`` describe the whole: the
+which holds the size of the revision and the stamp. A few rows in ``RETENTION`` describe the whole: the
 counters, the *gaps*, and samples of the time.
 
 A record states when its key was created and last written, so a read of the past can tell when it lacks a
-value. Only a key that no longer exists can be overlooked. A gap therefore names a prefix under which a
+value. Only a key that no longer exists can be overlooked. A gap therefore names the keys of which a
 deletion may have been dropped, and the highest index of such a deletion.
+
+From feature level 5 on, a trim records those gaps by folder (``encoding.gaps``), and those of all dropped
+changes, which show where the log of writes is incomplete. *Prefix gaps*, the format of level 4, then record
+only the entries that never were in the history.
 """
 
 from __future__ import annotations
@@ -22,13 +26,16 @@ from kvnode.store.encoding.records import MARK_BYTES, RETAINED, RETENTION, marke
 from kvnode.store.encoding.results import pack, unpack
 
 GAPS_MAX: Final = 256
-"""Further gaps are merged into shorter prefixes. Changing either limit would make replicas differ."""
+"""Further prefix gaps are merged into shorter prefixes. Changing either limit would make replicas differ."""
 GAP_BYTES_MAX: Final = 128
 SAMPLE: Final = Struct("<QQ")
 """An index and a Unix time in microseconds, at which the keys were as they are after that index."""
 STATE_KEY: Final = RETENTION + b"c"
 GAPS_KEY: Final = RETENTION + b"g"
 SAMPLES_KEY: Final = RETENTION + b"t"
+DELETION_GAPS_KEY: Final = RETENTION + b"d"
+CHANGE_GAPS_KEY: Final = RETENTION + b"w"
+COVERAGE_KEY: Final = RETENTION + b"v"
 
 _VERSION: Final = 1
 _KEY_HEAD: Final = Struct(">BQ")
@@ -36,19 +43,20 @@ _ROW_HEAD: Final = Struct("<BII")
 """Version, checksum and the size of the revision. The stamp follows."""
 
 Get = Callable[[bytes], bytes | None]
-Gap = tuple[bytes, int]
+PrefixGap = tuple[bytes, int]
 
 
 class Worth(IntEnum):
-    """How much an entry's changes are worth keeping. The least worth is evicted first, oldest first."""
+    """The class under which a retained entry is stored and counted.
+
+    Only the leader gives it a meaning (``store.retention.admission``). The names are those of release 0.5.0,
+    which rated the lifetime of the replaced value.
+    """
 
     INCIDENTAL = 0
-    """It only creates keys, or the cluster made it because a TTL or a session ended."""
     BRIEF = 1
     LATEST = 2
-    """It replaces a value that lived briefly, but is the key's latest change."""
     HOUR = 3
-    """It replaces a value that lived for at least an hour."""
     DAY = 4
 
 
@@ -71,6 +79,17 @@ class Retention(NamedTuple):
     """No row has a lower index. Scans start there, so that they do not pass over deleted rows."""
     split: tuple[int, int] = (0, NOT_RETAINED)
     """The index and worth of the last entry that a trim has reached. Later trims treat its rest alike."""
+
+
+class Coverage(NamedTuple):
+    """The extent to which the row ``CHANGE_GAPS_KEY`` accounts for the dropped changes."""
+
+    floor: int
+    """The ``Meta.history_floor`` after the last trim."""
+    unknown_upto: int
+    """Up to this index, changes of any key may be missing without a gap."""
+    evicting: int = 0
+    """The index of a partly evicted entry, which the next trims finish, or 0."""
 
 
 def retained_key(worth: int, index: int, key: bytes = b"") -> bytes:
@@ -119,13 +138,21 @@ def read_retention(get: Get) -> Retention | None:
     return None if row is None else Retention(*decode_summary(STATE_KEY, row))
 
 
+def read_coverage(get: Get, floor: int) -> Coverage:
+    """Return the coverage of a history whose window starts after ``floor``."""
+    row = get(COVERAGE_KEY)
+    stored = Coverage(0, 0) if row is None else Coverage(*decode_summary(COVERAGE_KEY, row))
+    # An entry that is too large to record moves the floor, and so does a trim below feature level 5.
+    return stored if stored.floor == floor else Coverage(floor, floor, stored.evicting)
+
+
 def first_state(floor: int) -> bytes:
     """Return the row of the counters for a history that begins after ``floor``."""
     return encode_summary(STATE_KEY, Retention(floor, floor))
 
 
-def read_gaps(get: Get) -> tuple[Gap, ...]:
-    """Return the recorded gaps, ordered by prefix."""
+def read_prefix_gaps(get: Get) -> tuple[PrefixGap, ...]:
+    """Return the prefix gaps in order."""
     row = get(GAPS_KEY)
     return () if row is None else tuple(decode_summary(GAPS_KEY, row))
 
@@ -136,7 +163,7 @@ def read_samples(get: Get) -> list[tuple[int, int]]:
     return [] if row is None else list(SAMPLE.iter_unpack(decode_summary(SAMPLES_KEY, row)))
 
 
-def gaps_row(gaps: Iterable[Gap], reach: int) -> bytes:
+def gaps_row(gaps: Iterable[PrefixGap], reach: int) -> bytes:
     """Encode the gaps above ``reach``. If there are too many, merge the neighbors that share the most."""
     highest: dict[bytes, int] = {}
     for key, index in gaps:
@@ -179,5 +206,5 @@ def unrecorded_rows(get: Get, floor: int, index: int, deleted: bytes | None) -> 
         return {}
     rows = {STATE_KEY: encode_summary(STATE_KEY, state._replace(floor=index))}
     if deleted is not None:
-        rows[GAPS_KEY] = gaps_row([*read_gaps(get), (deleted, index)], state.reach)
+        rows[GAPS_KEY] = gaps_row([*read_prefix_gaps(get), (deleted, index)], state.reach)
     return rows

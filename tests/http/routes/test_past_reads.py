@@ -91,7 +91,11 @@ async def test_log_groups_changes_by_write(wrecked):
         "shop/",
     )
     assert last["Names"] == NAMES[:3]
-    assert log["IsComplete"] == (node.replica.store.history_floor() < deleted)
+    assert log["IsComplete"], "a busy key elsewhere does not affect this prefix"
+    assert log["AllSince"] == log["Oldest"]
+    whole = (await node.wire("GET", f"/log/?since={deleted - 1}")).json
+    assert whole["IsComplete"] == (node.replica.store.history_floor() < deleted)
+    assert whole["IsComplete"] == (whole["AllSince"]["Index"] < deleted)
     assert log["Oldest"]["Time"] <= last["Time"]
     page = await node.wire("GET", "/log/shop/?limit=2")
     rest = await node.wire("GET", f"/log/shop/?limit=1&after={page.headers['x-kvnode-next-after']}")
@@ -189,6 +193,7 @@ async def test_current_acls_hide_the_past_and_its_gaps(start):
     assert [one["Key"] for one in changes["Changes"]] == NAMES[1:3]
     assert next(one for one in log["Writes"] if one["Index"] == deleted)["Prefix"] == "shop/b/"
     assert "hidden" not in json.dumps(log)
+    assert log["IsComplete"], "dropped changes of hidden keys are not revealed"
     assert (await read("/log/other/")).status == 403
 
 

@@ -1,4 +1,4 @@
-"""The applications that store keys. No acknowledged write may be missing, nor its recent history."""
+"""The applications that store keys. No acknowledged write may be missing, nor the history of an edit."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Configuration(Application):
         self._listing = f"/v1/kv/{team}/config/?recurse"
         self._values: dict[str, bytes] = {}
         self._past: list[tuple[int, dict[str, bytes]]] = []
-        """The index and the folder's content after the last two edits."""
+        """The index and the folder's content after each edit."""
         self._edited_at: dict[int, float] = {}
         """The time of each edit that the watcher has not seen, by index."""
         self._watched_index = 0
@@ -41,18 +41,27 @@ class Configuration(Application):
             tasks.create_task(super().run())
 
     async def step(self) -> None:
-        for index, values in self._past:
-            assert values_of(await self.client.get(f"{self._listing}&as_of={index}")) == values
-        key = f"{self.team}/config/setting-{self.rng.randrange(10)}"
+        if self._past:
+            await self._check_history(*self.rng.choice(self._past))
+        # A key with more than ten quick changes would count as busy, and lose the earlier ones.
+        key = f"{self.team}/config/setting-{self.steps // 10}-{self.rng.randrange(3)}"
         value = self._values[key] = b"edit %d" % self.steps
         index = (await self.client.send("PUT", f"/v1/kv/{key}", value, once=True)).index
-        self._past = [*self._past[-1:], (index, dict(self._values))]
+        self._past.append((index, dict(self._values)))
         if index > self._watched_index:
             self._edited_at[index] = now()
         assert values_of(await self.client.get(self._listing)) == self._values
         folders = await self.client.get("/v1/kv/?keys&separator=/")
         assert folders == [f"{self.team}/"], f"{self.team} sees {folders}"
         self._check_watcher()
+
+    async def _check_history(self, index: int, values: dict[str, bytes]) -> None:
+        """Check that an edit could be undone, and that the folder's log lacks nothing."""
+        assert values_of(await self.client.get(f"{self._listing}&as_of={index}")) == values
+        query = f"since={index - 1}&after={index + 1}"
+        log = await self.client.get(f"/log/{self.team}/config/?{query}")
+        assert [write["Index"] for write in log["Writes"]] == [index]
+        assert log["IsComplete"], f"{self.team}'s log may lack edits after {index}"
 
     def _check_watcher(self) -> None:
         for index, moment in list(self._edited_at.items()):

@@ -302,10 +302,11 @@ class ChangeFeed(Workload):
         known = sorted({key for _, key in self._order})
         indexes = range(past.retention.reach, store.data_index + 1)
         for index in self.rng.sample(indexes, min(5, len(indexes))):
-            gaps = tuple(past.gaps_after(past.at_index(index)))
+            gaps = past.gaps_after(past.at_index(index))
             for key in self.rng.sample(known, min(20, len(known))):
                 self._check_past(key, _past(store, key, index))
-                if self._as_of(key, index) and key not in candidates and not key.startswith(gaps):
+                is_covered = any(gap.covers(key) for gap in gaps)
+                if self._as_of(key, index) and key not in candidates and not is_covered:
                     raise Violation(f"the keys at {index} lack {key!r}, and no gap covers it")
 
     def finish(self, store: Store) -> None:

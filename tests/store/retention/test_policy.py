@@ -1,101 +1,21 @@
-"""Which changes the leader retains beyond the window. A real trimmer runs on a store without a cluster."""
+"""Which changes the leader retains beyond the window."""
 
 import random
-from types import SimpleNamespace
 
 import pytest
 
 from kvnode.config import Config
 from kvnode.errors import Compacted
-from kvnode.raft.types import Role
-from kvnode.replica.state.history import HistoryTrimmer
-from kvnode.space.thresholds import Thresholds
-from kvnode.store import retention_policy
 from kvnode.store.commands import history
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import Position
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
-from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.retention import read_samples
-from kvnode.store.store import Store
+from kvnode.store.retention import admission, samples
 from kvnode.store.write_log import WriteLog
 from tests.store.checks import check
-
-HOUR, DAY = 3600, 86_400
-LIMIT = 400
-RESERVE = 1 << 20
-
-
-class Leader:
-    """Applies commands at a time that the test advances, and trims as a leader does on each tick."""
-
-    def __init__(self, engine, level=4, **settings):
-        self.now, self.store, self.soon = 1e9, Store(engine), []
-        self.node = SimpleNamespace(
-            store=self.store,
-            settings=Config(**{"history_entries_max": LIMIT, **settings}),
-            stopped=False,
-            write_refusal="",
-            quorum_refusal="",
-            is_leader=True,
-            is_volume_full=False,
-            volume=SimpleNamespace(thresholds=Thresholds(RESERVE)),
-            trace=lambda _event, _fields: None,
-            raft=SimpleNamespace(role=Role.LEADER, is_transferring=False),
-            scheduler=SimpleNamespace(
-                time=lambda: self.now, call_soon=lambda *call: self.soon.append(call)
-            ),
-        )
-        intake = SimpleNamespace(
-            write=lambda command, done, **_: self.soon.append((done, self.apply(command), None))
-        )
-        self.trimmer = HistoryTrimmer(
-            self.node, intake, lambda deadline, _: self.now >= deadline, lambda: False
-        )
-        self.apply(RaiseLevel(level))
-
-    def apply(self, command):
-        index = self.store.applied_index + 1
-        return self.store.apply_batch(
-            [(index, command)], {index: STAMP_TIME.pack(int(self.now * 1e6))}
-        )[0]
-
-    def tick(self):
-        self.trimmer.trim_if_needed()
-        while self.soon:
-            function, *arguments = self.soon.pop(0)
-            function(*arguments)
-
-    def write(self, command, pause_s=0.01):
-        self.now += pause_s
-        index = self.apply(command).index
-        self.tick()
-        return index
-
-    def fill(self, prefix, count, value=b"v"):
-        return [self.write(KvSet(b"%b%04d" % (prefix, number), value)) for number in range(count)][
-            -1
-        ]
-
-    def churn(self, count=3 * LIMIT, keys=10, pause_s=0.01):
-        for number in range(count):
-            self.write(
-                KvSet(b"busy/%d" % (number % keys), b"%d" % self.store.applied_index), pause_s
-            )
-        assert check(self.store) == []
-        assert self.store.meta.history_rows + self.retained <= LIMIT + LIMIT // 16
-
-    @property
-    def retained(self):
-        return sum(self.store.past().retention.rows)
-
-    def values(self, key):
-        found = self.store.history(key, limit=100, bytes_max=1 << 20).found
-        return [each.pair and each.pair.value for each in found]
-
-    def has(self, index):
-        return WriteLog(self.store.past()).has(index)
+from tests.store.retention.leader import DAY, HOUR, LIMIT, RESERVE, Leader
 
 
 @pytest.fixture
@@ -123,16 +43,16 @@ def test_busy_keys_do_not_displace_the_revisions_of_a_quiet_one(leader):
     assert leader.store.changes(Position(leader.store.history_floor(), None)).found
 
 
-def test_key_that_changes_every_two_hours_keeps_about_ten_revisions(leader):
+def test_key_that_changes_every_two_hours_keeps_every_revision(leader):
     for number in range(16):
         leader.write(KvSet(b"report", b"%d" % number), 2 * HOUR)
         leader.churn(LIMIT + 50, keys=2)
-    assert leader.values(b"report") == [b"%d" % number for number in range(15, 4, -1)]
+    assert leader.values(b"report") == [b"%d" % number for number in range(15, -1, -1)]
 
 
 def test_large_delete_stays_whole_and_outlasts_creations(leader, monkeypatch):
     monkeypatch.setattr(history, "TRIM_ROWS_MAX", 30)
-    monkeypatch.setattr(retention_policy, "TRIM_ROWS_MAX", 30)
+    monkeypatch.setattr(admission, "TRIM_ROWS_MAX", 30)
     leader.fill(b"shop/", LIMIT // 2)
     deleted = leader.write(KvDeleteTree(b"shop/"))
     leader.fill(b"log/", 2 * LIMIT)
@@ -199,7 +119,7 @@ def test_retained_changes_are_dropped_after_a_week(leader):
 
 @pytest.mark.interpreted  # a compiled module has its constants built in
 def test_time_finds_the_state_long_after_its_changes_have_left_the_window(leader, monkeypatch):
-    monkeypatch.setattr(retention_policy, "SAMPLES_MAX", 32)
+    monkeypatch.setattr(samples, "SAMPLES_MAX", 32)
     leader.fill(b"shop/", LIMIT // 2)
     between_us = int((leader.now + HOUR) * 1e6)
     leader.write(KvDeleteTree(b"shop/"), 2 * HOUR)
@@ -207,17 +127,6 @@ def test_time_finds_the_state_long_after_its_changes_have_left_the_window(leader
     past = leader.store.past()
     assert len(read_samples(leader.store.engine.get)) <= 32
     assert past.record(b"shop/0199", WriteLog(past).at_time(between_us))
-
-
-@pytest.mark.interpreted
-def test_flood_of_busy_keys_is_dropped_without_reading_most_changes(leader, monkeypatch):
-    leader.churn()
-    read, summary = [], retention_policy.inline_summary
-    monkeypatch.setattr(
-        retention_policy, "inline_summary", lambda row: read.append(row) or summary(row)
-    )
-    leader.churn(LIMIT)
-    assert 0 < len(read) < LIMIT // 4
 
 
 def test_formerly_busy_key_keeps_a_value_that_has_outlived_the_window(leader):

@@ -1,0 +1,130 @@
+"""The order in which writes give way: the subtree that uses the most loses one first.
+
+A subtree is the set of keys with a common prefix of any length, so the order does not depend on slashes.
+From the root, the search enters the largest subtree at each fork, until the remaining writes have the same
+prefix. Of those it takes the oldest of the least worth.
+
+A subtree therefore loses nothing while a sibling uses more. With 900 writes in ``shop/jobs/``, 40 in
+``shop/config/`` and 60 in ``mail/``, the first 860 to give way are all jobs.
+
+The keys directly in a folder form a subtree beside its subfolders, and are divided by their length first.
+Otherwise ``db/`` and ``db_host`` would be compared with only those hexadecimal IDs that start with ``db``.
+"""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+from typing import Final
+
+from kvnode.scheduling.steps import Steps
+from kvnode.store.encoding.retention import GAP_BYTES_MAX, common_prefix
+
+_WRITES_PER_STEP: Final = 128
+
+
+class Write:
+    """The changes of one entry, which are retained or dropped together.
+
+    Attributes:
+        prefix: The common prefix of its keys.
+        worth: Its ``Worth``.
+    """
+
+    def __init__(self, index: int, key: bytes, worth: int) -> None:
+        self.index = index
+        self.prefix = key[:GAP_BYTES_MAX]
+        self.worth = worth
+        self.rows = 0
+        self.size = 0
+        self._path = b""
+
+    def add(self, key: bytes, size: int) -> None:
+        """Count a change."""
+        if self.rows and not key.startswith(self.prefix):
+            self.prefix = common_prefix(self.prefix, key)
+        self.rows += 1
+        self.size += size
+
+    def path(self) -> bytes:
+        """Return its position among the subtrees, after all changes have been counted."""
+        if not self._path:
+            folder, slash, name = self.prefix.rpartition(b"/")
+            self._path = b"".join((folder, slash, bytes((0, len(name))), name))
+        return self._path
+
+    def usage(self, by_size: bool) -> int:
+        """Return its bytes or its rows."""
+        return self.size if by_size else self.rows
+
+
+class _Subtree:
+    """Writes with a common prefix. They are divided among smaller subtrees when the first must give way."""
+
+    def __init__(self, first: Write) -> None:
+        self.prefix = first.path()
+        self.first_index = first.index
+        self.usage = 0
+        self.writes: list[Write] = []
+        self.children: list[tuple[int, int, _Subtree]] = []
+        """A heap that has the largest subtree first, and among equal ones the oldest."""
+        self.is_divided = False
+
+    def add(self, write: Write, by_size: bool) -> None:
+        if not write.path().startswith(self.prefix):
+            self.prefix = common_prefix(self.prefix, write.path())
+        self.first_index = min(self.first_index, write.index)
+        self.usage += write.usage(by_size)
+        self.writes.append(write)
+
+    def adopt(self, child: _Subtree) -> None:
+        if child.usage:
+            heappush(self.children, (-child.usage, child.first_index, child))
+
+    def divide(self, by_size: bool) -> Steps[None]:
+        self.is_divided = True
+        children = yield from _group(self.writes, len(self.prefix) + 1, by_size)
+        if len(children) == 1:
+            self.writes.sort(key=lambda write: (write.worth, write.index), reverse=True)
+            return
+        self.writes = []
+        for child in children:
+            self.adopt(child)
+
+
+def _group(writes: list[Write], length: int, by_size: bool) -> Steps[list[_Subtree]]:
+    """Return a subtree for each prefix of a length."""
+    found: dict[bytes, _Subtree] = {}
+    for number, write in enumerate(writes, 1):
+        prefix = write.path()[:length]
+        subtree = found.get(prefix)
+        if subtree is None:
+            subtree = found[prefix] = _Subtree(write)
+        subtree.add(write, by_size)
+        if not number % _WRITES_PER_STEP:
+            yield
+    return list(found.values())
+
+
+def first_to_give_way(writes: list[Write], amount: int, *, by_size: bool) -> Steps[list[Write]]:
+    """Return the writes that give way until an amount of bytes or rows is free, or none is left."""
+    chosen: list[Write] = []
+    if amount <= 0 or not writes:
+        return chosen
+    roots = yield from _group(writes, 0, by_size)
+    while amount > 0 and roots[0].usage:
+        path = [roots[0]]
+        while True:
+            if not path[-1].is_divided and len(path[-1].writes) > 1:
+                yield from path[-1].divide(by_size)
+            if not path[-1].children:
+                break
+            path.append(heappop(path[-1].children)[2])
+        chosen.append(path[-1].writes.pop())
+        freed = chosen[-1].usage(by_size)
+        amount -= freed
+        for depth, subtree in enumerate(path):
+            subtree.usage -= freed
+            if depth:
+                path[depth - 1].adopt(subtree)
+        yield
+    return chosen
