@@ -92,7 +92,7 @@ class PlanWriter:
         self._on_conflict = on_conflict
         self._progress = progress
         self._limits = _TRANSACTION
-        self._pending = deque(sorted(plan.changes, key=lambda change: change.new is None))
+        self._pending = deque(plan.in_write_order())
         self._skipped = dict(plan.skipped)
         self._effects = Counter(unchanged=plan.unchanged)
         self._rereads = Counter[str]()

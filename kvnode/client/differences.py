@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal, NamedTuple
 
@@ -16,6 +16,7 @@ SEMAPHORE_FLAGS: Final = 16210313421097356768
 
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"
+EXPIRED: Final = "its TTL expired"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,12 +44,16 @@ class Source:
         }  # fmt: skip
         return cls(prefix="", pairs=pairs, has_ttls=False)
 
-    def doubt(self, name: str) -> str:
+    def unknown_reason(self, name: str) -> str:
         """Return why a key's state is unknown, or an empty string if it is known."""
         if name in self.pairs:
             return ""
         gaps = (reason for gap, reason in self.gaps.items() if name.startswith(gap))
         return self.missing.get(name) or next(gaps, "")
+
+    def doubt(self, name: str) -> str:
+        """An alias of ``unknown_reason``."""
+        return self.unknown_reason(name)
 
 
 class Difference(NamedTuple):
@@ -57,6 +62,28 @@ class Difference(NamedTuple):
     key: str
     old: KVPair | None
     new: KVPair | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Move:
+    """The keys of an atomic move that are within a plan's scope."""
+
+    index: int
+    removed: frozenset[str]
+    created: frozenset[str]
+    overwritten: frozenset[str]
+
+    def is_split(self, written: Set[str], skipped: Set[str]) -> bool:
+        """Whether writing some keys and skipping others would revert only one half of the move."""
+        if written.isdisjoint(self.removed | self.created | self.overwritten):
+            return False
+        # Counting suffices, and also works if ACLs hide the other half: a whole move removes a key for
+        # each one that it creates, and writes a key for each one that it removes.
+        targets = self.created | self.overwritten
+        if not max(1, len(self.created)) <= len(self.removed) <= len(targets):
+            return True
+        # A skipped target leaves two copies, which is harmless. A skipped source would leave none.
+        return sum(key in skipped for key in self.removed) > sum(key in skipped for key in targets)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +99,28 @@ class Plan:
     """The prefixes under which further keys may differ, each with the reason."""
     unchanged: int = 0
     """The number of keys that do not differ."""
+    expired: tuple[str, ...] = ()
+    """The keys that an undo or a rollback revives although their TTL has expired."""
+    neighbors: tuple[str, ...] = ()
+    """The keys, such as ``app-prod/db``, that reverting ``app`` changes although ``app/`` exists."""
+    moves: tuple[Move, ...] = ()
+    """The moves that an undo or a rollback reverts. See ``split_moves``."""
+
+    @property
+    def split_moves(self) -> tuple[int, ...]:
+        """The indexes of the moves of which the plan reverts only one half, which may leave neither copy."""
+        written = {change.key for change in self.changes + self.conflicts}
+        return tuple(
+            move.index for move in self.moves if move.is_split(written, self.skipped.keys())
+        )
+
+    def in_write_order(self) -> list[Difference]:
+        """Return the changes with the deletions last, so that an interruption loses no value."""
+        return sorted(self.changes, key=lambda change: change.new is None)
+
+    def without_expired(self) -> Plan:
+        """Return a plan that skips the keys in ``expired``."""
+        return _skipping(self, dict.fromkeys(self.expired, EXPIRED))
 
     def resolved(self, on_conflict: OnConflict) -> Plan:
         """Return the plan without conflicts. With ``fail``, raise ``Conflict`` if it has any."""
@@ -82,8 +131,7 @@ class Plan:
         keys = [conflict.key for conflict in self.conflicts]
         if keys and on_conflict == "fail":
             raise Conflict(keys)
-        skipped = {**self.skipped, **dict.fromkeys(keys, CHANGED_AGAIN)}
-        return replace(self, skipped=skipped, conflicts=())
+        return _skipping(self, dict.fromkeys(keys, CHANGED_AGAIN))
 
 
 def is_same(old: KVPair | None, new: KVPair | None, *, with_ttl: bool = True) -> bool:
@@ -103,7 +151,7 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
     changes, skipped, with_ttl = [], {}, old.has_ttls and new.has_ttls
     for name in sorted(names):
         before, after = old.pairs.get(name), new.pairs.get(name)
-        if reason := new.doubt(name) or old.doubt(name):
+        if reason := new.unknown_reason(name) or old.unknown_reason(name):
             skipped[old.prefix + name] = reason
         elif not is_same(before, after, with_ttl=with_ttl):
             changes.append(Difference(old.prefix + name, before, after))
@@ -133,9 +181,28 @@ def without_locks(plan: Plan) -> Plan:
     locks = {
         each.key: reason for each in plan.changes + plan.conflicts if (reason := lock_reason(each))
     }
+    return _skipping(plan, locks)
+
+
+def keys_beside_folder(plan: Plan, prefix: str) -> tuple[str, ...]:
+    """Return the keys of a plan that its prefix selects only because it lacks a trailing slash."""
+    if prefix[-1:] in ("", "/"):
+        return ()
+    keys = (change.key for change in plan.changes + plan.conflicts)
+    return tuple(key for key in keys if not is_within(key, prefix))
+
+
+def is_within(key: str, name: str) -> bool:
+    """Whether a key has a name, or is in the folder of that name."""
+    return key == name or key.startswith(name.removesuffix("/") + "/")
+
+
+def _skipping(plan: Plan, reasons: Mapping[str, str]) -> Plan:
     return replace(
         plan,
-        changes=tuple(each for each in plan.changes if each.key not in locks),
-        conflicts=tuple(each for each in plan.conflicts if each.key not in locks),
-        skipped={**plan.skipped, **locks},
+        changes=tuple(each for each in plan.changes if each.key not in reasons),
+        conflicts=tuple(each for each in plan.conflicts if each.key not in reasons),
+        skipped={**plan.skipped, **reasons},
+        expired=tuple(key for key in plan.expired if key not in reasons),
+        neighbors=tuple(key for key in plan.neighbors if key not in reasons),
     )

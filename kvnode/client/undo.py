@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kvnode.client.durations import Moment
@@ -49,36 +48,37 @@ class Undo:
             compare(await read_present(self.requester, prefix), source, prune=prune)
         )
 
-    async def plan_roll_back(self, prefix: str, as_of: Moment) -> Plan:
+    async def plan_roll_back(
+        self, prefix: str, as_of: Moment, *, exclude: Iterable[str] = ()
+    ) -> Plan:
         """Plan the changes that make a prefix what it was at an index or a time. Requires kvnode.
+
+        ``exclude`` has the full names of keys and folders to leave alone. ``apply`` does not check the
+        plan's ``neighbors``, ``split_moves`` and ``expired``, so check them first.
 
         Raises:
             Compacted: The history does not reach back that far.
         """
-        from kvnode.client.differences import compare, without_locks
-        from kvnode.client.sources import HIDDEN, read_past, read_present, sees_all
+        from kvnode.client.reverting import RevertPlanner
 
-        # In this order, a key that is hidden in the past is also hidden now, or cannot be deleted anymore.
-        present = await read_present(self.requester, prefix)
-        plan = without_locks(compare(present, await read_past(self.requester, prefix, as_of)))
-        if await sees_all(self.requester, prefix):
-            return plan
-        return replace(plan, gaps={**plan.gaps, prefix: HIDDEN})
+        excluded = [exclude] if isinstance(exclude, str) else list(exclude)
+        return await RevertPlanner(self.requester, prefix, excluded).plan_roll_back(as_of)
 
     async def plan_undo(
         self, writes: int | range | Iterable[int | range], prefix: str = ""
     ) -> Plan:
         """Plan the changes that revert writes, given by their indexes, and keep later ones. Requires kvnode.
 
-        A key that another write has changed since is a conflict. Keys outside ``prefix`` are ignored.
+        A key that another write has changed since is a conflict. Keys outside ``prefix`` are ignored,
+        so check the plan's ``split_moves`` before you apply it.
 
         Raises:
             Compacted: The history does not have one of the writes.
         """
-        from kvnode.client.write_log import UndoPlanner
+        from kvnode.client.reverting import RevertPlanner
 
-        planner = UndoPlanner(self.requester, prefix)
-        return await planner.plan([writes] if isinstance(writes, int | range) else writes)
+        planner = RevertPlanner(self.requester, prefix)
+        return await planner.plan_undo([writes] if isinstance(writes, int | range) else writes)
 
     async def apply(
         self, plan: Plan, *, on_conflict: OnConflict = "fail", progress: Progress | None = None
