@@ -141,7 +141,8 @@ def check_template_rules(rules: Iterable[Rule]) -> None:
                 dotted = rule._replace(name=f"{parts[0]}{NAME}.")
                 raise ValueError(
                     f'{rule} would let "shop" match the {rule.resource} names of "shop{rest[:1] or "-"}eu"; '
-                    f"write an exact rule for each {rule.resource}, such as {exact}, or follow the "
+                    f"write an exact rule for each {rule.resource}, such as {exact}, each with its own "
+                    "suffix and none without one, or follow the "
                     f"variable with a character that it cannot contain, as in {dotted}"
                 )
     if not has_variable:

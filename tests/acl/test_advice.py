@@ -40,3 +40,38 @@ async def test_rule_with_an_asterisk_is_stored_with_a_warning(acl_client: AclCli
     assert r'key "\xe9\r\n*" has no' in await warning("/v1/acl/policy", Name="star", Rules=odd)
     secret = (await acl_client.make("token", Policies=[{"Name": "star"}]))["SecretID"]
     assert [await status_of(acl_client, secret, key) for key in ("a*", "ab")] == [200, 403]
+
+
+def template_warning(heads: str, policy: str = "write") -> str:
+    rules = [f'{head} {{ policy = "{policy}" }}' for head in heads.split(", ")]
+    return warning_for(parse_rules("\n".join(rules).replace("@", "{{.Name}}")), is_template=True)
+
+
+@pytest.mark.parametrize(
+    ("heads", "shared"),
+    [
+        ('service "@", service "@-api"', 'service "shop-api"'),
+        ('service "@-admin-api", service "@-api"', 'service "shop-admin-api"'),
+        ('service "@-api", service "web-@"', 'service "web-shop-api"'),
+        ('key_prefix "teams/@/", key_prefix "teams/test-@/"', 'key_prefix "teams/test-shop/"'),
+        ('key_prefix "teams/@/", key "teams/owners/@"', 'key "teams/owners/shop"'),
+        ('key_prefix "@/config/", key_prefix "teams/@/"', 'key_prefix "teams/config/"'),
+    ],
+)
+def test_template_whose_expansions_overlap_gets_an_example(heads: str, shared: str) -> None:
+    assert f"both grant {shared};" in template_warning(heads)
+    assert template_warning(heads, "deny") == ""
+
+
+@pytest.mark.parametrize(
+    "heads",
+    [
+        'service "@-api", service "@-worker"',
+        'service "@", service_prefix "@."',
+        'service "@", node "@-api"',
+        'service "@", service_prefix ""',
+        'key_prefix "teams/@/", key_prefix "teams/@/public/", key_prefix "locks/@/"',
+    ],
+)
+def test_template_that_keeps_names_apart_gets_no_warning(heads: str) -> None:
+    assert template_warning(heads) == ""

@@ -19,7 +19,7 @@ import structlog
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.advice import warning_for
+from kvnode.acl.advice import overlap_warning, warning_for
 from kvnode.acl.filtered_store import require_permissions
 from kvnode.acl.lookup import each_login_token, find_all, read_rules
 from kvnode.acl.models import (
@@ -276,10 +276,16 @@ def with_warning(change: AclChange, value: Policy | Template) -> AclChange:
     name, text = (
         (value.name, value.rules) if isinstance(value, Policy) else (value.row_id, value.text)
     )
-    warning = warning_for(read_rules(text).rules, is_template=isinstance(value, Template))
+    rules = read_rules(text).rules
+    is_template = isinstance(value, Template)
+    overlap = overlap_warning(rules) if is_template else ""
+    warning = overlap or warning_for(rules, is_template=is_template)
 
     def respond(index: int) -> Response:
-        _LOG.warning("acl_rule_matches_literally", name=name, detail=warning)
+        if overlap:
+            _LOG.warning("acl_template_overlaps", name=name, detail=warning)
+        else:
+            _LOG.warning("acl_rule_matches_literally", name=name, detail=warning)
         head = b"X-Kvnode-Warning: %b\r\n" % warning.encode("ascii", "backslashreplace")
         return json_response(change.document(index), head=head)
 
