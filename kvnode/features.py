@@ -121,6 +121,7 @@ class Feature(Enum):
         "protection for clients that [share an ID](../concepts/cluster-address.md#shared-ids); checks "
         "without a service that belong to the cluster",
     )
+    SESSION_PROTECTION = 5, "checking `acl_protect_sessions` atomically with the write"
 
 
 def with_table(page: str) -> str:

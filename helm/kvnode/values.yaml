@@ -147,6 +147,9 @@ acl:
   # -- Decision when no rule matches: `deny`, `allow`, or `warn`, which allows the request but logs it if `deny` would
   # have denied it.
   defaultPolicy: deny
+  # -- Let a token destroy a session, or acquire another key with it, only if it may write the keys that the session
+  # holds. Enable it if teams share the cluster (docs/operations/teams.md).
+  protectSessions: false
   # -- Existing Secret with a management token (a UUID) to use instead of a generated one.
   existingSecret: ""
   # -- Key of the management token in `existingSecret`.

@@ -65,7 +65,7 @@ Range = tuple[bytes, bytes | None]
 class _MergedRules:
     """Rules grouped by resource. Tokens with the same rules can share an instance."""
 
-    __slots__ = ("names", "readable", "reads_all")
+    __slots__ = ("names", "readable", "reads_all", "write_bounds")
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self.names: dict[str, _ResourceRules] = {}
@@ -73,6 +73,8 @@ class _MergedRules:
         """Caches ``Authorizer.readable_keys`` for each value of ``default_allow``."""
         self.reads_all: dict[tuple[str, bool], bool] = {}
         """Caches ``Authorizer.reads_all`` for each resource and value of ``default_allow``."""
+        self.write_bounds: dict[bool, tuple[bytes, ...]] = {}
+        """Caches ``Authorizer.write_bounds`` for each value of ``default_allow``."""
         for resource, name, is_prefix, access in rules:
             names = self.names.get(resource)
             if names is None:
@@ -107,6 +109,7 @@ class Authorizer:
         merged = _MergedRules(given) if len(given) <= _FEW_RULES else _merge_many(given)
         self._names, self._readable = merged.names, merged.readable
         self._reads_all = merged.reads_all
+        self._write_bounds = merged.write_bounds
 
     def as_granted(self, permission: Permission) -> Permission:
         """Return the permission's alternative if a rule grants it, and otherwise the permission."""
@@ -235,7 +238,7 @@ class Authorizer:
     def readable_keys(self) -> tuple[Range, ...]:
         """Return the ranges of all keys that may be read, in order."""
         if self._default_allow not in self._readable:
-            self._readable[self._default_allow] = self._find_readable()
+            self._readable[self._default_allow] = self._key_ranges(Access.READ)
         return self._readable[self._default_allow]
 
     def are_readable(self, keys: Sequence[bytes]) -> bytes:
@@ -245,7 +248,16 @@ class Authorizer:
         bounds = [bound for each in self.readable_keys() for bound in each if bound is not None]
         return bytes([bisect_right(bounds, key) & 1 for key in keys])
 
-    def _find_readable(self) -> tuple[Range, ...]:
+    def write_bounds(self) -> tuple[bytes, ...]:
+        """Return the sorted keys at which write access alternately ends and begins (``held_keys.Bounds``)."""
+        if self._default_allow not in self._write_bounds:
+            ranges = self._key_ranges(Access.WRITE)
+            edges = [edge for each in ranges for edge in each if edge is not None]
+            bounds = edges[1:] if edges[:1] == [b""] else [b"", *edges]
+            self._write_bounds[self._default_allow] = tuple(bounds)
+        return self._write_bounds[self._default_allow]
+
+    def _key_ranges(self, required: Access) -> tuple[Range, ...]:
         names = self._names.get("key") or _ResourceRules()
         # The decision can change only at the start or end of a prefix, or around an exact rule.
         bounds = {b"", *names.prefixes, *names.exact, *[name + b"\0" for name in names.exact]}
@@ -254,10 +266,10 @@ class Authorizer:
         begin: bytes | None = None
         for bound in sorted(bounds):
             access = names.find(bound)
-            may_read = self._default_allow if access is None else access >= Access.READ
-            if may_read and begin is None:
+            is_allowed = self._default_allow if access is None else access >= required
+            if is_allowed and begin is None:
                 begin = bound
-            elif not may_read and begin is not None:
+            elif not is_allowed and begin is not None:
                 found.append((begin, bound))
                 begin = None
         return (*found, (begin, None)) if begin is not None else tuple(found)

@@ -8,17 +8,20 @@ from kvnode.errors import PermissionDenied
 from kvnode.store.commands.permissions import Permission
 
 
-def denial_of(permission: Permission) -> PermissionDenied:
+def denial_of(permission: Permission, message: str = "Permission denied") -> PermissionDenied:
     """Return the error for a missing permission."""
-    return PermissionDenied(lacks=str(permission), permission=permission.kind)
+    return PermissionDenied(message, lacks=str(permission), permission=permission.kind)
 
 
 class OperationsDenied(PermissionDenied):
     """Some operations of a transaction are denied. ``positions`` holds their indexes."""
 
-    def __init__(self, missing: Mapping[int, Permission]) -> None:
+    def __init__(
+        self, missing: Mapping[int, Permission], message: str = "Permission denied"
+    ) -> None:
         """Take the missing permission of each denied operation, by the operation's index."""
         super().__init__(
+            message,
             lacks=", ".join(f"{permission} (operation {at})" for at, permission in missing.items()),
             permission=", ".join(sorted({permission.kind for permission in missing.values()})),
         )

@@ -339,7 +339,12 @@ class Agent:
         return _Monitors(
             self._stack.enter_context(closing(LoopMonitor())),
             ChangeTimes(replica),
-            AclGaps(config, lambda: self._security.secrets, lambda: replica.status().members),
+            AclGaps(
+                config,
+                lambda: self._security.secrets,
+                lambda: replica.status().members,
+                lambda: replica.store.level(),
+            ),
             CheckRunner(replica, config.node_name, files.probes),
             CatalogCounter(lambda: replica.store),
         )

@@ -20,6 +20,7 @@ from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
 from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed, public_id_of
 from kvnode.acl.permissions import authorize_operations, result_if_absent, with_hidden_ranges
+from kvnode.acl.session_protection import authorize_sessions
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
@@ -84,6 +85,7 @@ class AccessControl:
         self._default_policy = settings.acl_default_policy
         self._datacenter = settings.datacenter
         self._requires_list = settings.acl_enable_key_list_policy
+        self._protects_sessions = settings.acl_protect_sessions
         self.audit = AuditLog(settings.acl_audit, self._person)
         self.freshness = AclFreshness(replica, clock)
         self.agent_tokens = AgentTokens(settings)
@@ -273,6 +275,11 @@ class AccessControl:
             used = list(declared.permissions(inner, store.engine))
             for permission in used:
                 found.authorizer.require(permission)
+        write_bounds: tuple[bytes, ...] = ()
+        if self._protects_sessions and declared.uses_sessions and declared.uses_sessions(inner):
+            write_bounds = self._authorize_sessions(
+                found.authorizer, inner, is_caught_up=is_caught_up
+            )
         if self.audit.logs_all_writes or declared.audit:
             granted = [found.authorizer.as_granted(permission) for permission in used]
             self.audit.granted(caller, found.public_id, granted)
@@ -280,12 +287,25 @@ class AccessControl:
             inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
         author = found.author if store.level() >= Feature.HISTORY_DETAILS.level else b""
         # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
-        if self._as_of or author:
+        if self._as_of or author or write_bounds:
             name = found.author_name
             if name and store.level() < Feature.OIDC.level:  # a restore brought the token
                 name = b""
-            inner = named(Permitted, (self._as_of, inner, author, name))
+            inner = named(Permitted, (self._as_of, inner, author, name, write_bounds))
         return inner, found.authorizer
+
+    def _authorize_sessions(
+        self, authorizer: Authorizer, command: Command, *, is_caught_up: bool
+    ) -> tuple[bytes, ...]:
+        """Enforce ``acl_protect_sessions``, and return ``Permitted.write_bounds``."""
+        store = self._replica.store
+        write_bounds = authorize_sessions(authorizer, command, store.engine)
+        if store.level() >= Feature.SESSION_PROTECTION.level:
+            return write_bounds
+        # The entry cannot repeat the check, so this node must know every lock that was acknowledged.
+        if write_bounds and not is_caught_up:
+            raise PermissionDenied
+        return ()
 
     def result_if_absent(self, secret: str, command: Command) -> Result | None:
         """Return the result of a denied command whose target does not exist; see ``acl.permissions``."""

@@ -53,6 +53,10 @@ _PROTECTIONS: Final[Mapping[str, _Protection]] = {
         lambda config, _: config.acl_enabled and not config.acl_enable_key_list_policy,
         "acl_key_list_policy",
     ),
+    "acl_protect_sessions": _Protection(
+        lambda config, _: config.acl_enabled and not config.acl_protect_sessions,
+        "acl_session_protection",
+    ),
     # Without this token, any client can bootstrap the ACLs.
     "acl_initial_management": _Protection(
         lambda config, _: config.acl_enabled and not config.acl_initial_management,

@@ -605,6 +605,11 @@ class Config:
         "the keys that the token can read.",
         consul_json=("acl_enable_key_list_policy", "acl.enable_key_list_policy"),
     )
+    acl_protect_sessions: bool = _security(
+        False,
+        "Require write permission on all keys that a session holds to destroy it or to acquire another "
+        "key with it. If off, `session:write` on its node allows destroying it. Set it on every node.",
+    )
 
     log_level: str = _logs(
         "info",

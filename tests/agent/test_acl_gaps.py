@@ -26,9 +26,11 @@ def member(name: str, version: str, mode: str = "") -> MemberStatus:
     )
 
 
-def gaps_of(members: list[MemberStatus], secret: str = SECRET, **settings: Any) -> AclGaps:
+def gaps_of(
+    members: list[MemberStatus], secret: str = SECRET, level: int = 5, **settings: Any
+) -> AclGaps:
     secrets = parse_secrets(secret, "test") if secret else PeerSecrets()
-    return AclGaps(Config(**settings), lambda: secrets, lambda: members)
+    return AclGaps(Config(**settings), lambda: secrets, lambda: members, lambda: level)
 
 
 @pytest.mark.parametrize(
@@ -66,6 +68,17 @@ def test_members_are_compared_with_this_node() -> None:
     lists = gaps_of(members[:2], **DENY, acl_enable_key_list_policy=True)
     assert lists.find().weaker == (("same", "deny"),)
     assert gaps_of(members[:3], acl_enabled=True).find() == Gaps()
+
+
+def test_incomplete_session_protection_is_reported() -> None:
+    members = [member("same", "0.6.0", "deny+sessions"), member("old", "0.5.0", "deny+key-list")]
+    upgrading = gaps_of(members, level=4, **DENY, acl_protect_sessions=True)
+    with capture_logs() as logs:
+        upgrading.log_changes()
+    assert [entry["event"] for entry in logs] == ["session_protection_partial", "member_acl_weaker"]
+    assert list(upgrading.notes()) == ["session_protection", "acl_weaker"]
+    assert gaps_of(members[:1], **DENY, acl_protect_sessions=True).find() == Gaps()
+    assert gaps_of(members, level=4, **DENY).find() == Gaps()
 
 
 def test_each_finding_is_logged_once() -> None:

@@ -73,6 +73,7 @@ COMMANDS: list[Command] = [
     PurgeHistory(b"k", True),
     Permitted(7, KvSet(b"k", b"v"), ID.encode()),
     Permitted(7, KvSet(b"k", b"v"), ID.encode(), b"Alice"),
+    Permitted(7, SessionDestroy(ID), write_bounds=(b"", b"a/", b"a0")),
     TrimHistory(2**64 - 1, recording=False),
     KvLock(b"k", b"v", ID, 3, 12),
     KvUnlock(b"k", b"v", "any text", 3),

@@ -131,6 +131,9 @@ containers:
       {{- if include "kvnode.acl" . }}
       - --acl-enabled
       - --acl-default-policy={{ .Values.acl.defaultPolicy }}
+      {{- if .Values.acl.protectSessions }}
+      - --acl-protect-sessions
+      {{- end }}
       {{- end }}
       {{- if .Values.settings }}
       - --config-file=/etc/kvnode/settings/settings.json

@@ -15,7 +15,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from kvnode.config import Config
-from kvnode.features import RELEASES
+from kvnode.features import RELEASES, Feature
 from kvnode.replica.facade import MemberStatus
 from kvnode.transport.secret import PeerSecrets
 
@@ -24,7 +24,10 @@ _LOG = structlog.get_logger("kvnode.agent")
 POLL_S: Final = 2.0
 _POLICIES: Final = {"off": 0, "allow": 1, "warn": 1, "deny": 2}
 """The strictness of each default policy. ``warn`` allows the same requests as ``allow``."""
-_KEY_LIST: Final = "+key-list"
+_PARTIAL_PROTECTION: Final = (
+    "acl_protect_sessions does not yet cover a lock that is acquired while the request to destroy or use its "
+    "session is in flight; upgrade all members and finalize the upgrade"
+)
 _OPEN_PORT: Final = (
     "ACLs are enabled, but any host that reaches the peer port can join the cluster and read and write all "
     "data; set --peer-secret-file, or require TLS between nodes"
@@ -32,16 +35,19 @@ _OPEN_PORT: Final = (
 
 
 def acl_mode(config: Config) -> str:
-    """Summarize a node's ACL settings for its peers: ``off``, or the default policy and ``+key-list``."""
+    """Summarize a node's ACL settings for its peers: ``off``, or the default policy and its options."""
     if not config.acl_enabled:
         return "off"
-    return config.acl_default_policy + (_KEY_LIST if config.acl_enable_key_list_policy else "")
+    key_list = "+key-list" if config.acl_enable_key_list_policy else ""
+    sessions = "+sessions" if config.acl_protect_sessions else ""
+    return config.acl_default_policy + key_list + sessions
 
 
 def is_weaker(mode: str, own: str) -> bool:
     """Whether a node with ``mode`` allows a request that a node with ``own`` denies."""
-    strictness, own_strictness = (_POLICIES[each.partition("+")[0]] for each in (mode, own))
-    return strictness < own_strictness or (_KEY_LIST in own and _KEY_LIST not in mode)
+    policy, *options = mode.split("+")
+    own_policy, *own_options = own.split("+")
+    return _POLICIES[policy] < _POLICIES[own_policy] or not set(own_options) <= set(options)
 
 
 class Gaps(NamedTuple):
@@ -52,6 +58,8 @@ class Gaps(NamedTuple):
     """The name and ACL mode of each member with weaker settings."""
     unknown: tuple[tuple[str, str], ...] = ()
     """The name and version of each member that does not report its settings."""
+    is_protection_partial: bool = False
+    """Whether ``acl_protect_sessions`` is set, but the cluster's feature level is too low for all of it."""
 
 
 class AclGaps(Collector):
@@ -62,10 +70,12 @@ class AclGaps(Collector):
         config: Config,
         secrets: Callable[[], PeerSecrets],
         members: Callable[[], Sequence[MemberStatus]],
+        level: Callable[[], int],
     ) -> None:
         self._config = config
         self._secrets = secrets
         self._members = members
+        self._level = level
         self._logged = Gaps()
 
     def find(self) -> Gaps:
@@ -82,13 +92,20 @@ class AclGaps(Collector):
             elif member.version:
                 unknown.append((member.name, member.version))
         has_tls = bool(config.tls_cert_file) and config.tls_peers == "require"
-        return Gaps(not has_tls and self._secrets().none_accepted, tuple(weaker), tuple(unknown))
+        is_port_open = not has_tls and self._secrets().none_accepted
+        # A node is at level 0 until it has joined, and a cluster at that level has no tokens to keep apart.
+        is_partial = (
+            config.acl_protect_sessions and 0 < self._level() < Feature.SESSION_PROTECTION.level
+        )
+        return Gaps(is_port_open, tuple(weaker), tuple(unknown), is_partial)
 
     def notes(self) -> dict[str, str]:
         """Return notes for the readiness report. It needs no token, so the notes name no member."""
         gaps, notes = self.find(), {}
         if gaps.is_port_open:
             notes["peer_port"] = _OPEN_PORT
+        if gaps.is_protection_partial:
+            notes["session_protection"] = _PARTIAL_PROTECTION
         if gaps.weaker:
             notes["acl_weaker"] = (
                 f"members with weaker ACL settings than this node: {len(gaps.weaker)}; the log event "
@@ -107,6 +124,8 @@ class AclGaps(Collector):
         self._logged = gaps
         if gaps.is_port_open and not before.is_port_open:
             _LOG.warning("peer_port_unprotected", detail=_OPEN_PORT)
+        if gaps.is_protection_partial and not before.is_protection_partial:
+            _LOG.warning("session_protection_partial", detail=_PARTIAL_PROTECTION)
         for name, mode in sorted({*gaps.weaker} - {*before.weaker}):
             _LOG.warning(
                 "member_acl_weaker",

@@ -25,9 +25,11 @@ from kvnode.store.commands.base import (
     Command,
     applies,
     execute,
+    unwrap,
 )
 from kvnode.store.commands.catalog_rows import advance_index
 from kvnode.store.commands.cluster import read_level
+from kvnode.store.commands.held_keys import Bounds, controlled_sessions, held_ranges, is_writable
 from kvnode.store.commands.permissions import (
     write,
 )
@@ -56,7 +58,9 @@ QUERY_NAME_KIND: Final = "query-name"
 """The kinds of rows that hold prepared queries. They grant no permissions."""
 RULES_CHANGED: Final = 11
 """``Refused.reason`` if the ACLs changed after the command was authorized. ``Refused.number`` is the
-index of that change. Only commands above feature level 0 have this result.
+index of that change. Only commands above feature level 0 have this result. It is also the result, with
+the entry's own index, if a session has gained a key outside ``Permitted.write_bounds``. In both cases the
+proposer catches up and authorizes the command again.
 """
 _VERSION: Final = 1
 _HEAD: Final = Struct("<BQQ")
@@ -136,7 +140,12 @@ def _is_plain(command: Command) -> bool:
     return kind in DECLARATIONS and kind not in (AclWrite, Permitted) and checker(kind)(command)
 
 
-@since(Feature.ACLS, author=Feature.HISTORY_DETAILS, author_name=Feature.OIDC)
+@since(
+    Feature.ACLS,
+    author=Feature.HISTORY_DETAILS,
+    author_name=Feature.OIDC,
+    write_bounds=Feature.SESSION_PROTECTION,
+)
 class Permitted(NamedTuple):
     """Wraps a command that was authorized against the ACLs at index ``as_of``.
 
@@ -149,19 +158,32 @@ class Permitted(NamedTuple):
     """The accessor ID of the client's token, for the history. Empty without ``Feature.HISTORY_DETAILS``."""
     author_name: Annotated[bytes, bytes_between(0, NAME_BYTES_MAX)] = b""
     """The name of the person who has that token. The history stores it, because tokens expire."""
+    write_bounds: Bounds = ()
+    """The keys that the token may write. The sessions that the command uses must hold no others."""
 
 
 @applies(Permitted, 41, INTERNAL)
 def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Steps[Result]:
-    """Execute the wrapped command unless the ACLs have changed since it was authorized."""
+    """Execute the wrapped command unless its authorization is outdated."""
     changed = read_acl_index(batch.get)
     if changed > command.as_of:
         return Result(Refused(RULES_CHANGED, changed), index)
+    if command.write_bounds and _uses_protected_session(batch, command):
+        return Result(Refused(RULES_CHANGED, index), index)
     if batch.stamp:
         batch.stamp += command.author
         if command.author_name:
             batch.stamp += NAME_SEPARATOR + command.author_name
     return execute(batch, index, command.command)
+
+
+def _uses_protected_session(batch: Batch, command: Permitted) -> bool:
+    sessions = controlled_sessions(unwrap(command), batch.get)
+    return any(
+        not is_writable(number)
+        for session_id in sorted(set(sessions.values()))
+        for number, _ in held_ranges(batch.scan_in_order, session_id, command.write_bounds)
+    )
 
 
 def read_acl_index(get: Callable[[bytes], bytes | None]) -> int:

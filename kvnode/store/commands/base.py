@@ -46,6 +46,8 @@ Handler = Callable[[Batch, int, Any], Result | Steps[Result]]
 """Applies a command. The arguments are the batch, the entry's data index and the command."""
 Extent = tuple[Command, tuple[bytes, bytes], int]
 """A command, the range of raw keys that determines its cost, and the cost of each row in deleted keys."""
+SessionUse = tuple[int, str, bytes | None]
+"""The position of an operation, its session, and the key that it locks or None if it destroys the session."""
 C = TypeVar("C", bound=Command)
 H = TypeVar("H", bound=Handler)
 
@@ -80,6 +82,8 @@ class Declaration(Generic[C]):
     """Whether clients may send it with an idempotency key."""
     locks: Callable[[C], dict[int, bytes]] | None = None
     """Returns the keys that it locks, by operation. The leader checks lock-delays and sets ``as_of``."""
+    uses_sessions: Callable[[C], list[SessionUse]] | None = None
+    """Returns the sessions that it destroys by their ID or locks keys with (``held_keys``)."""
     registrations: Callable[[C], list[Register]] | None = None
     """Returns its catalog writes, which the leader checks against the limits (``catalog.growth``)."""
     checks: Callable[[C], Iterable[Check | UpdateCheck]] | None = None

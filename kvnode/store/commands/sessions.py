@@ -90,6 +90,7 @@ applies(
     30,
     write_key,
     locks=lambda put: {0: put.key} if put.mode == PutMode.LOCK else {},
+    uses_sessions=lambda put: [(0, put.session, put.key)] if put.mode == PutMode.LOCK else [],
     adds_data=lambda put: put.mode != PutMode.UNLOCK,
     sets_keys=True,
     idempotent=True,
@@ -119,6 +120,7 @@ applies(
     5,
     write_key,
     locks=lambda lock: {0: lock.key},
+    uses_sessions=lambda lock: [(0, lock.session, lock.key)],
     adds_data=True,
     sets_keys=True,
     idempotent=True,
@@ -288,6 +290,7 @@ def _to_destroy(command: SessionDestroy, source: RowSource) -> list[Permission]:
     _to_destroy,
     # A session moves only to or from the cluster's node, to which its member's rules also apply.
     needs_fresh_rows=lambda end, source: not _to_destroy(end, source),
+    uses_sessions=lambda end: [(0, end.session_id, None)],
     ends_sessions=lambda end, _: [end.session_id.encode()],
     extents=lambda end: [(end, key_range(HELD, end.session_id.encode()), 1)],
     idempotent=True,

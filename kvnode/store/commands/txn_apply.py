@@ -61,6 +61,9 @@ def _deleted_trees(command: Txn) -> list[Extent]:
     sets_keys=True,
     idempotent=True,
     locks=lambda txn: {at: op.key for at, op in enumerate(txn.ops) if op[0] == _LOCK},
+    uses_sessions=lambda txn: [
+        (at, op.session, op.key) for at, op in enumerate(txn.ops) if op[0] == _LOCK
+    ],
     registrations=lambda txn: [as_register(record) for record in _records(txn, ADDING_VERBS)],
     checks=lambda txn: [record.check for record in _records(txn, WRITING_VERBS) if record.check],
     ends_sessions=lambda txn, _: [ANY_SESSION] if _records(txn, WRITING_VERBS) else [],
