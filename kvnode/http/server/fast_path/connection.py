@@ -17,6 +17,7 @@ from kvnode.http.server.fast_path.exchange import ExchangeOwner, FastPathExchang
 from kvnode.http.server.fast_path.framing import (
     check_partial_head,
     count_line_ends,
+    may_be_v1,
     parse_head,
     piece,
 )
@@ -443,7 +444,7 @@ class FastPathConnection(ExchangeOwner):
         if admission.body_bytes >= admission.bytes_max:
             overload = admission.refusal(reserve)
             if overload is not None and not self._responses.pending:
-                v1 = b" /kv/" not in data[at : at + len(b"DELETE /kv/")]
+                v1 = may_be_v1(data, at)
                 return self._reject(errors.error_response(overload, v1=v1, write=True))
         return 0
 

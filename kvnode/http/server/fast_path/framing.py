@@ -44,6 +44,15 @@ def parse_head(
     return context.parser.parse(piece(data, at, line_end), piece(data, line_end + 2, end + 4))
 
 
+def may_be_v1(data: bytes | bytearray, at: int) -> bool:
+    """Whether the incomplete request at offset ``at`` may be for one of Consul's routes.
+
+    In doubt it is, because a 429 makes Consul's clients give up their locks.
+    """
+    _, _, target = bytes(data[at : at + len(b"OPTIONS /v1/")]).partition(b" ")
+    return not target.startswith(b"/") or b"/v1/".startswith(target[:4])
+
+
 def check_partial_head(settings: HttpSettings, data: bytes | bytearray, at: int) -> Response | None:
     """Return the error for the incomplete head at offset ``at`` if it is already too long or malformed."""
     size = len(data)

@@ -54,6 +54,17 @@ async def test_connection_stays_on_the_fast_path_after_a_delegated_request(
     assert (await talk(node, request("GET", "/kv/a")))[0].body == b"2"
 
 
+async def test_incomplete_request_under_overload_gets_429_outside_v1(node: Node) -> None:
+    node.server.admission_control.body_bytes = 4 * node.server.admission_control.bytes_max
+    statuses = {"/batch": 429, "/quotas/a": 429, "/kv/a": 429, "/v1/txn": 500, "/v1/kv/a": 500}
+    for path, status in statuses.items():
+        whole = request("PUT", path, b"[{}]")
+        for part in (whole[:-1], whole[:20]):
+            assert (await talk(node, part))[0].status == status, part
+    for undecided in (b"PU", b"PUT /v", b"PUT http://a"):
+        assert (await talk(node, undecided))[0].status == 500
+
+
 async def test_liveness_is_served_on_the_fast_path_even_under_overload(start: Start) -> None:
     lean, full = await start(), await start(fast_path=False)
     lean.server.admission_control.body_bytes = lean.server.admission_control.bytes_max
