@@ -118,6 +118,10 @@ class AccessControl:
         """
         return self._find(secret).token
 
+    def author(self, secret: str) -> str:
+        """Return the ID under which the history records a token's writes. Raises like ``token``."""
+        return self._find(secret).author.decode("utf-8", "replace")
+
     def find_token(self, secret: str) -> Token | None:
         """Return the token that has this secret, or None if it is unknown or has expired."""
         try:

@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
-from kvnode.acl.filtered_store import authorizer_of, unfiltered
+from kvnode.acl.filtered_store import authorizer_of, unaudited_authorizer, unfiltered
 from kvnode.acl.rules import Access
 from kvnode.errors import TimeUnknown
 from kvnode.http.kv_serializers import cause_json, stamp_json, timed_entry_json
 from kvnode.http.listing.json_stream import Body, Layout
 from kvnode.http.listing.past_lists import Moment, is_relevant_gap, key_filter
+from kvnode.http.listing.write_folding import WriteFolder
+from kvnode.http.listing.write_summary import WriteFilter, WriteSummary
 from kvnode.http.messages import json_string
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
 from kvnode.store.encoding.history import Revision, Stamp
-from kvnode.store.encoding.records import KV, decode_key, ttl_of
+from kvnode.store.encoding.records import KV, Cause, decode_key, ttl_of
 from kvnode.store.encoding.retention import common_prefix
 from kvnode.store.past import Instant, Past
 from kvnode.store.readable import ReadableStore
@@ -25,8 +28,6 @@ from kvnode.store.retention.share import Share
 from kvnode.store.view import View
 from kvnode.store.write_log import WriteLog
 
-_NAMES_MAX: Final = 3
-"""The number of keys that the summary of a write names."""
 _ROWS_MAX: Final = 250_000
 """A page of writes ends after this many rows of the history, even if none of them matched."""
 
@@ -54,50 +55,13 @@ def _point(found: tuple[int, Stamp | None] | None) -> bytes:
     return b'{"Index":%d%b}' % (index, stamp_json(stamp and Stamp(stamp.time_us, "")))
 
 
-class _Summary:
-    """The visible changes of one write, which arrive in descending order of their keys."""
+class Cursor(NamedTuple):
+    """The position of a page of writes."""
 
-    def __init__(self, past: Past, index: int) -> None:
-        self._past = past
-        self.index = index
-        self._effects = Counter[bytes]()
-        self._names: list[bytes] = []
-        self._shared = b""
-        self._causes: set[int] = set()
-        self._stamp: Stamp | None = None
-
-    def add(self, key: bytes) -> None:
-        past, index = self._past, self.index
-        change = past.change(key, index)
-        assert change is not None, "its row was just read"
-        is_deleted = past.is_deletion(key, index, change.cause)
-        if is_deleted and not change.record:
-            return  # the write created and deleted it
-        self._effects[
-            b"Deleted" if is_deleted else b"Changed" if change.record else b"Created"
-        ] += 1
-        self._stamp = self._stamp or past.stamp(key, index, change)
-        self._shared = common_prefix(self._shared, key) if self._names else key
-        self._names = [key, *self._names[: _NAMES_MAX - 1]]
-        self._causes.add(change.cause)
-
-    def encode(self) -> bytes:
-        """Return the JSON object, or nothing if the write has no visible effect."""
-        if not self._names:
-            return b""
-        effects = self._effects
-        counts = [
-            b'"%b":%d' % (name, effects[name]) for name in (b"Created", b"Changed", b"Deleted")
-        ]
-        return b'{"Index":%d%b,"By":[%b],"Keys":%d,%b,"Prefix":%b,"Names":[%b]}' % (
-            self.index,
-            stamp_json(self._stamp),
-            b",".join(map(cause_json, sorted(self._causes))),
-            effects.total(),
-            b",".join(counts),
-            json_string(self._shared),
-            b",".join(map(json_string, self._names)),
-        )
+    before: int
+    """The page has the rows below this index."""
+    scan_before: int
+    """Folding starts below this index. Every page folds the same writes, so no series appears twice."""
 
 
 class WritesQuery(NamedTuple):
@@ -105,7 +69,10 @@ class WritesQuery(NamedTuple):
 
     prefix: bytes
     since: Moment | None
-    before: int
+    until: Moment | None
+    selection: WriteFilter
+    folds: bool
+    cursor: Cursor
     limit: int
     undoable: Share
 
@@ -128,7 +95,7 @@ class WritesQuery(NamedTuple):
         complete_after = log.complete_after(partial(is_relevant_gap, view, self.prefix))
         head = (
             b'"Index":%d,"Oldest":%b,"AllSince":%b,"IsComplete":%b,"IsFiltered":%b,'
-            b'"Undoable":{"Keys":%d,"Bytes":%d}'
+            b'"Undoable":{"Keys":%d,"Bytes":%d},"CanFilter":true'
         ) % (
             past.meta.data_index,
             _point(log.oldest()),
@@ -142,29 +109,60 @@ class WritesQuery(NamedTuple):
         return body, self._steps(view, past, since, body)
 
     def _steps(self, view: View, past: Past, since: int, body: Body) -> Steps[int]:
-        log, is_visible, left = WriteLog(past), key_filter(view), self.limit
-        current, summary = self.before, None
-        for count, (index, key) in enumerate(log.changes_before(self.before) if left else ()):
+        before = min(self.cursor.scan_before, past.meta.data_index + 1)
+        if self.until is not None:
+            until = self.until.resolve(past).last if self.until.index is None else self.until.index
+            before = min(before, until + 1)
+        if self.limit:
+            fill = self._fill_folded if self.folds else self._fill
+            body.next_after = yield from fill(view, since, before, body)
+        return past.meta.kv_index
+
+    def _fill(self, view: View, since: int, before: int, body: Body) -> Steps[bytes | None]:
+        """Add a row for each write, and return the cursor of the next page."""
+        before = min(before, self.cursor.before)
+        return self._scan(view, since, before, lambda write: body.add(write.encode()), self.limit)
+
+    def _fill_folded(self, view: View, since: int, before: int, body: Body) -> Steps[bytes | None]:
+        """Add the folded rows, and return the cursor of the next page."""
+        folder = WriteFolder(self.cursor.before, self.limit + 1)
+        next_after = yield from self._scan(view, since, before, folder.add, _ROWS_MAX)
+        rows = yield from folder.finish()
+        for row in rows[: self.limit]:
+            body.add(row.write.encode(row.folded_field))
+            yield
+        if len(rows) > self.limit:
+            return b"%d-%d" % (rows[self.limit - 1].newest_index, before)
+        return next_after
+
+    def _scan(
+        self, view: View, since: int, before: int, add: Callable[[WriteSummary], None], limit: int
+    ) -> Steps[bytes | None]:
+        """Pass up to ``limit`` selected writes to ``add``. Return a cursor if older ones may exist."""
+        past = unfiltered(view).past()
+        log = WriteLog(past)
+        is_visible = key_filter(view)
+        current = before
+        write = None
+        # The last item ends the oldest write.
+        for count, (index, key) in enumerate(chain(log.changes_before(before), [(-1, b"")])):
             if index != current:
-                if summary is not None and (item := summary.encode()):
-                    body.add(item)
-                    left -= 1
-                summary = None
+                if write is not None and write.names and self.selection.matches(write):
+                    add(write)
+                    limit -= 1
+                write = None
                 if index <= since:
                     break
-                if not left or count >= _ROWS_MAX:
-                    body.next_after = b"%d" % current
-                    break
+                if not limit or count >= _ROWS_MAX:
+                    return b"%d" % current
                 current = index
-            if key.startswith(self.prefix) and is_visible(key) and (summary or log.has(index)):
-                summary = summary or _Summary(past, index)
-                summary.add(key)
+            if key.startswith(self.prefix) and is_visible(key) and (write or log.has(index)):
+                write = write or WriteSummary(index)
+                write.add(past, key)
                 yield
             elif not count % 16:
                 yield
-        if summary is not None and (item := summary.encode()):
-            body.add(item)
-        return past.meta.kv_index
+        return None
 
 
 class ChangesQuery(NamedTuple):
@@ -174,6 +172,8 @@ class ChangesQuery(NamedTuple):
     write: int
     after: bytes | None
     limit: int
+    caller: str
+    """The caller's accessor ID as the history records it. Empty without ACLs."""
 
     def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the whole store."""
@@ -191,6 +191,9 @@ class ChangesQuery(NamedTuple):
         if not log.has(self.write):
             past.at_index(self.write)
             raise past.incomplete(Instant(self.write, self.write), [])
+        is_whole = yield from self._is_whole(view, past)
+        closing = b'],"IsWhole":%b}\n' % (b"true" if is_whole else b"false")
+        body.layout = body.layout._replace(closing=closing, empty=body.layout.opening + closing)
         for key in log.keys_of(self.write, self.prefix, self.after):
             if is_visible(key) and (item := _change_json(past, key, self.write)):
                 if not left or not body.fits(item):
@@ -200,6 +203,33 @@ class ChangesQuery(NamedTuple):
                 last, left = key, left - 1
             yield
         return past.meta.kv_index
+
+    def _is_whole(self, view: View, past: Past) -> Steps[bool]:
+        """Whether the caller made this write, and the list shows all of its changes.
+
+        For another client's write, a true result would reveal that it changed no hidden key. The
+        same holds for the end of a session, whose keys the caller did not choose.
+        """
+        log = WriteLog(past)
+        first_key = next(log.keys_of(self.write, b""), None)
+        if first_key is None:
+            return False
+        change = past.change(first_key, self.write)
+        assert change is not None, "its row was just read"
+        stamp = past.stamp(first_key, self.write, change)
+        if stamp is None or stamp.author != self.caller or change.cause == Cause.SESSION_END:
+            return False
+        _, last_key = next(log.changes_before(self.write + 1))
+        shared = common_prefix(first_key, last_key)
+        if not shared.startswith(self.prefix):
+            return False
+        rules = unaudited_authorizer(view)
+        if rules is not None and not rules.allows_below(shared, Access.READ):
+            for key in log.keys_of(self.write, shared):
+                if not rules.allows("key", Access.READ, key):
+                    return False
+                yield
+        return True
 
 
 def _change_json(past: Past, key: bytes, index: int) -> bytes:

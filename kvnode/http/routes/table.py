@@ -74,7 +74,7 @@ def build_routes(
         *quotas.routes(settings),
         *usage.routes(context, admission, access),
         *purge.routes(settings),
-        *write_log.routes(settings),
+        *write_log.routes(settings, access),
         *search.routes(settings),
         *times.routes(context.changed_at),
         *HealthRoutes(context).routes(),

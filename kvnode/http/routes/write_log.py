@@ -8,13 +8,25 @@ from typing import Final
 from kvnode.acl.filtered_store import reads_any_below, require_permissions, unreadable_prefix
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.auth.enforcer import AccessControl
 from kvnode.features import Feature
-from kvnode.gocompat.go_text import INT64_MAX
+from kvnode.gocompat.go_text import INT64_MAX, parse_uint, quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
-from kvnode.http.listing.write_lists import ChangesQuery, WritesQuery
+from kvnode.http.listing.write_lists import ChangesQuery, Cursor, WritesQuery
+from kvnode.http.listing.write_summary import KINDS, WriteFilter
 from kvnode.http.operations import Listing, Read, Request
-from kvnode.http.parameters import CONSISTENT, DC, MAX_STALE, STALE, Number, Parameter, own_number
+from kvnode.http.parameters import (
+    CONSISTENT,
+    DC,
+    FLAG,
+    MAX_STALE,
+    STALE,
+    Number,
+    Parameter,
+    own_number,
+)
+from kvnode.http.query_options import QueryOptions
 from kvnode.http.router import Group, Route, data_route
 from kvnode.http.routes import kv_parameters
 from kvnode.net.api_error import ApiError
@@ -24,6 +36,15 @@ from kvnode.store.retention.share import Share
 LIMIT_MAX: Final = 10_000
 _LIMIT_DEFAULT: Final = 100
 _SINCE: Final = Parameter("since", "List only the writes after this index or RFC 3339 time.")
+_UNTIL: Final = Parameter("until", "List only the writes up to this index or RFC 3339 time.")
+_AUTHOR: Final = Parameter(
+    "author", "List only the writes of this person, or of accessor IDs that begin with this."
+)
+_KIND: Final = Parameter(
+    "kind", f"List only the writes of these comma-separated kinds: {', '.join(KINDS)}."
+)
+_FOLD: Final = Parameter("fold", "Merge repetitive writes into the row of the newest one.", FLAG)
+_FILTERS: Final = (_UNTIL, _AUTHOR, _KIND, _FOLD)
 _WRITE: Final = own_number("write", "List the changes of the write with this index instead.")
 _LIMIT: Final = Number(
     "limit",
@@ -31,18 +52,17 @@ _LIMIT: Final = Number(
     limits=(0, LIMIT_MAX),
     error=f"limit must be an integer from 0 to {LIMIT_MAX}",
 )
-_BEFORE: Final = own_number("after", "To get the next page, pass the value of X-Kvnode-Next-After.")
-_AFTER: Final = Parameter(_BEFORE.name, _BEFORE.description)
+_AFTER: Final = Parameter("after", "To get the next page, pass the value of X-Kvnode-Next-After.")
 
 
-def routes(settings: HttpSettings) -> tuple[Route, ...]:
+def routes(settings: HttpSettings, access: AccessControl | None) -> tuple[Route, ...]:
     """Return the ``/log/`` route."""
-    parameters = (_SINCE, _WRITE, _LIMIT, _AFTER, CONSISTENT, STALE, MAX_STALE, DC)
-    route = data_route("GET", "/log/", partial(_log, settings), parameters)
+    parameters = (_SINCE, *_FILTERS, _WRITE, _LIMIT, _AFTER, CONSISTENT, STALE, MAX_STALE, DC)
+    route = data_route("GET", "/log/", partial(_log, settings, access), parameters)
     return (route._replace(group=Group.KEYS, consul_path="/v1/kv/"),)
 
 
-def _log(settings: HttpSettings, request: Request) -> Read:
+def _log(settings: HttpSettings, access: AccessControl | None, request: Request) -> Read:
     """List the recent writes under a prefix, or the changes of one write."""
     prefix, options = request.rest, request.options.validated()
     if len(prefix) > settings.key_bytes_max:
@@ -51,8 +71,12 @@ def _log(settings: HttpSettings, request: Request) -> Read:
     since = kv_parameters.parse_moment(_SINCE, options)
     if write is not None and (since is not None or limit == 0):
         raise ApiError(400, "write cannot be combined with since or with a limit of 0")
+    if write is not None and any(parameter.is_given(options) for parameter in _FILTERS):
+        raise ApiError(400, "write cannot be combined with until, author, kind or fold")
+    until = kv_parameters.parse_moment(_UNTIL, options)
+    selection = _parse_filter(options)
     size = _LIMIT_DEFAULT if limit is None else limit
-    before = _BEFORE.parse(options) if write is None else None
+    cursor = _parse_cursor(_AFTER.text(options) if write is None else None)
     after = kv_parameters.parse_cursor(options)
 
     def read(store: ReadableStore, *_: object) -> Listing:
@@ -60,12 +84,39 @@ def _log(settings: HttpSettings, request: Request) -> Read:
         if size and not reads_any_below(store, prefix):
             raise unreadable_prefix(prefix)
         if write is not None:
-            return Listing(ChangesQuery(prefix, write, after, size), kv_parameters.json_page)
-        stop = INT64_MAX if before is None else before
-        query = WritesQuery(prefix, since, stop, size, _undoable(settings, store))
+            caller = access.author(request.secret) if access else ""
+            return Listing(
+                ChangesQuery(prefix, write, after, size, caller), kv_parameters.json_page
+            )
+        undoable = _undoable(settings, store)
+        query = WritesQuery(
+            prefix, since, until, selection, _FOLD.is_on(options), cursor, size, undoable
+        )
         return Listing(query, kv_parameters.json_page)
 
     return Read(options, read, v1=False)
+
+
+def _parse_filter(options: QueryOptions) -> WriteFilter:
+    author = _AUTHOR.text(options)
+    if author == "":
+        raise ApiError(400, "author is empty; pass a person's name or an accessor ID")
+    kinds = [kind for value in options.values.get(_KIND.name, ()) for kind in value.split(",")]
+    for kind in kinds:
+        if kind not in KINDS:
+            raise ApiError(400, f"unknown kind {quote(kind)}; the kinds are {', '.join(KINDS)}")
+    return WriteFilter((author or "").casefold(), frozenset(kinds))
+
+
+def _parse_cursor(text: str | None) -> Cursor:
+    """Parse one index, or the two that follow a page of folded rows."""
+    if text is None:
+        return Cursor(INT64_MAX, INT64_MAX)
+    before, _, scan_before = text.partition("-")
+    try:
+        return Cursor(parse_uint(before), parse_uint(scan_before or before))
+    except ValueError as error:
+        raise ApiError(400, f"Invalid after: {error}") from error
 
 
 def _undoable(settings: HttpSettings, store: ReadableStore) -> Share:
