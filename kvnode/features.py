@@ -104,6 +104,12 @@ class Feature(Enum):
 
     CONFIRMED_PROBES = 5, "rejecting outdated results of the cluster's health checks"
     """Servers also repeat each other's probes, and report to the leader which checks they run."""
+    PROVIDER_OPTIONS = (
+        5,
+        "`BindPattern` in binding rules; `UseProxy` and `OIDCSkipUserInfo` in auth methods; explaining a "
+        "person's login by its accessor ID",
+    )
+    """Earlier releases ignore a pattern, and would bind the groups that it excludes."""
     CLUSTER_RECORD = 5, "an address and metadata for the node `_cluster`"
     """A leader of an earlier release would not keep them current."""
     SUBTREE_RETENTION = (

@@ -172,6 +172,20 @@ class Authorizer:
                     return True
         return False
 
+    def writable_prefixes(self) -> list[bytes]:
+        """Return the outermost key prefixes that may be written. Longer rules may exclude parts of them."""
+        names = self._names.get("key") or _ResourceRules()
+
+        def is_writable(prefix: bytes) -> bool:
+            access = names.find_prefix(prefix)
+            return self._default_allow if access is None else access >= Access.WRITE
+
+        return [
+            prefix
+            for prefix in sorted({b"", *names.prefixes})
+            if is_writable(prefix) and not (prefix and is_writable(prefix[:-1]))
+        ]
+
     def unaudited(self) -> Authorizer:
         """Return the same rules without the audit of default accesses, to check without accessing."""
         quiet = Authorizer((), default_allow=self._default_allow, requires_list=self.requires_list)

@@ -98,6 +98,8 @@ class Token(NamedTuple):
     create_index: int = 0
     modify_index: int = 0
     person: Person | None = None
+    claims: str = ""
+    """The mapped claims of a person's login, in JSON. They explain the token and grant nothing."""
 
     def has_expired(self, now: datetime) -> bool:
         """Whether the token has expired at ``now``."""
@@ -144,6 +146,8 @@ class BindingRule(NamedTuple):
     """The variable of a templated policy. It may contain ``${…}`` placeholders."""
     create_index: int = 0
     modify_index: int = 0
+    bind_pattern: str = ""
+    """A regular expression for the claim in ``bind_variable``. Its capturing group replaces the claim."""
 
 
 Document = Policy | Template | Role | Token | AuthMethod | BindingRule

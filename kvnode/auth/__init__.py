@@ -22,9 +22,11 @@ login needs no token, so each of its steps has a limit (``kvnode.limits``).
 ``oidc``           builds and validates the messages of that flow
 ``oidc_state``     encrypts a pending login into the ``state`` parameter, so that no node stores it
 ``fetch``          the HTTP client for identity providers; its errors never contain credentials
+``proxy``          chooses the forward proxy for those requests
 ``identity``       the result of verifying a bearer token
 ``selectors``      decides which binding rules match an identity
 ``bindings``       computes the roles, policies and identities that those rules grant
+``explanation``    tells a person why those rules grant nothing
 =================  =============================================================================
 
 Secrets are never logged. A token is identified by its accessor ID.

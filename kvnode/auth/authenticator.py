@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from kvnode.acl.models import AuthMethod
-from kvnode.auth import jwts, token_review
+from kvnode.auth import jwts, oidc, token_review
 from kvnode.auth.cluster_issuer import fetch_any_keys
 from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
 from kvnode.auth.key_sets import KeySet, KeySets
@@ -22,6 +22,7 @@ T = TypeVar("T")
 
 _REVIEWS_MAX: Final = 32
 """The maximum number of concurrent requests to Kubernetes API servers."""
+_CHECKS_MAX: Final = 4
 _QUEUE_TIMEOUT_S: Final = 15.0
 
 
@@ -47,7 +48,9 @@ class Authenticator:
     """The state that the logins of one node share."""
 
     def __init__(self, settings: Config) -> None:
-        self.key_sets = KeySets(partial(fetch_any_keys, settings))
+        self._fetch_keys = partial(fetch_any_keys, settings)
+        self.key_sets = KeySets(self._fetch_keys)
+        self._checks = asyncio.Semaphore(_CHECKS_MAX)
         self._reviews = asyncio.Semaphore(_REVIEWS_MAX)
         self._thread = asyncio.Semaphore(1)
 
@@ -72,6 +75,23 @@ class Authenticator:
             raise LoginError("missing service account token")
         async with slot(self._reviews):
             return await token_review.review(config, bearer)
+
+    async def check_provider(self, config: MethodConfig) -> None:
+        """Fetch a provider's discovery document and keys, if the method uses any.
+
+        This bypasses the cache, so that a failed check does not delay the next login.
+
+        Raises:
+            FetchError: The provider gave no usable response.
+            LoginError: No login could succeed with that response.
+        """
+        if isinstance(config, JwtConfig) and not isinstance(config.keys, KeySet):
+            async with slot(self._checks):
+                keys = await self._fetch_keys(config.keys)
+            if config.client:
+                oidc.provider_of(config.keys.url, keys)
+            if not keys.keys:
+                raise LoginError("the provider publishes no usable signing key")
 
     async def compute(self, job: Callable[[], T]) -> T:
         """Run the CPU-bound part of a login in a thread, one job at a time."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from kvnode import limits
@@ -12,22 +12,57 @@ from kvnode.acl.models import BIND_TYPES, TEMPLATED, BindingRule, Grants, Policy
 from kvnode.acl.templates import is_identity_name, no_such_template, template_variable
 from kvnode.auth.identity import Identity, LoginError
 from kvnode.auth.method_config import JwtConfig, MethodConfig
+from kvnode.auth.selectors import parse_selector
 from kvnode.auth.token_review import ACCOUNT_FIELDS
+from kvnode.errors import BadRequest
 from kvnode.gocompat.go_text import quote
+from kvnode.gocompat.regexp import PatternBudget, parse_pattern
 from kvnode.store.engine import RowSource
 
 _VARIABLE: Final = re.compile(r"\$\{([^{}]*)\}")
+_SKIPPED_MAX: Final = 200
+"""The number of skipped values that the outcome of one rule lists."""
 _is_link_name: Final = re.compile(r"[A-Za-z0-9\-_]{1,256}").fullmatch
 
 
 class Binding(NamedTuple):
-    """The result of one binding rule."""
+    """A role, policy, identity or template that a rule grants."""
 
     bind_type: str
     name: str
     """The name of the role, policy, service, node or template."""
     variable: str = ""
     """The variable of a templated policy."""
+
+
+class Skipped(NamedTuple):
+    """A value of a claim, such as a group, from which a rule took no name."""
+
+    value: str
+    reason: str
+
+
+class Outcome(NamedTuple):
+    """The result of one binding rule for one identity. Logins and their explanations both use it."""
+
+    rule: BindingRule
+    bindings: tuple[Binding, ...] = ()
+    reason: str = ""
+    """Why the rule binds nothing."""
+    skipped: tuple[Skipped, ...] = ()
+    fails_login: bool = False
+    """True if the rule cannot be evaluated. It is not ignored, because its role might contain a deny."""
+
+
+def check_pattern(rule: BindingRule) -> None:
+    """Raise ``ValueError`` unless a rule's pattern takes one name from one claim."""
+    if len(_variables(rule)) != 1:
+        raise ValueError("it needs exactly one claim in BindVars, such as ${list.groups}")
+    if PatternBudget().compile(rule.bind_pattern).groups != 1:
+        raise ValueError(
+            "it needs exactly one capturing group for the name, as in team-(.+); "
+            "write other groups as (?:...)"
+        )
 
 
 def check_rule(rule: BindingRule, config: MethodConfig) -> None:
@@ -48,44 +83,82 @@ def check_rule(rule: BindingRule, config: MethodConfig) -> None:
 
 def list_variables(rule: BindingRule) -> set[str]:
     """Return the list claims in a rule's ``BindVars``, such as ``list.groups``."""
-    names = [name.strip() for name in _VARIABLE.findall(rule.bind_variable)]
-    return {name for name in names if name.startswith("list.")}
+    return {name for name in _variables(rule) if name.startswith("list.")}
 
 
-def bind(rules: Iterable[BindingRule], identity: Identity) -> list[Binding]:
-    """Compute the bindings of the rules that selected an identity, without duplicates.
+def _variables(rule: BindingRule) -> set[str]:
+    return {name.strip() for name in _VARIABLE.findall(rule.bind_variable)}
 
-    A rule of an unknown type is skipped, as in Consul.
+
+def evaluate(rule: BindingRule, method_type: str, identity: Identity) -> Outcome:
+    """Apply a rule to an identity. Any thread may call this."""
+    try:
+        if not parse_selector(rule.selector, method_type, is_stored=True)(identity.fields):
+            return Outcome(rule, reason="the selector does not match")
+        if rule.bind_type not in BIND_TYPES:  # Consul also skips it
+            return Outcome(rule, reason="the BindType is unknown")
+        if rule.bind_type == TEMPLATED and (rule.bind_pattern or list_variables(rule)):
+            return _bind_each(rule, identity)
+        return Outcome(rule, (_bind(rule, identity.variables),))
+    except BadRequest as error:
+        reason = f"error in the binding rule {rule.row_id}: {error}"
+    except ValueError as error:
+        reason = str(error)
+    return Outcome(rule, reason=reason, fails_login=True)
+
+
+def bind(outcomes: Iterable[Outcome]) -> list[Binding]:
+    """Return the bindings of a login, without duplicates.
 
     Raises:
-        LoginError: A name is invalid. The rule is not skipped, because its role might contain a deny.
+        LoginError: A rule cannot be evaluated.
+        LimitError: A list claim gives too many bindings.
     """
     bindings: dict[Binding, None] = {}
-    try:
-        for rule in rules:
-            if rule.bind_type == TEMPLATED and (lists := list_variables(rule)):
-                claim = min(lists)
-                items = identity.fields.get("list", {}).get(claim.removeprefix("list."), ())
-                bindings |= dict.fromkeys(_bind_each(rule, identity.variables, claim, items))
-                limits.ACL_LINKS.check(len(bindings))
-            elif rule.bind_type in BIND_TYPES:
-                bindings[_bind(rule, identity.variables)] = None
-    except ValueError as error:
-        raise LoginError(str(error)) from error
+    for outcome in outcomes:
+        if outcome.fails_login:
+            raise LoginError(outcome.reason)
+        bindings |= dict.fromkeys(outcome.bindings)
+        if outcome.bindings and list_variables(outcome.rule):
+            limits.ACL_LINKS.check(len(bindings))
     return list(bindings)
 
 
-def _bind_each(
-    rule: BindingRule, variables: Mapping[str, str], claim: str, items: Sequence[str]
-) -> list[Binding]:
-    """Bind a template once for each item of a list claim.
+def _bind_each(rule: BindingRule, identity: Identity) -> Outcome:
+    """Bind a template once for each value of a claim.
 
-    Items that give no valid name are skipped, because a directory also lists groups such as "Domain Users".
+    Values that give no valid name are skipped, because a directory also lists groups such as "Domain Users".
     """
-    names = [
-        _interpolate(rule.bind_variable, {**variables, claim: item}, lower=True) for item in items
-    ]
-    return [Binding(TEMPLATED, rule.bind_name, name) for name in names if is_identity_name(name)]
+    claim = min(list_variables(rule) or _variables(rule))
+    if claim.startswith("list."):
+        values = identity.fields.get("list", {}).get(claim.removeprefix("list."), ())
+    else:
+        value = _interpolate(f"${{{claim}}}", identity.variables, lower=False)
+        values = [value] if value else []
+    if not values:
+        return Outcome(rule, reason=f"{claim} is missing or empty")
+    results = [_bind_value(rule, identity.variables, claim, value) for value in values]
+    bindings = tuple(dict.fromkeys([each for each in results if isinstance(each, Binding)]))
+    limits.ACL_LINKS.check(len(bindings))
+    skipped = tuple([each for each in results if isinstance(each, Skipped)][:_SKIPPED_MAX])
+    return Outcome(rule, bindings, "" if bindings else f"no value of {claim} gives a name", skipped)
+
+
+def _bind_value(
+    rule: BindingRule, variables: Mapping[str, str], claim: str, value: str
+) -> Binding | Skipped:
+    part: str | None = value
+    if rule.bind_pattern:
+        pattern = parse_pattern(rule.bind_pattern)
+        limits.MATCH_COST.check(pattern.cost(value))
+        part = pattern.capture(value)
+    if not part:
+        return Skipped(value, "does not match the pattern")
+    # A pattern's result keeps its case, or the groups /Shop and /shop would become one team.
+    name = _interpolate(rule.bind_variable, {**variables, claim: part}, lower=not rule.bind_pattern)
+    if not is_identity_name(name):
+        return Skipped(value, "gives no valid name (lowercase letters, digits, - and _)")
+    return Binding(TEMPLATED, rule.bind_name, name)
 
 
 def resolve(
@@ -101,9 +174,7 @@ def resolve(
         return [binding for binding in bindings if binding.bind_type == bind_type]
 
     def ids(bind_type: str, names: NameIndex) -> tuple[str, ...]:
-        found = {
-            names.find(each.name) or names.find_any_case(each.name) for each in of_type(bind_type)
-        }
+        found = {_linked_id(names, each) for each in of_type(bind_type)}
         return tuple(sorted(found - {""}))
 
     for template in dict.fromkeys([each.name for each in of_type(TEMPLATED)]):
@@ -116,6 +187,20 @@ def resolve(
         tuple([(each.name, each.variable) for each in of_type(TEMPLATED)]),
     )
     return grants, ids("role", NameIndex(source, Role))
+
+
+def missing_links(source: RowSource, bindings: list[Binding]) -> list[Binding]:
+    """Return the bindings that ``resolve`` leaves out, because their role or policy does not exist."""
+    indexes = {"policy": NameIndex(source, Policy), "role": NameIndex(source, Role)}
+    return [
+        each
+        for each in bindings
+        if each.bind_type in indexes and not _linked_id(indexes[each.bind_type], each)
+    ]
+
+
+def _linked_id(names: NameIndex, binding: Binding) -> str:
+    return names.find(binding.name) or names.find_any_case(binding.name)
 
 
 def _bind(rule: BindingRule, variables: Mapping[str, str]) -> Binding:

@@ -141,8 +141,14 @@ def identity_in(config: JwtConfig, claims: Mapping[str, Any]) -> Identity:
     for claim, name, value in _present(claims, config.list_claim_mappings):
         items = value if isinstance(value, list) else [value]
         lists[name] = [_as_string(claim, item) for item in items if item != ""]
+    return mapped_identity(config, {"value": values, "list": lists})
+
+
+def mapped_identity(config: JwtConfig, fields: Mapping[str, Any]) -> Identity:
+    """Return the identity whose claims are already mapped, as in ``Identity.fields``."""
+    values = fields["value"]
     variables = {f"value.{name}": values.get(name, "") for name in config.claim_mappings.values()}
-    return Identity({"value": values, "list": lists}, variables)
+    return Identity(fields, variables)
 
 
 def _present(

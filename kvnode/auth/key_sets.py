@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from kvnode import limits
-from kvnode.auth.fetch import FetchError, fetch_json, scheme_of
+from kvnode.auth.fetch import FetchError, Form, fetch_json, scheme_of
 
 FRESH_S: Final = 300.0
 """Keys are fetched again at this age, so a withdrawn key stays valid for up to this long."""
@@ -38,6 +38,11 @@ class KeySource(NamedTuple):
     """The trusted CA certificates. If empty, the system's CAs are trusted."""
     is_issuer: bool
     """True if ``url`` is the issuer itself, whose OIDC discovery document names the JWKS URL."""
+    uses_proxy: bool = False
+
+    async def fetch(self, url: str, form: Form | None = None, bearer: str = "") -> dict[str, Any]:
+        """Request one of the issuer's URLs with ``fetch_json``."""
+        return await fetch_json(url, self.ca_pem, form, bearer, uses_proxy=self.uses_proxy)
 
 
 class KeySet(NamedTuple):
@@ -58,11 +63,9 @@ async def fetch_keys(source: KeySource) -> KeySet:
         FetchError: A request failed, or a response is malformed.
     """
     if not source.is_issuer:
-        return await load_keys(await fetch_json(source.url, source.ca_pem), None)
+        return await load_keys(await source.fetch(source.url), None)
     document = await _discover(source)
-    keys = await load_keys(
-        await fetch_json(document["jwks_uri"], source.ca_pem), document["issuer"]
-    )
+    keys = await load_keys(await source.fetch(document["jwks_uri"]), document["issuer"])
     return keys._replace(discovery=document)
 
 
@@ -85,7 +88,7 @@ async def load_keys(jwks: dict[str, Any], issuer: str | None) -> KeySet:
 async def _discover(source: KeySource) -> dict[str, Any]:
     """Return the OIDC discovery document, with a valid ``jwks_uri`` and ``issuer``."""
     location = source.url.rstrip("/") + DISCOVERY_PATH
-    document = await fetch_json(location, source.ca_pem)
+    document = await source.fetch(location)
     url, issuer = document.get("jwks_uri"), document.get("issuer")
     if not (isinstance(url, str) and isinstance(issuer, str) and issuer):
         raise FetchError("the discovery document lacks jwks_uri or issuer")

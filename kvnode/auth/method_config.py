@@ -39,16 +39,20 @@ _NOT_IN_OIDC: Final = (*_ONLY_JWT, "OIDCClientAssertion")
 _JWT_AND_OIDC: Final = (
     *("JWTSupportedAlgs", "BoundAudiences", "OIDCDiscoveryURL", "OIDCDiscoveryCACert"),
     *_MAPPINGS,
+    "UseProxy",
 )
 _FIELDS: Final = {
     "jwt": (*_JWT_AND_OIDC, *_ONLY_JWT),
-    "kubernetes": (*_KUBERNETES_REQUIRED, "BoundAudiences"),
+    "kubernetes": (*_KUBERNETES_REQUIRED, "BoundAudiences", "UseProxy"),
     "oidc": (
         *(*_JWT_AND_OIDC, *_OIDC_REQUIRED, *_NOT_IN_OIDC),
         *("OIDCScopes", "OIDCACRValues", "OIDCClientUsePKCE", "VerboseOIDCLogging"),
+        "OIDCSkipUserInfo",
     ),
 }
 METHOD_TYPES: Final = tuple(_FIELDS)
+PROVIDER_OPTIONS: Final = ("UseProxy", "OIDCSkipUserInfo")
+"""The fields that need ``Feature.PROVIDER_OPTIONS``."""
 
 
 class OidcClient(NamedTuple):
@@ -60,6 +64,7 @@ class OidcClient(NamedTuple):
     scopes: tuple[str, ...]
     acr_values: tuple[str, ...]
     logs_claims: bool
+    skips_userinfo: bool = False
 
 
 class JwtConfig(NamedTuple):
@@ -90,6 +95,7 @@ class KubernetesConfig(NamedTuple):
     reviewer_token: str
     audiences: tuple[str, ...] = ()
     """The accepted audiences. If empty, they are the API server's and ``kvnode``."""
+    uses_proxy: bool = False
 
 
 MethodConfig = JwtConfig | KubernetesConfig
@@ -196,6 +202,7 @@ def _kubernetes_config(fields: Mapping[str, Any]) -> KubernetesConfig:
         _ca(fields, "CACert"),
         _string(fields, "ServiceAccountJWT").strip(),
         _strings(fields, "BoundAudiences"),
+        _boolean(fields, "UseProxy"),
     )
 
 
@@ -231,6 +238,7 @@ def _oidc_config(fields: Mapping[str, Any]) -> JwtConfig:
         _strings(fields, "OIDCScopes"),
         _strings(fields, "OIDCACRValues"),
         fields.get("VerboseOIDCLogging") in (True, "true"),
+        _boolean(fields, "OIDCSkipUserInfo"),
     )
     if not all(each.isprintable() for each in (*client[:2], *client.scopes, *client.acr_values)):
         raise ValueError("the client's ID, secret, scopes and ACR values must be printable")
@@ -246,7 +254,12 @@ def _keys(fields: Mapping[str, Any]) -> KeySet | KeySource:
     (name,) = given
     if name in _CA_OF_URL:
         url, ca_pem = _string(fields, name).strip(), _ca(fields, _CA_OF_URL[name])
-        return KeySource(url, ca_pem, is_issuer=name == "OIDCDiscoveryURL")
+        return KeySource(
+            url,
+            ca_pem,
+            is_issuer=name == "OIDCDiscoveryURL",
+            uses_proxy=_boolean(fields, "UseProxy"),
+        )
     return KeySet(tuple([(None, _public_key(pem)) for pem in _strings(fields, name)]))
 
 
@@ -268,6 +281,14 @@ def _string(fields: Mapping[str, Any], name: str) -> str:
     if isinstance(value, str):
         return value
     raise ValueError(f"{name} must be a string")
+
+
+def _boolean(fields: Mapping[str, Any], name: str) -> bool:
+    """Return a flag. Earlier versions of ``kvnode acl apply`` send those of a YAML file as strings."""
+    value = fields.get(name, False)
+    if value not in (True, False, "true", "false"):
+        raise ValueError(f"{name} must be true or false")
+    return value in (True, "true")
 
 
 def _ca(fields: Mapping[str, Any], name: str) -> str:

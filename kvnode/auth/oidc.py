@@ -37,8 +37,8 @@ class Provider(NamedTuple):
     token_url: str
     userinfo_url: str
     """Empty if the provider has no such endpoint."""
-    client_auth: str
-    """How the token endpoint expects the client secret."""
+    client_auths: tuple[str, ...]
+    """The ways in which the token endpoint may expect the client secret, in order of preference."""
 
 
 def provider_of(discovery_url: str, keys: KeySet) -> Provider:
@@ -58,12 +58,12 @@ def provider_of(discovery_url: str, keys: KeySet) -> Provider:
         raise LoginError(f"{name} in the provider's discovery document is not an https URL")
 
     methods = keys.discovery.get("token_endpoint_auth_methods_supported")
-    needs_post = isinstance(methods, list) and _POST in methods and _BASIC not in methods
+    listed = [each for each in (_BASIC, _POST) if isinstance(methods, list) and each in methods]
     return Provider(
         endpoint("authorization_endpoint"),
         endpoint("token_endpoint"),
         endpoint("userinfo_endpoint") if keys.discovery.get("userinfo_endpoint") else "",
-        _POST if needs_post else _BASIC,
+        tuple(listed) or (_BASIC, _POST),
     )
 
 
@@ -105,7 +105,9 @@ def authorization_url(
     )
 
 
-def token_request(client: OidcClient, provider: Provider, login: PendingLogin, code: str) -> Form:
+def token_request(
+    client: OidcClient, provider: Provider, login: PendingLogin, code: str, client_auth: str
+) -> Form:
     """Return the request that exchanges an authorization code for tokens."""
     from authlib.oauth2.auth import ClientAuth
     from authlib.oauth2.rfc6749.parameters import prepare_token_request
@@ -113,9 +115,10 @@ def token_request(client: OidcClient, provider: Provider, login: PendingLogin, c
     body = prepare_token_request(
         "authorization_code", "", login.redirect_uri, code=code, code_verifier=login.code_verifier
     )
-    credentials = ClientAuth(client.client_id, client.secret, provider.client_auth)
+    credentials = ClientAuth(client.client_id, client.secret, client_auth)
     _, headers, body = credentials.prepare("POST", provider.token_url, {}, body)
-    return Form(body, headers)
+    basic = headers.get("Authorization", "").removeprefix("Basic ")
+    return Form(body, headers, (basic, client.secret, login.code_verifier, code))
 
 
 def check_id_token(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 import structlog
@@ -13,7 +14,7 @@ from kvnode import limits
 from kvnode.acl.models import AuthMethod
 from kvnode.auth import jwts, oidc, oidc_state
 from kvnode.auth.authenticator import Authenticator, config_of, slot
-from kvnode.auth.fetch import FetchError, fetch_json
+from kvnode.auth.fetch import ErrorResponse, FetchError
 from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
 from kvnode.auth.key_sets import KeySet, KeySource
 from kvnode.auth.method_config import JwtConfig, OidcClient
@@ -23,12 +24,9 @@ from kvnode.gocompat.go_text import quote
 _LOG: Final = structlog.get_logger("kvnode.auth")
 _EXCHANGES_MAX: Final = 16
 """The maximum number of concurrent requests to token and userinfo endpoints."""
-_ADVICE: Final = {
-    "invalid_client": "check OIDCClientID and OIDCClientSecret",
-    "unauthorized_client": "check OIDCClientID and OIDCClientSecret",
-    "invalid_grant": "the code has expired or was already used, so sign in again",
-}
-"""What to do about the OAuth errors of a token endpoint (RFC 6749 §5.2)."""
+_REJECTIONS: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+_OUTAGES: Final = ("server_error", "temporarily_unavailable")
+_CLIENT_ERRORS: Final = ("invalid_client", "unauthorized_client")
 
 
 class OidcFlow:
@@ -70,7 +68,11 @@ class OidcFlow:
         await self._compute(
             partial(oidc.check_id_token, client, login, claims, config.clock_skew_s)
         )
-        userinfo = await self._userinfo(config, source, provider, tokens, claims)
+        userinfo = (
+            {}
+            if client.skips_userinfo
+            else await self._userinfo(config, source, provider, tokens, claims)
+        )
         claims = userinfo | {name: value for name, value in claims.items() if value is not None}
         oidc.check_claim_references(config, claims)
         if client.logs_claims:
@@ -86,17 +88,30 @@ class OidcFlow:
         login: PendingLogin,
         code: str,
     ) -> dict[str, Any]:
-        form = await self._compute(partial(oidc.token_request, client, provider, login, code))
-        try:
-            async with slot(self._exchanges):
-                tokens = await fetch_json(provider.token_url, source.ca_pem, form)
-        except FetchError as error:
-            if error.code not in _ADVICE:
-                raise
-            kind = InvalidLoginRequest if error.code == "invalid_grant" else LoginError
-            raise kind(
-                f"the provider rejected the login ({error.code}); {_ADVICE[error.code]}"
-            ) from error
+        """Exchange a code for tokens.
+
+        Discovery lists the ways to send a secret that the provider supports, not the one that this client is
+        registered for. So each is tried, as in Go's oauth2. Providers authenticate the client before they
+        consume the code.
+        """
+        for client_auth in provider.client_auths:
+            form = await self._compute(
+                partial(oidc.token_request, client, provider, login, code, client_auth)
+            )
+            try:
+                async with slot(self._exchanges):
+                    tokens = await source.fetch(provider.token_url, form)
+                break
+            except ErrorResponse as error:
+                if error.code == "invalid_grant":
+                    raise InvalidLoginRequest(
+                        "the provider rejected the login (invalid_grant); the code has expired or was "
+                        "already used, so sign in again"
+                    ) from error
+                if not _is_rejection(error):
+                    raise
+                if client_auth == provider.client_auths[-1]:
+                    raise _rejected(error) from error
         if not isinstance(tokens.get("id_token"), str):
             raise LoginError("the provider's response has no ID token")
         limits.BEARER_TOKEN.check(len(tokens["id_token"]))
@@ -139,19 +154,41 @@ class OidcFlow:
             return {}
         try:
             async with slot(self._exchanges):
-                more = await fetch_json(
-                    provider.userinfo_url, source.ca_pem, None, str(access_token)
-                )
+                more = await source.fetch(provider.userinfo_url, bearer=str(access_token))
         except FetchError as error:
             if is_complete:
                 return {}
             # Without the claim, a binding rule that restricts the person might not apply.
-            raise LoginError(
-                f"the ID token lacks a mapped claim, and the provider's userinfo endpoint failed: {error}"
-            ) from error
+            message = (
+                "the ID token lacks a mapped claim, and the provider's userinfo endpoint "
+                f"failed: {error}"
+            )
+            if isinstance(error, ErrorResponse) and error.status in _REJECTIONS:
+                message += "; if the ID token has all of a person's claims, set OIDCSkipUserInfo"
+            raise LoginError(message) from error
         if more.get("sub") != claims["sub"]:  # OpenID Connect Core §5.3.2
             raise LoginError("the provider's userinfo response is about another subject")
         return more
+
+
+def _is_rejection(error: ErrorResponse) -> bool:
+    """Whether the token endpoint works, and has denied the request."""
+    is_oauth_error = error.status in _REJECTIONS and error.code not in ("", *_OUTAGES)
+    return is_oauth_error or _blames_client(error)
+
+
+def _blames_client(error: ErrorResponse) -> bool:
+    """Auth0 reports a wrong secret as a 401 ``access_denied``, so the status also counts."""
+    return error.status == HTTPStatus.UNAUTHORIZED or error.code in _CLIENT_ERRORS
+
+
+def _rejected(error: ErrorResponse) -> LoginError:
+    message = f"the provider rejected the login ({error.code or error.status})"
+    if _blames_client(error):
+        message += "; check OIDCClientID and OIDCClientSecret, which may have expired"
+    if error.description:
+        message += "; the node has logged the provider's reason as auth_provider_request_failed"
+    return LoginError(message)
 
 
 def _parts(method: AuthMethod) -> tuple[JwtConfig, OidcClient, KeySource]:

@@ -34,7 +34,13 @@ async def review(config: KubernetesConfig, bearer: str) -> Identity:
         "kind": "TokenReview",
         "spec": {"token": bearer} | ({"audiences": audiences} if audiences else {}),
     }
-    response = await fetch_json(config.url + _PATH, config.ca_pem, request, config.reviewer_token)
+    response = await fetch_json(
+        config.url + _PATH,
+        config.ca_pem,
+        request,
+        config.reviewer_token,
+        uses_proxy=config.uses_proxy,
+    )
     status = _field(response, "status", dict)
     user, error = _field(status, "user", dict), _field(status, "error", str)
     account = _service_account(_field(user, "username", str))

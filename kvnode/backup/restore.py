@@ -69,15 +69,19 @@ async def restore(
         await staging.catch_up()
         if replica.store.level() < Feature.QUOTAS.level:
             loaded = _without_quotas(loaded)
-        if (
-            replica.store.level() < Feature.POLICY_TEMPLATES.level
-            and loaded.acls.has_templates
-            and (options.replace_acls or not await staging.read(has_rules))
+        for is_used, feature, subject in (
+            (loaded.acls.has_patterns, Feature.PROVIDER_OPTIONS, "binding rules with patterns"),
+            (loaded.acls.has_templates, Feature.POLICY_TEMPLATES, "policy templates"),
         ):
-            raise LevelTooLow(
-                "the archive has policy templates, which require feature level 4; finish the upgrade "
-                "first (kvnode operator upgrade status)"
-            )
+            if (
+                is_used
+                and replica.store.level() < feature.level
+                and (options.replace_acls or not await staging.read(has_rules))
+            ):
+                raise LevelTooLow(
+                    f"the archive has {subject}, which require feature level {feature.level}; finish "
+                    "the upgrade first (kvnode operator upgrade status)"
+                )
         if replica.store.level() >= Feature.ATOMIC_RESTORE.level:
             if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
                 members = {member.node_id for member in replica.status().members}

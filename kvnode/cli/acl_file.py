@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 from kvnode.cli import quotas
 from kvnode.cli.acl_text import Item
 from kvnode.cli.inputs import open_seekable
+from kvnode.cli.login_advice import warn_about_reference
 from kvnode.cli.output import fail, print_message
 from kvnode.client.acl import AclKind
 from kvnode.text.decoding import decode_text, trim
@@ -25,7 +26,13 @@ KINDS: Final[dict[str, AclKind]] = {
 """The lists of ACL objects in a file, in dependency order."""
 
 _LISTS: Final = {name.lower(): name for name in (*KINDS, "Quotas")}
-_BOOLEAN_FIELDS: Final = ("local", "verboseoidclogging", "oidcclientusepkce")
+_BOOLEAN_FIELDS: Final = (
+    "local",
+    "verboseoidclogging",
+    "oidcclientusepkce",
+    "useproxy",
+    "oidcskipuserinfo",
+)
 _BOOLEANS: Final = {"true": True, "yes": True, "false": False, "no": False}
 
 
@@ -98,17 +105,18 @@ def _typed(value: Any, field: str = "") -> Any:
     return value
 
 
-def _with_files(value: Any) -> Any:
+def _with_files(value: Any, field: str = "") -> Any:
     """Replace every ``"@/path"`` value with the content of that file."""
     if isinstance(value, dict):
-        return {name: _with_files(item) for name, item in value.items()}
+        return {name: _with_files(item, name) for name, item in value.items()}
     if isinstance(value, list):
-        return [_with_files(item) for item in value]
+        return [_with_files(item, field) for item in value]
     if isinstance(value, str) and value.startswith("@/"):
         try:
             return trim(decode_text(Path(value[1:]).read_bytes()))
         except (OSError, ValueError) as error:
             fail(f"{value[1:]}: {getattr(error, 'strerror', None) or error}", code=2)
+    warn_about_reference(field, value, 'write an absolute path, as in "@/etc/kvnode/secret"')
     return value
 
 

@@ -19,6 +19,7 @@ from kvnode.cli.acl_file import KINDS, AclFile
 from kvnode.cli.acl_objects import id_of, warn_about_rules
 from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster, expect_requests
+from kvnode.cli.login_advice import warn_about_binding, warn_about_provider
 from kvnode.cli.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
@@ -33,7 +34,7 @@ _NO_OWNER: Final = "acl apply"
 _TEXT_FIELDS: Final = {
     name.lower(): name
     for name in ("Name", "Description", "AccessorID", "SecretID", "AuthMethod", "BindType",
-                 "BindName", "Selector", "TemplateName", "Template", "Rules")
+                 "BindName", "BindPattern", "Selector", "TemplateName", "Template", "Rules")
 }  # fmt: skip
 """The fields that this module reads, by their lower-case names: the API ignores their case."""
 
@@ -112,6 +113,15 @@ class Reconciler:
             if not dry_run:
                 await self._kv.acl_delete(kind, id_of(kind, item))
             yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
+        await self._warn_about_logins(steps)
+
+    async def _warn_about_logins(self, steps: list[_Step]) -> None:
+        """Check the logins last, so that a slow provider cannot delay or prevent a change."""
+        for kind, wanted, existing in steps:
+            if kind == "binding-rule":
+                warn_about_binding(wanted)
+            elif kind == "auth-method":  # an update may omit the type
+                await warn_about_provider(self._kv, (existing or {}) | wanted)
 
     async def _apply_quotas(
         self, wanted: Mapping[str, Limits], *, dry_run: bool
@@ -335,7 +345,10 @@ def _key(kind: AclKind, item: Item) -> tuple[str, ...]:
         return ((item.get("Name") or "").lower(),)
     variables = item.get("BindVars")
     variable = variables.get("Name") or variables.get("name") if isinstance(variables, dict) else ""
-    values = (*map(item.get, ("AuthMethod", "BindType", "BindName", "Selector")), variable)
+    values = (
+        *map(item.get, ("AuthMethod", "BindType", "BindName", "BindPattern", "Selector")),
+        variable,
+    )
     return tuple([str(value or "") for value in values])
 
 

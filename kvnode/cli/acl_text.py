@@ -23,7 +23,7 @@ _FIELDS: Final[dict[AclKind, tuple[str, ...]]] = {
     "auth-method": ("Name", "Type", "DisplayName?", "Description", "MaxTokenTTL?", "TokenLocality?",
                     *_INDEXES),
     "binding-rule": ("ID", "AuthMethod", "Description", "BindType", "BindName", "BindVars?",
-                     "Selector", *_INDEXES),
+                     "BindPattern?", "Selector", *_INDEXES),
 }  # fmt: skip
 """The fields of each kind in order. A question mark omits an empty field."""
 _SPACED: Final = ("CreateIndex", "ModifyIndex", "CreateTime", "ExpirationTime")

@@ -39,10 +39,11 @@ _GO_REASONS = {
 class Pattern:
     """A compiled regular expression."""
 
-    __slots__ = ("_search", "groups", "size")
+    __slots__ = ("_fullmatch", "_search", "groups", "size")
 
     def __init__(self, compiled: Any) -> None:
         self._search = compiled.search
+        self._fullmatch = compiled.fullmatch
         self.groups: int = compiled.groups
         self.size: int = compiled.programsize
         """The number of instructions."""
@@ -51,6 +52,11 @@ class Pattern:
         """Return the first match and its groups, or an empty tuple if there is no match."""
         match = self._search(text)
         return () if match is None else (match[0], *[group or "" for group in match.groups()])
+
+    def capture(self, text: str) -> str | None:
+        """Return the first group if the pattern matches the whole text, and otherwise None."""
+        match = self._fullmatch(text)
+        return None if match is None else match[1] or ""
 
     def cost(self, text: str) -> int:
         """Return the worst-case cost of a search, in the unit of ``limits.MATCH_COST``."""

@@ -1,8 +1,8 @@
 // The sign-in screen, and the dialog that describes the current token.
 
-import { getJson, secret, setLocalReads, setSecret } from "./api.js";
-import { $, button, make } from "./dom.js";
-import { finishLogin, listProviders, revokeLogin, startLogin } from "./oidc.js";
+import { getJson, hashOf, secret, setLocalReads, setSecret } from "./api.js";
+import { $, button, make, redraw } from "./dom.js";
+import { finishLogin, listProviders, revokeLogin, startLogin, writablePrefixes } from "./oidc.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
 
 let token = null; // the current token, once the node has described it
@@ -57,6 +57,15 @@ export async function resumeSignIn() {
   }
 }
 
+const folderLink = (prefix) => make("a", { href: hashOf(prefix.slice(0, prefix.lastIndexOf("/") + 1)) }, prefix);
+
+// Links to the folders of a person, including those that have no keys yet.
+function drawFolders() {
+  const prefixes = writablePrefixes(token?.AccessorID);
+  $("own-folders").hidden = !prefixes || prefixes.includes("");
+  if (prefixes) redraw($("own-folders"), prefixes.length ? "You may write under" : "You may not write in any folder.", ...prefixes.map(folderLink));
+}
+
 // Rereads the token's permissions. Opens the sign-in screen if the token is no longer valid, or if there is
 // none and anonymous requests may read nothing.
 export async function loadAccess() {
@@ -73,6 +82,7 @@ export async function loadAccess() {
     } else if (!isOutage) return; // other requests report the failure
   }
   setLocalReads(!isOutage);
+  drawFolders();
   $("access").hidden = !hasAcls() && !isOutage;
   $("access").textContent = secret() ? token?.Person?.Name || token?.Description || "Signed in" : "Sign in";
   if (secret() || isSkipped || isSigningIn()) return;

@@ -102,7 +102,7 @@ async def test_malformed_or_oversized_jwks_is_rejected(serve, document, why):
     ],
 )
 async def test_discovery_cannot_drop_tls_or_the_issuer(monkeypatch, document, why):
-    async def fetch_json(*_):
+    async def fetch_json(*_, **_options):
         return document
 
     monkeypatch.setattr(key_sets, "fetch_json", fetch_json)

@@ -31,7 +31,7 @@ NOT_IN_ARCHIVES = (
     *("/v1/operator/", "/upgrade/", "/v1/agent/join/", "/v1/agent/leave", "/v1/agent/force-leave/"),
     *("/v1/agent/reload", "/v1/agent/token/", "/v1/agent/maintenance", "/v1/event/", SNAPSHOT),
     *("/v1/session/renew/", "/v1/acl/templated-policy/preview/", "/v1/acl/{part}"),
-    *("/history/", "/ui/api/"),
+    *("/history/", "/ui/api/", "/v1/acl/login/"),
 )
 """Write routes that change the membership, the settings or the history, or that store nothing."""
 TESTED_ELSEWHERE = ("/v1/acl/bootstrap", "/v1/acl/oidc/", "/quotas/{prefix}")

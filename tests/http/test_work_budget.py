@@ -72,6 +72,8 @@ EXAMPLES: dict[str, Any] = {
     "/v1/acl/auth-method": _METHOD,
     "/v1/acl/binding-rule": {"AuthMethod": "m", "BindType": "role", "BindName": "r"},
     "/v1/acl/login": {"AuthMethod": "m", "BearerToken": "a.b.c"},
+    "/v1/acl/login/explain": {"AuthMethod": "m", "Claims": {"groups": ["a"]}},
+    "/v1/acl/login/check-provider": _METHOD,
     "/v1/acl/oidc/auth-url": {"AuthMethod": "m", "RedirectURI": "http://localhost/"},
     "/v1/acl/oidc/callback": {"AuthMethod": "m", "State": "s", "Code": "c"},
     "/v1/acl/bootstrap": {},

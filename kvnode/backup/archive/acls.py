@@ -118,7 +118,7 @@ def acl_records(view: View) -> Iterator[bytes]:
                 b"Selector": rule.selector,
                 b"BindType": rule.bind_type,
                 b"BindName": rule.bind_name,
-                b"BindVars": {b"Name": rule.bind_variable} if rule.bind_variable else None,
+                **_bind_variables(rule),
                 **indexes(rule),
             },
         )
@@ -146,6 +146,21 @@ def acl_records(view: View) -> Iterator[bytes]:
     if first is not None:
         bootstrap_index = {b"Key": _BOOTSTRAPPED, b"Value": first.modify_index}
         yield write_record(records.TABLE_INDEX, bootstrap_index)
+
+
+def _bind_variables(rule: BindingRule) -> Fields:
+    """Return a rule's ``BindVars`` and pattern.
+
+    Consul and earlier releases would ignore the pattern and bind every group, and omitting the rule could
+    drop a deny. They get an unknown variable instead, which fails the logins that the rule selects.
+    """
+    variables = {b"Name": rule.bind_variable} if rule.bind_variable else None
+    if not rule.bind_pattern:
+        return {b"BindVars": variables}
+    return {
+        b"BindVars": {b"Name": "${BindPattern_requires_a_newer_kvnode}"},
+        records.EXTRA: {b"BindVars": variables, b"BindPattern": rule.bind_pattern},
+    }
 
 
 def _consul_config(config: str) -> object:
@@ -177,6 +192,7 @@ def _token_fields(view: View, token: Token) -> Fields:
     seed = sha256(b"Consul" + token.secret.encode()).digest()[:16]
     is_anonymous = token.row_id == ANONYMOUS_ID
     person = {b"Person": list(token.person)} if token.person else {}
+    claims = {b"Claims": token.claims} if token.claims else {}
     return {
         b"AccessorID": token.row_id,
         b"SecretID": ANONYMOUS if is_anonymous else str(UUID(bytes=seed, version=4)),
@@ -186,7 +202,7 @@ def _token_fields(view: View, token: Token) -> Fields:
         b"AuthMethod": token.auth_method,
         b"CreateTime": _go_time(token.created),
         b"ExpirationTime": _go_time(token.expires) if token.expires else None,
-        records.EXTRA: {b"Secret": token.secret, **person},
+        records.EXTRA: {b"Secret": token.secret, **person, **claims},
         **_grants(view, token.grants),
         **indexes(token),
     }
@@ -245,6 +261,8 @@ class ArchivedAcls(NamedTuple):
     """The ACL records that kvnode cannot use. They matter only if the restore takes the ACLs."""
     warnings: tuple[str, ...]
     """Messages about policies that are restored although they contain mistakes."""
+    has_patterns: bool = False
+    """Whether a binding rule has a ``BindPattern``."""
 
     @property
     def has_templates(self) -> bool:
@@ -307,7 +325,10 @@ class AclReader:
                 self._omissions.add("binding rule", reason, f"{rule.method}/{rule.row_id}")
             else:
                 self._store([put(rule)], rule.create_index, rule.modify_index)
-        return ArchivedAcls(self._records, self._omissions.all(), tuple(self._warnings))
+        has_patterns = any(rule.bind_pattern for rule in self._rules)
+        return ArchivedAcls(
+            self._records, self._omissions.all(), tuple(self._warnings), has_patterns
+        )
 
     def _omission_reason(self, rule: BindingRule) -> str:
         if record_key(ROW_KINDS[AuthMethod], rule.method) not in self._records:
@@ -339,6 +360,7 @@ class AclReader:
             _read_time(fields, b"ExpirationTime"),
             text(fields, b"AuthMethod"),
             person=_person(fields),
+            claims=exact_text(records.extra(fields), b"Claims"),
         )
         return token_rows(token)
 
@@ -411,6 +433,8 @@ def _person(fields: Fields) -> Person | None:
 
 def _binding_rule(fields: Fields) -> BindingRule:
     create_index, modify_index = read_indexes(fields)
+    extra = records.extra(fields)
+    pattern = exact_text(extra, b"BindPattern")
     return BindingRule(
         text(fields, b"ID"),
         text(fields, b"AuthMethod"),
@@ -418,7 +442,8 @@ def _binding_rule(fields: Fields) -> BindingRule:
         exact_text(fields, b"BindName"),
         exact_text(fields, b"Selector"),
         exact_text(fields, b"Description"),
-        _variable(fields, b"BindVars"),
+        _variable(extra if pattern else fields, b"BindVars"),
+        bind_pattern=pattern,
         create_index=create_index,
         modify_index=modify_index,
     )

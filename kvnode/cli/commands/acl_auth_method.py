@@ -14,6 +14,7 @@ from kvnode.cli.acl_text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import argument_text
+from kvnode.cli.login_advice import warn_about_provider, warn_about_reference
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.text.decoding import trim
@@ -84,6 +85,8 @@ class _Options:
                 fail(f"--config is not JSON: {error}; to read a file, pass @FILE", code=2)
             if not isinstance(current, dict):
                 fail("--config must be a JSON object", code=2)
+            for field, value in current.items():
+                warn_about_reference(field, value, "put the file's content into --config")
         return current | objects.given(
             Host=self.host,
             CACert=self.ca_cert and argument_text(self.ca_cert),
@@ -105,6 +108,7 @@ def create(
     """
     fields = options.applied_to({"Name": name, "Type": kind})
     display.show("auth-method", cluster.call(lambda kv: kv.acl_create("auth-method", fields)))
+    cluster.call(lambda kv: warn_about_provider(kv, fields))
 
 
 @app.command("read")
@@ -122,7 +126,9 @@ def update(
     def change(_: KvnodeClient, old: Item) -> Item:
         return options.applied_to({"Name": old["Name"], "Type": old["Type"]} if no_merge else old)
 
-    display.show("auth-method", objects.update(cluster, "auth-method", "", name, change))
+    method = objects.update(cluster, "auth-method", "", name, change)
+    display.show("auth-method", method)
+    cluster.call(lambda kv: warn_about_provider(kv, method))
 
 
 @app.command("delete")

@@ -15,6 +15,7 @@ import typer
 
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import file_bytes, key_values, path
+from kvnode.cli.login_text import format_prefixes
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import decode_text, trim
@@ -97,6 +98,8 @@ def login(
         print_message(
             f"  export KVNODE_HTTP_TOKEN_FILE={shlex.quote(str(token_sink_file.absolute()))}"
         )
+        if "WritablePrefixes" in token:  # earlier releases do not report them
+            print_message(f"you may write {format_prefixes(token['WritablePrefixes'])}")
 
 
 def _read_bearer(file: str) -> str:

@@ -53,9 +53,9 @@ _FIELDS: Final = {
         "Template": f"{_ECHOED} TemplateName Description Template Schema",
         "Role": f"{_ECHOED} {_GRANTS} ID Name Description",
         "Token": f"{_ECHOED} {_GRANTS} Roles AccessorID SecretID Description Local ExpirationTime"
-        " ExpirationTTL Person",
+        " ExpirationTTL Person WritablePrefixes",
         "AuthMethod": f"{_ECHOED} Name Type DisplayName Description MaxTokenTTL TokenLocality Config",
-        "BindingRule": f"{_ECHOED} ID Description Selector BindType BindName BindVars",
+        "BindingRule": f"{_ECHOED} ID Description Selector BindType BindName BindVars BindPattern",
         "ServiceIdentity": "ServiceName Datacenters",
         "NodeIdentity": "NodeName Datacenter",
         "TemplatedPolicy": "TemplateName TemplateID TemplateVariables Datacenters",
@@ -63,6 +63,7 @@ _FIELDS: Final = {
         "Login": "AuthMethod BearerToken Meta Namespace Partition",
         "OIDCAuthURLParams": "AuthMethod RedirectURI ClientNonce Meta Namespace Partition",
         "OIDCCallbackParams": "AuthMethod State Code ClientNonce Namespace Partition",
+        "LoginExplanation": "AuthMethod Claims BearerToken AccessorID",
         "Bootstrap": "BootstrapSecret",
     }.items()
 }

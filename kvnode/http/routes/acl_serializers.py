@@ -141,6 +141,8 @@ def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
     }
     if rule.bind_variable:
         document["BindVars"] = {"name": rule.bind_variable}
+    if rule.bind_pattern:
+        document["BindPattern"] = rule.bind_pattern
     return document | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
 
 

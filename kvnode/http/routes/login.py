@@ -23,7 +23,12 @@ from kvnode.auth import bindings
 from kvnode.auth.authenticator import config_of
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.identity import LoginError
-from kvnode.auth.method_config import METHOD_TYPES, validate_config, without_credentials
+from kvnode.auth.method_config import (
+    METHOD_TYPES,
+    PROVIDER_OPTIONS,
+    validate_config,
+    without_credentials,
+)
 from kvnode.auth.selectors import parse_selector
 from kvnode.auth.users import login_accessor
 from kvnode.errors import BadRequest, PermissionDenied
@@ -45,6 +50,7 @@ from kvnode.http.routes.acl_crud import (
     rows_of,
 )
 from kvnode.http.routes.acl_serializers import binding_rule_json, method_json
+from kvnode.http.routes.login_diagnosis import LoginDiagnosisRoutes
 from kvnode.http.routes.oidc import OidcRoutes
 from kvnode.http.routes.token_issuer import TokenIssuer, VerifiedClient, login_description
 from kvnode.net.api_error import ApiError
@@ -73,6 +79,7 @@ class LoginRoutes:
         return (
             Route("POST", "/v1/acl/login", self.login, WRITING, needs=no_permission),
             Route("POST", "/v1/acl/logout", self.logout, WRITING, needs=no_permission),
+            *LoginDiagnosisRoutes(self._replica, self._issuer).routes(),
             *OidcRoutes(self._replica, self._rows, self._issuer).routes(),
             Route("GET", method + "s", self.methods, BLOCKING, needs=ACL_READ),
             Route("PUT", method, self.write_method, WRITING, needs=ACL_WRITE),
@@ -223,6 +230,11 @@ def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level:
         acl_requests.require_feature(
             Feature.LOGIN_EXTENSIONS, "BoundAudiences in a Kubernetes method", level
         )
+    for option in PROVIDER_OPTIONS:
+        if option.lower() in map(
+            str.lower, config
+        ):  # earlier releases reject it even if it is false
+            acl_requests.require_feature(Feature.PROVIDER_OPTIONS, option, level)
     method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
     if kind == "oidc":
         acl_requests.require_feature(Feature.OIDC, "an auth method of type oidc", level)
@@ -265,6 +277,7 @@ def read_rule(fields: JsonFields, engine: RowSource, row_id: str, level: int) ->
             acl_requests.limited_text(fields, "Selector", limits.SELECTOR),
             acl_requests.description_of(fields),
             acl_requests.variable_of(fields, "BindVars"),
+            bind_pattern=acl_requests.limited_text(fields, "BindPattern", limits.BIND_PATTERN),
         )
     existing = find(engine, BindingRule, row_id)
     rule = given._replace(method=given.method or (existing.method if existing else ""))
@@ -289,6 +302,12 @@ def _check_rule(engine: RowSource, rule: BindingRule, level: int) -> None:
         acl_requests.require_feature(Feature.LOGIN_EXTENSIONS, 'BindType "policy"', level)
     if bindings.list_variables(rule):
         acl_requests.require_feature(Feature.POLICY_TEMPLATES, "a list claim in BindVars", level)
+    if rule.bind_pattern:
+        acl_requests.require_feature(Feature.PROVIDER_OPTIONS, "BindPattern", level)
+        try:
+            bindings.check_pattern(rule)
+        except ValueError as error:
+            raise ApiError(500, f"Invalid Binding Rule: invalid BindPattern: {error}") from error
     if not rule.bind_name:
         raise ApiError(500, "Invalid Binding Rule: no BindName is set")
     if rule.bind_variable and rule.bind_type != TEMPLATED:

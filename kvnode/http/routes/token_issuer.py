@@ -9,23 +9,23 @@ from __future__ import annotations
 import json
 import uuid
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.lookup import binding_rule_rows, find
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.lookup import binding_rule_rows, find, rules_of
 from kvnode.acl.models import AuthMethod, BindingRule, Grants, Person, Token, from_row
-from kvnode.auth import bindings
+from kvnode.auth import bindings, explanation
 from kvnode.auth.audit import AuditLog
 from kvnode.auth.authenticator import Authenticator
 from kvnode.auth.fetch import FetchError
 from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
-from kvnode.auth.selectors import parse_selector
-from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.errors import PermissionDenied
 from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
@@ -51,12 +51,16 @@ class VerifiedClient(NamedTuple):
     description: str
 
 
-class _EvaluatedLogin(NamedTuple):
-    """The bindings of a login, and the method and rules that they were computed from."""
+class EvaluatedLogin(NamedTuple):
+    """The outcome of each binding rule, and the inputs that it was computed from."""
 
     method: AuthMethod
     rules: list[AclRow]
+    identity: Identity
+    outcomes: list[bindings.Outcome]
     bindings: list[bindings.Binding]
+    error: str = ""
+    """Why the rules fail the login, if they do."""
 
 
 @dataclass(slots=True)
@@ -75,6 +79,7 @@ class TokenIssuer:
         self.authenticator = Authenticator(settings)
         self._tokens = TokenWriter(replica)
         self._datacenter = settings.datacenter
+        self._default_allow = settings.acl_default_policy != "deny"
 
     async def issue(
         self, request: Request, name: str, verify: Callable[[AuthMethod], Awaitable[VerifiedClient]]
@@ -86,18 +91,37 @@ class TokenIssuer:
                 method = await self.find_method(name)
                 identity, accessor, description = await verify(method)
                 attempt.person = identity.person
-                rules = binding_rule_rows(self._replica.store.engine, name)
-                found = await self.authenticator.compute(
-                    partial(_evaluate, method, rules, identity, self._replica.store.level())
-                )
+                login = await self.evaluate(method, identity)
                 blank = new_token(secret, self._replica.wall_clock.now())._replace(
                     row_id=accessor, description=description, person=identity.person
                 )
-                login = _EvaluatedLogin(method, rules, found)
-                token = await self._tokens.write(partial(self._grant, blank, login))
+                if self._replica.store.level() >= Feature.PROVIDER_OPTIONS.level:
+                    blank = blank._replace(claims=explanation.recorded_claims(identity))
+                token = await self._tokens.write(partial(self.grant, blank, login))
                 if token is not None:
                     self._audit.logged_in(request.caller, token.row_id, name, identity)
-                    return json_response(token_json(self._replica.store.engine, token, secret))
+                    return json_response(self._token_json(token, secret))
+
+    async def evaluate(self, method: AuthMethod, identity: Identity) -> EvaluatedLogin:
+        """Apply the current binding rules of a method to an identity."""
+        store = self._replica.store
+        rules = binding_rule_rows(store.engine, method.row_id)
+        return await self.authenticator.compute(
+            partial(_evaluate, method, rules, identity, store.level())
+        )
+
+    def writable_prefixes(self, token: Token) -> list[str]:
+        """Return the key prefixes that a token may write. Raises ``PermissionDenied`` if it is unusable."""
+        rules = rules_of(self._replica.store.engine, token, self._datacenter)
+        prefixes = Authorizer(rules, default_allow=self._default_allow).writable_prefixes()
+        return [prefix.decode("utf-8", "replace") for prefix in prefixes]
+
+    def _token_json(self, token: Token, secret: str) -> dict[str, Any]:
+        document = token_json(self._replica.store.engine, token, secret)
+        if token.person:
+            with suppress(PermissionDenied):  # each request with the token reports the reason
+                document["WritablePrefixes"] = self.writable_prefixes(token)
+        return document
 
     async def find_method(self, name: str) -> AuthMethod:
         """Return the current version of an auth method. Raises ``PermissionDenied`` if it does not exist."""
@@ -124,23 +148,24 @@ class TokenIssuer:
             self._audit.login_failed(request.caller, name, LoginError(message), attempt.person)
             raise failure from error
 
-    def _grant(self, token: Token, login: _EvaluatedLogin, engine: Engine) -> Token | None:
+    def grant(self, token: Token, login: EvaluatedLogin, engine: Engine) -> Token | None:
         """Give a token the permissions and lifetime of a login. Return None if the method or its rules
         changed.
 
         Raises:
             PermissionDenied: The binding rules grant nothing.
+            LoginError: A rule cannot be evaluated, or its template is missing.
             LimitError: The granted permissions exceed a size limit.
         """
         method, name = login.method, login.method.row_id
         rules = binding_rule_rows(engine, name)
         if find(engine, AuthMethod, name) != method or rules != login.rules:
             return None
+        if login.error:
+            raise LoginError(login.error)
         grants, roles = bindings.resolve(engine, login.bindings, self._datacenter)
         if grants == Grants() and not roles:
-            reason = ": no binding rule matches your account; ask the cluster's operator for access"
-            message = "Permission denied" + (reason if token.person else "")
-            raise PermissionDenied(message, lacks="a binding rule")
+            raise explanation.denial(login.identity, login.outcomes)
         if method.token_ttl_ns:
             lifetime = timedelta(microseconds=method.token_ttl_ns // 1000)
             expires = acl_requests.stamp(self._replica.wall_clock.now() + lifetime)
@@ -165,16 +190,15 @@ def login_description(fields: JsonFields, start: str, limit: limits.Limit) -> st
 
 def _evaluate(
     method: AuthMethod, rows: list[AclRow], identity: Identity, level: int
-) -> list[bindings.Binding]:
-    """Return the bindings of the rules that select an identity. Any thread may call this."""
-    selected = []
-    for row in rows:
-        rule = from_row(BindingRule, row)
-        try:
-            if parse_selector(rule.selector, method.type, is_stored=True)(identity.fields):
-                selected.append(rule)
-        except BadRequest as error:
-            raise LoginError(f"error in the binding rule {rule.row_id}: {error}") from error
-    if any(map(bindings.list_variables, selected)):  # a restore can store such a rule at any level
+) -> EvaluatedLogin:
+    """Apply binding rules to an identity. Any thread may call this."""
+    outcomes = [
+        bindings.evaluate(from_row(BindingRule, row), method.type, identity) for row in rows
+    ]
+    # A restore can store such a rule at any level.
+    if any(each.bindings and bindings.list_variables(each.rule) for each in outcomes):
         acl_requests.require_feature(Feature.POLICY_TEMPLATES, "a list claim in BindVars", level)
-    return bindings.bind(selected, identity)
+    try:
+        return EvaluatedLogin(method, rows, identity, outcomes, bindings.bind(outcomes))
+    except (LoginError, limits.LimitError) as error:
+        return EvaluatedLogin(method, rows, identity, outcomes, [], str(error))
