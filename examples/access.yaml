@@ -1,20 +1,13 @@
-# Gives every team the keys under teams/NAME/, with one template and one binding rule. A new team needs no change here.
-# Replace the provider's address and the audience with yours. docs/operations/teams.md explains the file.
+# People sign in with their company accounts. Each team gets the keys under teams/NAME/, and administrators get everything.
+# Follow docs/operations/sign-in.md, and change the lines marked CHANGE. The groups are in Keycloak's format.
 #
-#   kvnode acl apply --dry-run examples/access.yaml
-#   kvnode acl apply --owner platform --prune examples/access.yaml
-
-Policies:
-  - Name: operators
-    Description: Inspect and maintain the cluster
-    Rules: |
-      operator = "write"
-      agent_prefix "" { policy = "read" }
-      node_prefix ""  { policy = "read" }
+# Every node needs these settings. Without the last one, a team can release the locks of other teams.
+#
+#   --acl-enabled --acl-default-policy=deny --acl-protect-sessions
 
 Templates:
   - TemplateName: team
-    Description: The keys and the service of one team
+    Description: The keys, the service and the locks of one team
     Template: |
       key_prefix "teams/{{.Name}}/" { policy = "write" }
       key_prefix "shared/"          { policy = "read" }
@@ -22,28 +15,36 @@ Templates:
       session_prefix ""             { policy = "write" }
 
 Roles:
-  - Name: operators
-    Policies: [{Name: operators}]
+  - Name: administrators
+    Policies: [{Name: global-management}]
 
 AuthMethods:
-  - Name: company
-    Type: jwt
+  - Name: sso
+    Type: oidc
+    DisplayName: Example Inc.  # CHANGE
     MaxTokenTTL: 8h
     Config:
-      OIDCDiscoveryURL: https://login.example.com
-      BoundAudiences: [kvnode]
+      OIDCDiscoveryURL: https://login.example.com  # CHANGE
+      OIDCClientID: kvnode  # CHANGE
+      OIDCClientSecret: '@/etc/kvnode/client-secret'  # an absolute path on the machine that applies this file
+      OIDCScopes: [profile, email]
+      AllowedRedirectURIs:
+        - https://kv.example.com/ui/oidc/callback  # CHANGE
+        - http://localhost:8550/oidc/callback
       ListClaimMappings: {groups: groups}
 
 BindingRules:
-  # The token gets the template once for each group.
-  - AuthMethod: company
+  # The token gets the template once for each group that matches the pattern. The parentheses capture the team's name.
+  - AuthMethod: sso
     BindType: templated-policy
     BindName: team
-    BindVars: {Name: "${list.groups}"}
-  - AuthMethod: company
-    Selector: '"platform" in list.groups'
+    BindVars: {Name: '${list.groups}'}
+    BindPattern: '/([^/]+)'  # CHANGE
+  # Create this group before you apply the file, so that nobody else can take its name.
+  - AuthMethod: sso
+    Selector: '"/kvnode-admins" in list.groups'  # CHANGE
     BindType: role
-    BindName: operators
+    BindName: administrators
 
 Quotas:
   - {Prefix: teams/, MaxKeys: 100000, MaxBytes: 1GiB}

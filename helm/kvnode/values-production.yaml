@@ -32,11 +32,11 @@ acl:
   enabled: true
   # For example, this gives the pods of each namespace the keys under teams/NAMESPACE/:
   # templates:
-  #   - {TemplateName: team, Template: 'key_prefix "teams/{{.Name}}/" { policy = "write" }'}
+  #   - {TemplateName: namespace-keys, Template: 'key_prefix "teams/{{.Name}}/" { policy = "write" }'}
   # kubernetes:
   #   enabled: true
   #   bindingRules:
-  #     - {BindType: templated-policy, BindName: team, BindVars: {Name: '${serviceaccount.namespace}'}}
+  #     - {BindType: templated-policy, BindName: namespace-keys, BindVars: {Name: '${serviceaccount.namespace}'}}
   # `oidc` lets people sign in with their company accounts (docs/operations/sign-in.md).
 
 # Nightly snapshots, each tested with a restore. Set `s3` to store them outside the Kubernetes cluster.

@@ -158,7 +158,7 @@ acl:
   # }'}]`. An upgrade or a restore deletes the chart's ACL objects that the values no longer list.
   policies: []
   # -- Policy templates, which serve every team with one binding rule (docs/operations/teams.md): `[{TemplateName:
-  # team, Template: 'key_prefix "teams/{{.Name}}/" { policy = "write" }'}]`.
+  # namespace-keys, Template: 'key_prefix "teams/{{.Name}}/" { policy = "write" }'}]`.
   templates: []
   # -- Roles to create: `[{Name: shop, Policies: [{Name: shop}]}]`.
   roles: []
@@ -173,7 +173,7 @@ acl:
     enabled: false
     # -- Lifetime of the ACL tokens issued at login, at most 24h.
     maxTokenTTL: 1h
-    # -- Binding rules of the auth method: `[{BindType: templated-policy, BindName: team, BindVars: {Name:
+    # -- Binding rules of the auth method: `[{BindType: templated-policy, BindName: namespace-keys, BindVars: {Name:
     # '${serviceaccount.namespace}'}}]`.
     bindingRules: []
   oidc:

@@ -64,6 +64,9 @@ class OidcFlow:
         keys = await self._key_sets.find(source)
         provider = oidc.provider_of(source.url, keys)
         tokens = await self._redeem(client, source, provider, login, code)
+        if not isinstance(tokens.get("id_token"), str):
+            raise LoginError("the provider's response has no ID token")
+        limits.BEARER_TOKEN.check(len(tokens["id_token"]))
         claims = await self._verify(config, source, keys, tokens["id_token"])
         await self._compute(
             partial(oidc.check_id_token, client, login, claims, config.clock_skew_s)
@@ -94,14 +97,14 @@ class OidcFlow:
         registered for. So each is tried, as in Go's oauth2. Providers authenticate the client before they
         consume the code.
         """
+        rejections = []
         for client_auth in provider.client_auths:
             form = await self._compute(
                 partial(oidc.token_request, client, provider, login, code, client_auth)
             )
             try:
                 async with slot(self._exchanges):
-                    tokens = await source.fetch(provider.token_url, form)
-                break
+                    return await source.fetch(provider.token_url, form)
             except ErrorResponse as error:
                 if error.code == "invalid_grant":
                     raise InvalidLoginRequest(
@@ -110,12 +113,8 @@ class OidcFlow:
                     ) from error
                 if not _is_rejection(error):
                     raise
-                if client_auth == provider.client_auths[-1]:
-                    raise _rejected(error) from error
-        if not isinstance(tokens.get("id_token"), str):
-            raise LoginError("the provider's response has no ID token")
-        limits.BEARER_TOKEN.check(len(tokens["id_token"]))
-        return tokens
+                rejections.append(error)
+        raise _rejected(next(filter(_blames_client, rejections), rejections[0]))
 
     async def _verify(
         self, config: JwtConfig, source: KeySource, keys: KeySet, id_token: str

@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator, Sequence
 
 from kvnode.cli.acl_text import Item
-from kvnode.cli.output import one_line
+from kvnode.cli.streams import one_line
 
 
 def format_prefixes(prefixes: Sequence[str]) -> str:

@@ -30,6 +30,7 @@ class Provider:
         self.discovery: dict[str, Any] = {}
         self.userinfo: dict[str, Any] | None = None
         self.is_down = False
+        self.token_error: tuple[int, dict[str, Any]] | None = None
         self.paths: list[str] = []
         self._codes: dict[str, Any] = {}
         self.rotate()
@@ -67,6 +68,8 @@ class Provider:
         return web.json_response(endpoints | keys | self.discovery)
 
     async def _redeem(self, request: web.Request) -> web.Response:
+        if self.token_error:
+            return web.json_response(self.token_error[1], status=self.token_error[0])
         form = await request.post()
         if "token_endpoint_auth_methods_supported" in self.discovery:
             is_client = form.get("client_secret") == CLIENT_SECRET

@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from yarl import URL
 
 from kvnode.acl.models import AuthMethod
-from kvnode.auth import fetch, jwts, key_sets, oidc, oidc_state
+from kvnode.auth import fetch, jwts, key_sets, oidc, oidc_state, proxy
 from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
@@ -269,6 +269,70 @@ async def test_client_secret_is_posted_if_the_provider_requires_that(site: Site)
     await site.sign_in()
 
 
+async def test_secret_is_posted_after_a_rejection_only_if_discovery_allows_it(
+    site: Site, monkeypatch
+) -> None:
+    monkeypatch.setattr(key_sets, "PAUSE_S", 0)
+    methods = ["client_secret_basic"]
+    site.provider.discovery = {"token_endpoint_auth_methods_supported": methods}
+    await site.assert_fails(500, "invalid_client", **await site.begin())
+    methods.append("client_secret_post")
+    await site.sign_in()
+
+
+async def test_rejection_differs_from_an_outage_and_its_reason_is_only_logged(site: Site) -> None:
+    for status, code, message, attempts in (
+        (401, "access_denied", "rejected the login (access_denied); check OIDCClientID", 2),
+        (403, "access_denied", "rejected the login (access_denied); the node has logged", 2),
+        (400, "invalid_grant", "sign in again", 1),
+        (400, "temporarily_unavailable", "cannot query its provider", 1),
+        (503, ["malformed"], "cannot query its provider", 1),
+    ):
+        site.provider.token_error = (
+            status,
+            {"error": code, "error_description": f"{CLIENT_SECRET}\nis too old"},
+        )
+        with capture_logs() as lines:
+            response = await site.post("callback", **await site.begin())
+        assert message in response.text
+        assert "too old" not in response.text
+        assert [line["description"] for line in lines if "url" in line] == [
+            "<hidden> is too old"
+        ] * attempts
+
+
+async def test_skipping_userinfo_allows_a_missing_claim_but_not_a_reference(site: Site) -> None:
+    await site.configure(ListClaimMappings={"groups": "groups"}, OIDCSkipUserInfo=True)
+    await site.sign_in()
+    site.provider.claims["_claim_names"] = {"groups": "src1"}
+    await site.assert_fails(500, "only a reference", **await site.begin())
+    assert "/userinfo" not in site.provider.paths
+    assert "true or false" in (await site.configure(OIDCSkipUserInfo="no")).text
+
+
+def test_proxy_is_chosen_and_suggested_only_for_the_hosts_that_it_serves(monkeypatch) -> None:
+    monkeypatch.setenv("https_proxy", "user:password@127.0.0.1:3128")
+    monkeypatch.setenv("no_proxy", ".internal.test")
+    assert proxy.proxy_for("https://a.test/") == "http://user:password@127.0.0.1:3128"
+    assert "UseProxy" in proxy.advice_for("https://a.test/", uses_proxy=False)
+    assert proxy.proxy_for("https://a.internal.test:8443/") is None
+    assert proxy.advice_for("https://a.internal.test/", uses_proxy=False) == ""
+
+
+@pytest.mark.feature_level(4)
+async def test_token_records_short_claims_after_the_upgrade(site: Site) -> None:
+    async def explain_login():
+        body = json.dumps({"AccessorID": (await site.sign_in())["AccessorID"]})
+        return await site.admin.request("POST", "/v1/acl/login/explain", body)
+
+    assert "no record of claims" in (await explain_login()).text
+    await finalize_upgrade(site.admin)
+    assert (await explain_login()).json["Rules"][0]["Bound"] == ["team-red"]
+    await site.configure(ListClaimMappings={"groups": "groups"})
+    site.provider.claims["groups"] = ["x" * 100] * 200
+    assert "no record of claims" in (await explain_login()).text
+
+
 async def test_discovery_document_must_name_the_issuer_and_web_endpoints(
     site: Site, monkeypatch
 ) -> None:
@@ -400,6 +464,7 @@ async def test_backup_restores_the_method_and_the_person(site: Site, start) -> N
     assert (await new.admin.request("PUT", "/v1/snapshot", archive)).status == 200
     own = await new.admin.request("GET", "/v1/acl/token/self", secret=token["SecretID"])
     assert own.json["Person"] == token["Person"]
+    assert own.json["Hash"] == token["Hash"]  # it covers the recorded claims
     assert (await new.post("callback", **pending)).status == 200
 
 

@@ -5,114 +5,71 @@ The cluster's ACLs are those that the chart renders from its production values a
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import re
-import shutil
 import socket
-import subprocess
-import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
+import yaml
 
-from scripts.fetch_clients import OIDC_PROVIDER_MODULES
 from tests.suites.consul_clients.haproxy import haproxy
 from tests.suites.deployment import charts
 from tests.support.ports import free_ports
-from tests.support.processes import LONG_TIMEOUTS, Cluster, running_cluster
-from tests.support.waiting import HANG_S, block_until, until
-from tests.ui.browser import Browser, Tab
+from tests.support.processes import LONG_TIMEOUTS, running_cluster
+from tests.support.waiting import until
+from tests.ui.browser import Tab
+from tests.ui.company import (
+    CLIENT_SECRET,
+    MANAGEMENT,
+    RECIPE,
+    Company,
+    Provider,
+    authenticate,
+    choose_provider,
+    tab,
+)
+
+__all__ = ["tab"]
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 
-MANAGEMENT = "11111111-1111-4111-8111-111111111111"
-CLIENT_SECRET = "a secret with +, % and :"
 ALICE = "Alice <img src=x> Müller"
 ACCOUNTS = {
-    "alice": {"name": ALICE, "groups": ["shop", "Domain Users"]},
-    "bob": {"name": "Bob Ng", "groups": ["billing"]},
+    "alice": {"name": ALICE, "groups": ["/shop", "Domain Users"]},
+    "bob": {"name": "Bob Ng", "groups": ["/billing"]},
     "guest": {"name": "Guest", "groups": []},
 }
 
 
-class Provider:
-    """The provider's process."""
-
-    def __init__(self, port: int, redirects: list[str], log: Path) -> None:
-        self.url, self._log = f"http://127.0.0.1:{port}", log
-        client = {"client_id": "kvnode", "client_secret": CLIENT_SECRET, "redirect_uris": redirects}
-        self._settings = json.dumps({"port": port, "client": client, "accounts": ACCOUNTS})
-
-    def start(self) -> None:
-        script = Path(__file__).with_name("oidc_provider.cjs")
-        command = ["node", script, OIDC_PROVIDER_MODULES / "oidc-provider", self._settings]
-        with self._log.open("wb") as log:
-            self._process = subprocess.Popen(command, stdout=log, stderr=log)
-        block_until(lambda: "listening" in self._log.read_text(), self._log.read_text)
-
-    def stop(self) -> None:
-        self._process.kill()
-        self._process.wait()
-
-
-@dataclass
-class Company:
-    """A cluster behind a load balancer, and its provider."""
-
-    cluster: Cluster
-    provider: Provider
-    url: str
-    callback_port: int
-
-    @property
-    def ui(self) -> str:
-        """The web UI is on another site than the provider."""
-        return self.url.replace("127.0.0.1", "page.test") + "/ui/"
-
-    @asynccontextmanager
-    async def command(
-        self, *words: object, **variables: str
-    ) -> AsyncIterator[asyncio.subprocess.Process]:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "kvnode", *map(str, words),
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-            env={"PATH": os.environ["PATH"], "KVNODE_HTTP_ADDR": self.url} | variables,
-        )  # fmt: skip
-        try:
-            async with asyncio.timeout(HANG_S):
-                yield process
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.communicate()
-
-    async def run(self, *words: object) -> tuple[int | None, str]:
-        async with self.command(*words) as process:
-            output = b"".join(await process.communicate())
-        return process.returncode, output.decode()
-
-    def login(self, sink: Path, **variables: str):
-        return self.command(
-            "login", "--type=oidc", "--method=sso", f"--token-sink-file={sink}",
-            f"--oidc-callback-listen-addr=127.0.0.1:{self.callback_port}", **variables,
-        )  # fmt: skip
-
-
-def example(number: int) -> str:
-    """Return a YAML block of the manual's page on signing in."""
+def chart_values() -> str:
+    """Return the manual's values, with the recipe copied into them as the manual describes."""
     page = (charts.ROOT / "docs/operations/sign-in.md").read_text()
-    return re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)[number]
+    (values,) = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.DOTALL))
+    recipe = yaml.safe_load(RECIPE.read_text())
+    (method,) = recipe["AuthMethods"]
+    for rule in recipe["BindingRules"]:
+        del rule["AuthMethod"]
+    oidc = {
+        "enabled": True,
+        "displayName": method["DisplayName"],
+        "discoveryURL": method["Config"]["OIDCDiscoveryURL"],
+        "clientID": method["Config"]["OIDCClientID"],
+        "existingSecret": "kvnode-oidc",
+        "allowedRedirectURIs": method["Config"]["AllowedRedirectURIs"],
+        "listClaimMappings": method["Config"]["ListClaimMappings"],
+        "bindingRules": recipe["BindingRules"],
+    }
+    values["acl"] |= {"templates": recipe["Templates"], "roles": recipe["Roles"], "oidc": oidc}
+    return yaml.dump(values)
 
 
 def access_document(replacements: dict[str, str], secrets: Path) -> str:
     """Return the file that the chart's ACL Job applies, with its mounted Secrets in a directory."""
-    values = example(0)
+    values = chart_values()
     for documented, actual in replacements.items():
         assert documented in values
         values = values.replace(documented, actual)
@@ -130,13 +87,11 @@ def access_document(replacements: dict[str, str], secrets: Path) -> str:
 
 @pytest_asyncio.fixture(loop_scope="session", scope="module")
 async def company(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Company]:
-    if not (shutil.which("node") and OIDC_PROVIDER_MODULES.exists()):
-        pytest.skip("oidc-provider is not installed: run scripts/fetch_clients.py")
     directory = tmp_path_factory.mktemp("sign-in")
     balancer_port, provider_port, callback_port = free_ports(3)
     ui, local = f"http://page.test:{balancer_port}", f"http://127.0.0.1:{callback_port}"
     redirects = [f"{ui}/ui/oidc/callback", f"{local}/oidc/callback"]
-    provider = Provider(provider_port, redirects, directory / "provider.log")
+    provider = Provider(provider_port, redirects, directory / "provider.log", accounts=ACCOUNTS)
     addresses = {
         "https://login.example.com": provider.url,
         "https://kv.example.com": ui,
@@ -158,33 +113,6 @@ async def company(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Com
                 yield company
             finally:
                 provider.stop()
-
-
-@pytest_asyncio.fixture(loop_scope="session")
-async def tab(browser: Browser) -> AsyncIterator[Tab]:
-    async with browser.tab() as tab:
-        await tab.set_viewport(1280)
-        await tab.call("Network.clearBrowserCookies")
-        yield tab
-        assert tab.problems == []
-
-
-async def authenticate(tab: Tab, account: str) -> None:
-    """Fill in the provider's sign-in page, and consent."""
-    await tab.until("document.querySelector('[name=login]')")
-    await tab.type("[name=login]", account)
-    await tab.type("[name=password]", "any")
-    await tab.enter()
-    await tab.until("document.querySelector('[name=prompt][value=consent]')")
-    await tab.tab_to("button[type=submit]")
-    await tab.enter()
-
-
-async def choose_provider(tab: Tab, company: Company, place: str = "") -> None:
-    await tab.open(company.ui + place)
-    await tab.wait_for_text("Sign in with Example Inc.")
-    await tab.tab_to("#providers button")
-    await tab.enter()
 
 
 async def test_member_of_a_new_team_changes_a_key_under_her_name_and_cannot_read_other_teams(
@@ -309,10 +237,3 @@ async def test_sign_in_fails_while_the_provider_is_down_and_works_with_its_new_k
     await tab.click("#providers button")
     await authenticate(tab, "bob")
     await tab.until("document.getElementById('access')?.textContent === 'Bob Ng'")
-
-
-async def test_file_for_hosts_in_the_manual_is_valid(company: Company, tmp_path: Path) -> None:
-    file = tmp_path / "access.yaml"
-    file.write_text(example(1).replace("@/etc/kvnode/client-secret", "secret"))
-    code, output = await company.run("acl", "apply", "--dry-run", f"--token={MANAGEMENT}", file)
-    assert (code, "auth method sso" in output) == (0, True), output

@@ -22,6 +22,7 @@ from kvnode.tls import authority
 from tests.acl.logins import CONFIG, signed
 from tests.cli.conftest import Node
 from tests.suites.deployment.charts import HERE, render, the
+from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
@@ -62,6 +63,8 @@ def document(folder: Path, values: str = "") -> dict[str, Any]:
     (folder / "oidc" / "client-secret").write_text("secret")
     objects = render("helm-4", values or (HERE / "values" / "acl.yaml").read_text())
     text = the(objects, "ConfigMap", "kvnode-acl")["data"]["access.json"]
+    # The node checks the provider, and must not leave this machine for that.
+    text = text.replace("login.example:8443", f"127.0.0.1:{free_ports(1)[0]}")
     found: dict[str, Any] = json.loads(text.replace("@/etc/kvnode", f"@{folder}"))
     return found
 
@@ -286,10 +289,15 @@ def predict_and_apply(url: str, file: Path, owner: str) -> list[str]:
 
 
 def test_dry_run_predicts_each_change_of_the_example(url: str, tmp_path: Path) -> None:
-    assert len(predict_and_apply(url, EXAMPLE, "example")) == 8
-    assert predict_and_apply(url, EXAMPLE, "example") == []
+    access = yaml.safe_load(EXAMPLE.read_text())
+    access["Policies"] = [{"Name": "operators", "Rules": 'operator = "write"'}]
+    # Static keys need no provider. tests/ui/test_providers.py applies the example's own method.
+    access["AuthMethods"][0] |= {"Type": "jwt", "Config": CONFIG | {"BoundIssuer": "former"}}
+    file = tmp_path / "access.yml"
+    file.write_text(yaml.dump(access))
+    assert len(predict_and_apply(url, file, "example")) == 8
+    assert predict_and_apply(url, file, "example") == []
 
-    access, file = yaml.safe_load(EXAMPLE.read_text()), tmp_path / "access.yml"
     access["Policies"][0]["Rules"] = 'operator = "read"'
     access["Templates"][0]["Description"] = "new"
     access["Roles"][0]["policies"] = access["Roles"][0].pop("Policies")
@@ -304,15 +312,15 @@ def test_dry_run_predicts_each_change_of_the_example(url: str, tmp_path: Path) -
         "quota teams/shop/: would be updated (MaxKeys)",
         "policy operators: would be updated (Rules)",
         "templated policy team: would be updated (Description)",
-        "role operators: would be updated (ServiceIdentities)",
+        "role administrators: would be updated (ServiceIdentities)",
         "token 007: would be created",
-        "auth method company: would be updated (Config)",
-        "binding rule operators: would be deleted",
+        "auth method sso: would be updated (Config)",
+        "binding rule administrators: would be deleted",
     ]
     assert predict_and_apply(url, file, "example") == []
 
     with SyncKvnodeClient(url) as kv:
-        secret = kv.login("company", signed(groups=["shop"]))["SecretID"]
+        secret = kv.login("sso", signed(groups=["/shop"]))["SecretID"]
     keys = ("teams/shop/a", "teams/shop/over-the-quota", "teams/bank/a")
     assert [run(url, secret, "kv", "put", key, "1").exit_code == 0 for key in keys] == [
         True,
@@ -377,8 +385,8 @@ def test_chart_values_of_the_manual_are_applied(url: str, tmp_path: Path) -> Non
     text = (ROOT / "docs/operations/kubernetes/acls.md").read_text()
     access = document(tmp_path, re.findall(r"```yaml\n((?s:.*?))```", text)[0])
     done = apply(url, tmp_path, access, "--owner=chart", "--prune")
-    assert "binding rule team: created" in done.stderr, done.stderr
-    preview = ("acl", "templated-policy", "preview", "--name=team", "--var=name:shop")
+    assert "binding rule namespace-keys: created" in done.stderr, done.stderr
+    preview = ("acl", "templated-policy", "preview", "--name=namespace-keys", "--var=name:shop")
     assert 'key_prefix "teams/shop/"' in run(url, MANAGEMENT, *preview).stdout
     assert apply(url, tmp_path, {"Policies": []}, "--owner=chart", "--prune").exit_code == 0
 
@@ -420,3 +428,24 @@ def test_only_a_yaml_file_may_be_in_flow_style(tmp_path: Path) -> None:
     for name in ("access.json", "access"):
         done = run("http://127.0.0.1:0", "", "acl", "apply", str(tmp_path / name))
         assert (done.exit_code, "is not JSON" in done.stderr) == (2, True)
+
+
+@pytest.mark.parametrize("flags", [["--dry-run"], []])
+def test_mistakes_in_a_login_give_warnings(url: str, tmp_path: Path, flags: list[str]) -> None:
+    config = yaml.safe_load(EXAMPLE.read_text())["AuthMethods"][0]["Config"]
+    config["OIDCDiscoveryURL"] = f"{url}/wrong"
+    config["OIDCClientSecret"] = "@client-secret"
+    rule = {"AuthMethod": "typo", "BindType": "templated-policy", "BindName": "builtin/service"}
+    access = {
+        "AuthMethods": [{"Name": "typo", "Type": "oidc", "Description": "@ops", "Config": config}],
+        "BindingRules": [rule | {"BindVars": {"Name": "${list.groups}"}}],
+    }
+    file = tmp_path / "access.json"
+    file.write_text(json.dumps(access))
+    done = run(url, MANAGEMENT, "acl", "apply", *flags, str(file))
+    secret, provider, groups = re.findall("warning: (.*)", done.stderr)
+    assert done.exit_code == 0
+    assert secret.startswith('OIDCClientSecret begins with "@"')
+    assert "client-secret" not in done.output
+    assert provider.endswith("cannot use OIDCDiscoveryURL: the response has status 404")
+    assert "BindPattern" in groups

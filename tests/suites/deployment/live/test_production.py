@@ -160,7 +160,7 @@ def test_acl_values_logins_and_dns(kv: Namespace) -> None:
     get = f"curl -sf -H 'X-Consul-Token: {kv.secret(f'{SET}-acl', 'management')}' {address}:8080"
     policies = kv.sh(f"{get}/v1/acl/policies")
     assert "by-hand" in policies
-    assert '"team"' not in kv.sh(f"{get}/v1/acl/templated-policies")
+    assert '"namespace-keys"' not in kv.sh(f"{get}/v1/acl/templated-policies")
     assert [each["Name"] for each in json.loads(kv.sh(f"{get}/v1/acl/auth-methods"))] == ["pods"]
     assert kv.sh(dig).strip() == address
 

@@ -1,0 +1,177 @@
+"""Binding rules that select groups by a pattern, and the explanation of a login."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.models import TEMPLATED, BindingRule
+from kvnode.acl.rules import parse_stored_rules
+from kvnode.auth import bindings
+from kvnode.auth.identity import Identity
+from kvnode.backup.archive import state
+from tests.acl.conftest import AclClient
+from tests.acl.logins import CONFIG, login, signed
+from tests.acl.teams import define, link
+from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
+from tests.support.replicas import ObservedReplica
+
+RULE = {
+    "AuthMethod": "m", "BindType": TEMPLATED, "BindName": "team",
+    "BindVars": {"Name": "${list.groups}"}, "BindPattern": "/(.+)",
+}  # fmt: skip
+
+
+@pytest.fixture
+async def admin(acl_client: AclClient) -> AclClient:
+    await define(acl_client)
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    return acl_client
+
+
+@pytest.mark.parametrize(
+    ("pattern", "groups", "teams"),
+    [
+        (
+            "/(.+)",
+            ["/shop", "/Bank", "/a/b", "x/c", "/d\n", "/\u212a", "/..", "Everyone"],
+            ["shop"],
+        ),
+        (r"(.+)@a\.com", ["shop@a.com", "bank@a.com.example"], ["shop"]),
+        ("(shop|shop-eu)", ["shop-eu", "shop-us"], ["shop-eu"]),
+        ("all|t-(.*)", ["all", "t-"], []),
+        ("", ["/shop", "Everyone", "Domain Users"], ["everyone"]),
+    ],
+)
+def test_pattern_matches_whole_groups_and_converts_nothing(
+    pattern: str, groups: list[str], teams: list[str]
+) -> None:
+    rule = BindingRule(
+        "", "m", TEMPLATED, "team", bind_variable="${list.groups}", bind_pattern=pattern
+    )
+    outcome = bindings.evaluate(rule, "jwt", Identity({"list": {"groups": groups}}, {}))
+    assert [each.variable for each in outcome.bindings] == teams
+    assert len(outcome.skipped) == len(groups) - len(teams)
+
+
+async def test_pattern_applies_to_a_single_claim(admin: AclClient) -> None:
+    await admin.make("binding-rule", **RULE | {"BindVars": {"Name": "eu-${value.team}"}})
+    assert (await login(admin, signed(team="/shop"))).json["TemplatedPolicies"] == [link("eu-shop")]
+    assert (await login(admin, signed(team=None))).text == "Permission denied"
+
+
+async def test_pattern_that_cannot_give_a_name_is_rejected(admin: AclClient) -> None:
+    for fields, message in (
+        ({"BindPattern": "/.+"}, "one capturing group"),
+        ({"BindPattern": "(a)(b)"}, "one capturing group"),
+        ({"BindPattern": "("}, "missing closing"),
+        ({"BindVars": {"Name": "shop"}}, "one claim"),
+        ({"BindVars": {"Name": "${value.team}-${list.groups}"}}, "one claim"),
+        ({"BindVars": None, "BindType": "role"}, "one claim"),
+    ):
+        assert (
+            message
+            in (await admin.request("PUT", "/v1/acl/binding-rule", json.dumps(RULE | fields))).text
+        )
+
+
+async def test_denial_and_log_name_the_skipped_groups_but_not_the_rule(admin: AclClient) -> None:
+    await admin.make("binding-rule", **RULE)
+    with capture_logs() as lines:
+        denied = await login(admin, signed(groups=["Everyone", "/Shop", *"abcdefghij"]))
+    assert denied.status == 403
+    assert '"Everyone" does not match the pattern, "/Shop" gives no valid name' in denied.text
+    assert denied.text.endswith("and 2 more")
+    assert RULE["BindPattern"] not in denied.text
+    assert denied.text in [line.get("reason") for line in lines]
+
+
+async def test_explanation_needs_acl_read_and_agrees_with_the_login(admin: AclClient) -> None:
+    await admin.make("binding-rule", **RULE)
+    await admin.make(
+        "binding-rule",
+        AuthMethod="m",
+        BindType="role",
+        BindName="gone",
+        Selector="ops in list.groups",
+    )
+    reader = await secret_for(admin, 'acl = "read"')
+    index = admin.node.replica.store.applied_index
+
+    async def explain(secret: str = reader, **fields: Any):
+        body = json.dumps({"AuthMethod": "m"} | fields)
+        return await admin.request("POST", "/v1/acl/login/explain", body, secret)
+
+    claims = {"team": "red", "groups": ["/shop", "Everyone"]}
+    explanation = (await explain(Claims=claims)).json
+    assert explanation == (await explain(BearerToken=signed(**claims))).json
+    assert (explanation["WritablePrefixes"], explanation["Error"]) == (["teams/shop/"], "")
+    rules = {rule["BindName"]: rule for rule in explanation["Rules"]}
+    assert rules["team"]["Skipped"] == [
+        {"Value": "Everyone", "Reason": "does not match the pattern"}
+    ]
+    assert rules["gone"]["Reason"] == "the selector does not match"
+
+    denied = (await explain(Claims={"groups": ["ops"]})).json
+    assert denied["Missing"] == ["gone"]
+    assert denied["Error"] == (await login(admin, signed(groups=["ops"]))).text
+    assert (await explain("", Claims=claims)).status == 403
+    for fields in ({}, {"AccessorID": "x"}, {"BearerToken": "x"}, {"Claims": {"team": {}}}):
+        assert (await explain(**fields)).status == 400
+    assert (await admin.request("POST", "/v1/acl/login/check-provider", "{}", reader)).status == 403
+    assert admin.node.replica.store.applied_index == index
+
+
+@pytest.mark.feature_level(4)
+async def test_new_fields_need_a_finalized_upgrade(admin: AclClient) -> None:
+    writes = {"binding-rule": RULE, "auth-method/m": {"Config": CONFIG | {"useproxy": False}}}
+    for path, fields in writes.items():
+        assert "0.6.0" in (await admin.request("PUT", f"/v1/acl/{path}", json.dumps(fields))).text
+    await admin.make("binding-rule", **RULE | {"BindPattern": ""})
+    await finalize_upgrade(admin)
+    for path, fields in writes.items():
+        await admin.make(path, **fields)
+
+
+async def test_restore_keeps_a_pattern_and_needs_its_level(admin: AclClient, start) -> None:
+    rule = await admin.make("binding-rule", **RULE)
+    archive = (await admin.request("GET", "/v1/snapshot")).body
+    other = await start_with_acls(start, replica=ObservedReplica(level=4))
+    assert "feature level 5" in (await other.request("PUT", "/v1/snapshot", archive)).text
+    await finalize_upgrade(other)
+    assert (await other.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert (await other.request("GET", "/v1/acl/binding-rules")).json == [rule]
+
+
+async def test_reader_that_ignores_the_pattern_grants_nothing(
+    admin: AclClient, start, monkeypatch
+) -> None:
+    await admin.make("binding-rule", **RULE)
+    archive = (await admin.request("GET", "/v1/snapshot")).body
+    extra = state.extra
+    monkeypatch.setattr(
+        state, "extra", lambda fields: {} if b"BindType" in fields else extra(fields)
+    )
+    other = await start_with_acls(start)
+    assert (await other.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert "requires_a_newer_kvnode" in (await login(other, signed(groups=["Everyone"]))).text
+
+
+def test_writable_prefixes_are_the_outermost_that_no_rule_denies() -> None:
+    levels = (
+        "a/ write",
+        "a/b/ write",
+        "a/c/ deny",
+        "a/c/d/ write",
+        "e/ read",
+        "f/ write",
+        "f/ deny",
+    )
+    text = "\n".join('key_prefix "{}" {{ policy = "{}" }}'.format(*each.split()) for each in levels)
+    rules = parse_stored_rules(text).rules
+    assert Authorizer(rules, default_allow=False).writable_prefixes() == [b"a/", b"a/c/d/"]
+    assert Authorizer((), default_allow=True).writable_prefixes() == [b""]
