@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Final, NamedTuple
@@ -118,10 +119,7 @@ class AuditLog:
     def logged_in(self, caller: Caller, accessor: str, method: str, identity: Identity) -> None:
         """Log a successful login with the new token's accessor and the identity's mapped claims."""
         if self._is_on:
-            claims = " ".join(
-                f"{name}={value}" for name, value in sorted(identity.variables.items())
-            )
-            fields = {"to": "login", "auth_method": method, "identity": claims}
+            fields = {"to": "login", "auth_method": method, "identity": _claims(identity)}
             _LOG.info("access_granted", **_fields(caller, accessor, identity.person, **fields))
 
     def login_failed(
@@ -142,6 +140,15 @@ class AuditLog:
             self._warned.add(kind)
             lacks = str(Permission(resource, access, name))[:_FIELD_CHARACTERS_MAX]
             _LOG.warning("access_would_be_refused", accessor=accessor, lacks=lacks)
+
+
+def _claims(identity: Identity) -> str:
+    """Format the mapped claims. Lists come last, so that truncating a long one hides no single value."""
+    claims = [f"{name}={value}" for name, value in sorted(identity.variables.items())]
+    for name, items in sorted(identity.fields.get("list", {}).items()):
+        # JSON, because a group's name can contain commas and spaces.
+        claims.append(f"list.{name}={json.dumps(items, ensure_ascii=False, separators=(',', ':'))}")
+    return " ".join(claims)
 
 
 def _describe(record: AuditRecord) -> dict[str, str]:

@@ -11,6 +11,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
+from kvnode.auth.audit import AuditLog, Caller
+from kvnode.auth.identity import Identity
 from tests.auth.conftest import start_with_acls
 
 
@@ -101,6 +103,13 @@ async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
     assert (login["auth_method"], login["identity"]) == ("ci", "value.name=job")
     assert login["accessor"] == logout["accessor"] == response.json["AccessorID"]
     assert not any(secret in repr(lines) for secret in (*bearers, response.json["SecretID"]))
+
+
+def test_identity_includes_list_claims() -> None:
+    identity = Identity({"list": {"groups": ["/shop", "Sales, EU"]}}, {"value.name": "ann"})
+    with capture_logs() as lines:
+        AuditLog("refused", lambda _: None).logged_in(Caller(), "a", "sso", identity)
+    assert lines[0]["identity"] == 'value.name=ann list.groups=["/shop","Sales, EU"]'
 
 
 async def test_administrative_changes_name_their_object(start) -> None:
