@@ -15,7 +15,7 @@ from kvnode.agent.failure.advice import advice
 from kvnode.agent.startup.wait_for_space import begin_waiting
 from kvnode.config import Config
 from kvnode.errors import CorruptLog, MustStop, Removed
-from kvnode.process import signals
+from kvnode.process import orphans, signals
 from kvnode.process.logs import Logs
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -46,7 +46,7 @@ class Process:
         self._has_signal = False
 
     def take_signals(self, loop: asyncio.AbstractEventLoop, reload: Callable[[], None]) -> None:
-        """Stop on SIGTERM and SIGINT; call ``reload`` on SIGHUP."""
+        """Stop on SIGTERM and SIGINT; call ``reload`` on SIGHUP; as process 1, reap on SIGCHLD."""
         for number in signals.STOP_SIGNALS:
             if self._control is None:
                 loop.add_signal_handler(number, self._signalled, number)
@@ -55,6 +55,7 @@ class Process:
         if self._control is not None:
             self._control(self)
         loop.add_signal_handler(signal.SIGHUP, reload)
+        orphans.reap_if_init()
         signals.take()
 
     def _signalled(self, number: signal.Signals) -> None:

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import subprocess
+import sys
+import threading
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +17,7 @@ from kvnode.agent.checks.scripts import Scripts
 from kvnode.agent.tasks.configured_services import registration_of
 from kvnode.config import Definition, load
 from kvnode.store.encoding.catalog import Check, CheckDefinition
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 
 
 def parse(scripts: Scripts | None, **fields: Any) -> Check:
@@ -73,6 +77,62 @@ async def test_cancellation_kills_the_script_and_its_children(tmp_path: Path) ->
     task.cancel()
     await asyncio.wait([task])
     await until(lambda: all(map(has_ended, pids)))
+
+
+async def test_script_that_cannot_be_killed_is_critical_and_runs_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def deny(*_arguments: int) -> None:
+        raise PermissionError
+
+    runs = tmp_path / "runs"
+    scripts = Scripts()
+    check = parse(scripts, args=["sh", "-c", f"echo >> {runs}; sleep 600"], timeout="50ms")
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "killpg", deny)
+        assert await scripts.run(check) == ProbeResult("critical", "Timed out (50ms) running check")
+        status, output, _ = await scripts.run(check)
+        assert (status, "cannot be killed" in output) == ("critical", True)
+        assert await until(lambda: runs.exists() and runs.read_text()) == "\n"
+    assert (await scripts.run(parse(scripts, args=["true"]))).status == "passing"
+
+
+async def test_script_whose_start_hangs_is_critical(monkeypatch: pytest.MonkeyPatch) -> None:
+    resume = threading.Event()
+
+    def hang(*_arguments: object, **_options: object) -> None:
+        resume.wait()
+        raise OSError
+
+    monkeypatch.setattr(subprocess, "Popen", hang)
+    result = await run("true", timeout="50ms")
+    resume.set()
+    assert result == ProbeResult("critical", "Timed out (50ms) running check")
+
+
+AS_INIT = """
+import os, subprocess, time
+from concurrent.futures import ThreadPoolExecutor
+from kvnode.process.orphans import reap_if_init
+
+reap_if_init()
+command = ["sh", "-c", "sleep 600 & echo $!; exit 2"]
+thread = ThreadPoolExecutor(1)
+script = thread.submit(subprocess.Popen, command, stdout=subprocess.PIPE).result()
+orphan = int(script.stdout.readline())
+os.waitid(os.P_PID, script.pid, os.WEXITED | os.WNOWAIT)
+os.kill(orphan, 9)
+while os.path.exists(f"/proc/{orphan}"):
+    time.sleep(0.01)
+print(script.wait())
+"""
+
+
+@pytest.mark.integration
+def test_process_1_reaps_orphans_but_not_the_exit_code_of_a_script() -> None:
+    namespace = ["unshare", "--map-root-user", "--pid", "--kill-child", "--mount-proc"]
+    command = [*namespace, sys.executable, "-c", AS_INIT]
+    assert subprocess.check_output(command, timeout=HANG_S) == b"2\n"
 
 
 async def test_command_stays_out_of_the_catalog() -> None:
