@@ -10,6 +10,7 @@ replicated rows that the store does not interpret (``kvnode.store.commands.acl``
   the IDs of the built-in ones.
 - ``authorizer`` decides whether a token's rules allow an access.
 - ``permissions`` authorizes transactions, and ``errors`` reports their denied operations.
+- ``session_protection`` authorizes the use of a session by the keys that it holds.
 - ``filtered_store`` hides the rows that a token may not read.
 
 This package has no clock and does no I/O. ``kvnode.auth.enforcer`` applies it to requests.
