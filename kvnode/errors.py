@@ -19,6 +19,7 @@
     │   ├── LeadershipLost          appended, then the leader changed; outcome unknown
     │   ├── Timeout                 the deadline passed
     │   └── PeerUnreachable         the connection to a peer failed
+    │       ├── ForeignResponse     a proxy or another server responded instead of the cluster
     │       └── ConnectionRefused   nothing is listening at the address
     ├── LockLost                    the client no longer holds a lock or session
     ├── ClientClosed                the client was closed while a call or an iterator was using it
@@ -276,6 +277,14 @@ class ConnectionRefused(PeerUnreachable):
     def __init__(self, message: str = "", *, address: str = "") -> None:
         super().__init__(message, took_effect="no")
         self.address = address
+
+
+class ForeignResponse(PeerUnreachable):
+    """The response did not come from the cluster, but for example from a proxy that has no backends.
+
+    A wrong address looks the same, so the error is usually also a ``BadRequest`` or a
+    ``RemoteProtocolError``. Catch ``NotNow`` before those.
+    """
 
 
 class LockLost(KvnodeError):

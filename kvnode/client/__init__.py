@@ -21,6 +21,7 @@ Guarantees:
 - A read is retried at the next address until ``timeout_s``.
 - Every request has a deadline: ``timeout_s``, plus the wait time of a blocking query.
 - A 404 means "no such key" only if it comes from kvnode or Consul, never from a proxy (``origin``).
+  A response from another server is an outage, unless it denies access.
   Writes that need a kvnode feature are not sent to Consul, which would misinterpret them.
 - All errors are from ``kvnode.errors``. No ``aiohttp`` exception escapes this package.
 

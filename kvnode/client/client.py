@@ -16,6 +16,7 @@ from kvnode.client.background import Work
 from kvnode.client.callbacks import CallbackThread
 from kvnode.client.catalog import Catalog
 from kvnode.client.catalog_results import SessionInfo, parse_sessions
+from kvnode.client.config_copy import ConfigCopy
 from kvnode.client.destination import Credentials, DefaultDestination
 from kvnode.client.durations import Duration, limit_seconds, positive_seconds, seconds
 from kvnode.client.environment import Environment
@@ -196,6 +197,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         cache_dir: str | os.PathLike[str] | None = None,
         defaults: Mapping[str, str] | None = None,
         follow_forks: bool = True,
+        cache_group_access: bool = False,
     ) -> LiveConfigHandle:
         """Keep a local copy of the keys under a prefix, in a block or from ``start`` to ``close``.
 
@@ -207,15 +209,21 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         Args:
             prefix: The folder of the keys. A missing trailing slash is added.
             on_change: A function or coroutine function, called with the mapping after each later change.
-                Its exceptions are logged. Changes in quick succession may be combined.
+                Its exceptions are logged. Changes in quick succession may be combined. The mapping keeps
+                changing during the call, so read related keys from ``snapshot()``.
             cache_dir: A directory for a copy of the keys. If the cluster is unavailable, the mapping starts
-                from the copy within 3 s, and catches up later.
+                from the copy within 3 s, and catches up later. Use one directory for each token.
             defaults: The values to start from in that case if there is no copy.
             follow_forks: Whether a forked child also updates the mapping and calls ``on_change``.
+            cache_group_access: Also accept a copy that one of this process's groups can write, as on a volume
+                with Kubernetes' ``fsGroup``. The process's user must still own it.
         """
 
         async def begin(config: LiveConfig) -> Work:
-            follower = Follower(self, config, on_change, cache_dir, defaults, follow_forks)
+            copy = None
+            if cache_dir is not None:
+                copy = ConfigCopy(cache_dir, config._prefix, group_access=cache_group_access)
+            follower = Follower(self, config, on_change, copy, defaults, follow_forks)
             return await follower.begin()
 
         return LiveConfigHandle(self.requester, prefix)._bind(self._cleanups, begin)

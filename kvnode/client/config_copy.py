@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import stat
 import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -22,15 +23,18 @@ State = tuple[dict[str, str], dict[str, int]]
 class ConfigCopy:
     """One file for each set of addresses and prefix. Its methods block, and log their failures."""
 
-    def __init__(self, directory: str | os.PathLike[str], prefix: str) -> None:
+    def __init__(
+        self, directory: str | os.PathLike[str], prefix: str, *, group_access: bool = False
+    ) -> None:
         self._directory, self._prefix = Path(directory).expanduser().absolute(), prefix
+        self._group_access = group_access
         self._has_failed = False
 
     def load(self, bases: Sequence[URL]) -> State | None:
-        """Return the stored state, or None if there is none that only this user could have written."""
+        """Return the stored state, or None if there is none that only trusted users could have written."""
         path, identity = self._locate(bases)
         try:
-            document = json.loads(_read_private(path))
+            document = json.loads(self._read_trusted(path))
             state = dict(document["values"]), dict(document["flags"])
             return state if document["identity"] == identity else None
         except FileNotFoundError:
@@ -56,7 +60,7 @@ class ConfigCopy:
 
     def _write(self, path: Path, content: bytes) -> None:
         with suppress(OSError):
-            if _read_private(path) == content:  # typically another worker has written it
+            if self._read_trusted(path) == content:  # typically another worker has written it
                 return
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor, temporary = tempfile.mkstemp(".tmp", path.name, self._directory)
@@ -74,10 +78,22 @@ class ConfigCopy:
         digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
         return self._directory / f"kvnode-config-{digest[:32]}.json", identity
 
+    def _read_trusted(self, path: Path) -> bytes:
+        with path.open("rb") as file:
+            if os.name == "posix":
+                self._check_writers(os.fstat(file.fileno()))
+            return file.read()
 
-def _read_private(path: Path) -> bytes:
-    with path.open("rb") as file:
-        status = os.fstat(file.fileno())
-        if os.name == "posix" and (status.st_uid != os.geteuid() or status.st_mode & 0o022):
+    def _check_writers(self, status: os.stat_result) -> None:
+        """Raise ``PermissionError`` if an untrusted user could have chosen the application's values."""
+        if status.st_uid != os.geteuid() or status.st_mode & stat.S_IWOTH:
             raise PermissionError("another user can write it")
-        return file.read()
+        if not status.st_mode & stat.S_IWGRP:
+            return
+        if status.st_gid not in (os.getegid(), *os.getgroups()):
+            raise PermissionError("a group that this process does not belong to can write it")
+        if not self._group_access:
+            raise PermissionError(
+                "its group can write it; pass cache_group_access=True if that is intended, as with "
+                "Kubernetes' fsGroup"
+            )

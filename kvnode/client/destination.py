@@ -10,7 +10,7 @@ from kvnode.client.environment import Environment
 from kvnode.client.login import SERVICE_ACCOUNT
 from kvnode.client.runtime import LOG
 from kvnode.client.tls import ClientTls
-from kvnode.errors import BadRequest, KvnodeError
+from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
 from kvnode.text.decoding import trim
 
 
@@ -88,7 +88,8 @@ class DefaultDestination:
         if (local := self._local) is None:
             return
         is_consul = False
-        with suppress(BadRequest):  # a gateway that passes only some routes, or requires a token
+        # A gateway may pass only some routes, or require a token.
+        with suppress(BadRequest, RemoteProtocolError):
             is_consul = not await is_kvnode(self.current, True)
         if is_consul:
             destination = self._credentials.destination(None, local)

@@ -9,18 +9,21 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 
 from yarl import URL
 
-from kvnode.client.origin import explain, text_of
+from kvnode.client.origin import explain, is_foreign_error, is_foreign_success, text_of
 from kvnode.client.results import parse_failures
+from kvnode.client.routes import Reply, display_url
 from kvnode.client.wording import for_python
 from kvnode.errors import (
     BadRequest,
     Compacted,
     ConnectionRefused,
+    ForeignResponse,
     KvnodeError,
     LeadershipLost,
     NoLeader,
@@ -38,6 +41,7 @@ _NOT_APPLIED_MESSAGES = ("No cluster leader", "nothing was stored")
 """Messages that guarantee that a request was not applied. Consul and kvnode return the first when there
 is no leader, and kvnode appends the second to every other definite rejection.
 """
+_NOT_FORWARDED_STATUSES = (400, 404, 405, 421)
 _UNKNOWN_CHECK = re.compile("Unknown (check|service)|does not have associated TTL")
 _BY_CODE: dict[str, Callable[[str], KvnodeError]] = {
     ErrorCode.NO_LEADER: NoLeader,
@@ -62,8 +66,38 @@ class Rejected(NotNow):
     """The cluster's present state does not allow the request. It had no effect, and is not worth a retry."""
 
 
-class InvalidHttp(RemoteProtocolError):
+class ForeignRejection(ForeignResponse, BadRequest):
+    """Another server sent an error, a redirect or a web page."""
+
+
+class ForeignContent(ForeignResponse, RemoteProtocolError):
+    """Another server sent something that the route never returns."""
+
+    took_effect: TookEffect = "unknown"
+
+
+class InvalidHttp(ForeignContent):
     """The HTTP framing of a response is malformed, as opposed to its content."""
+
+
+def reject_foreign_success(url: URL, reply: Reply) -> None:
+    """Raise ``ForeignContent`` for a success that the cluster did not send. The body may be secret."""
+    if is_foreign_success(url, reply):
+        raise ForeignContent(
+            f"{display_url(url)}: expected a response from kvnode or Consul, got HTTP {reply.status} with "
+            f"{len(reply.body)} bytes of other data; check the address and its path"
+        )
+
+
+@contextmanager
+def ignoring_rejection(*kinds: type[KvnodeError]) -> Iterator[None]:
+    """Like ``suppress``, but let a ``ForeignResponse`` pass, because the cluster has not decided anything."""
+    try:
+        yield
+    except ForeignResponse:
+        raise
+    except kinds:
+        pass
 
 
 def not_connected(error: Exception, url: str) -> PeerUnreachable:
@@ -89,6 +123,10 @@ def error_from_response(
     url: URL, status: int, headers: Mapping[str, str], body: bytes
 ) -> KvnodeError:
     """Translate an error response, other than the 404 of a missing key."""
+    if is_foreign_error(url, Reply(status, headers, body)):
+        # A proxy may replace a backend's failure with a redirect or a page, after it forwarded the request.
+        outcome: TookEffect = "no" if status in _NOT_FORWARDED_STATUSES else "unknown"
+        return ForeignRejection(explain(url, status, headers, body), took_effect=outcome)
     lacks = headers.get("X-Kvnode-Lacks", "")
     if status == 409 and url.path.endswith("/batch") and body.startswith(b"{"):
         return parse_failures(body)

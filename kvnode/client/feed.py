@@ -19,12 +19,13 @@ from yarl import URL
 
 from kvnode.client import runtime
 from kvnode.client.events import Event, EventParser
-from kvnode.client.failures import InvalidHttp
+from kvnode.client.origin import has_server_headers
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import Outgoing, display_url, route_url
 from kvnode.client.transport import Transport
 from kvnode.errors import (
     BadRequest,
+    ForeignResponse,
     KvnodeError,
     NoLeader,
     NotNow,
@@ -93,6 +94,7 @@ class ChangeFeed:
         self._backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
         self._changes = self._run()
         self._is_closed = False
+        self._has_connected = False
         self._reading: asyncio.Timeout | None = None
         """Interrupts the task that is waiting for a change."""
         self.position = "" if since is None else str(since)
@@ -197,22 +199,27 @@ class ChangeFeed:
         request = Outgoing(
             "GET", url, None, {"Last-Event-ID": self.position} if self.position else {}
         )
-        try:
-            async with connections.stream(request, silence_s=self._silence_s) as response:
-                await response.require_success(url)
-                parser = EventParser()
-                while data := await response.read():
-                    for event in parser.feed(data):
-                        change = self._take(event)
-                        if change is not None or event.name == "ready":
-                            yield change
-                        elif event.comment.startswith("no leader"):
-                            raise NoLeader(
-                                f"{display_url(base)}: the node is cut off from the leader"
-                            )
-                raise PeerUnreachable(f"{display_url(base)}: the node closed the change feed")
-        except InvalidHttp as error:
-            raise PeerUnreachable(str(error)) from error
+        async with connections.stream(request, silence_s=self._silence_s) as response:
+            # At first, a bare 404 may be from Consul, which lacks the route.
+            if (
+                self._has_connected
+                and response.status == 404
+                and not has_server_headers(response.headers)
+            ):
+                raise ForeignResponse(
+                    f"{display_url(base)}: HTTP 404 from a server other than kvnode"
+                )
+            await response.require_success(url)
+            self._has_connected = True
+            parser = EventParser()
+            while data := await response.read():
+                for event in parser.feed(data):
+                    change = self._take(event)
+                    if change is not None or event.name == "ready":
+                        yield change
+                    elif event.comment.startswith("no leader"):
+                        raise NoLeader(f"{display_url(base)}: the node is cut off from the leader")
+            raise PeerUnreachable(f"{display_url(base)}: the node closed the change feed")
 
     def _report(self, error: NotNow | None) -> None:
         with runtime.application_code():

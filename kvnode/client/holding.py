@@ -23,6 +23,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from kvnode.client import background, runtime
 from kvnode.client.durations import Duration, limit_seconds
+from kvnode.client.failures import ignoring_rejection
 from kvnode.client.keys import Keys
 from kvnode.client.locks import (
     LOCK_DELAY_PAUSE_S,
@@ -276,9 +277,8 @@ async def hold_lock(
         raise
     except BaseException as error:
         # The lock may have just been acquired. Without a release, its lock-delay would apply.
-        await _clean_up(
-            lease, None if isinstance(error, BadRequest) else held, deadline + ATTEMPT_S
-        )
+        is_rejected = isinstance(error, BadRequest) and not isinstance(error, NotNow)
+        await _clean_up(lease, None if is_rejected else held, deadline + ATTEMPT_S)
         if isinstance(error, Expired):
             raise Timeout(f"the lock {name} was not acquired: the cluster is unavailable") from None
         raise
@@ -326,7 +326,7 @@ async def _clean_up(
 
     async def release(*, is_recovery: bool) -> None:
         while steps:
-            with suppress(BadRequest, RemoteProtocolError, NodeFailed):  # a retry would not help
+            with ignoring_rejection(BadRequest, RemoteProtocolError, NodeFailed):
                 await steps[-1]()
             steps.pop()
         if is_recovery:

@@ -100,26 +100,33 @@ class LiveConfig(Mapping[str, str]):
 
 
 class Follower:
-    """Updates a mapping and calls ``on_change``. The arguments are those of ``KvnodeClient.live_config``."""
+    """Updates a mapping and calls ``on_change``. See ``KvnodeClient.live_config``."""
 
     def __init__(
         self,
         client: Keys,
         config: LiveConfig,
         on_change: Callable[[LiveConfig], object] | None,
-        cache_dir: str | os.PathLike[str] | None,
+        copy: ConfigCopy | None,
         defaults: Mapping[str, str] | None,
         follow_forks: bool,
     ) -> None:
         self._config, self._requester, self._prefix = config, client.requester, config._prefix
         self._callbacks = client._callbacks
         self._on_change, self._follow_forks = on_change, follow_forks
-        self._copy = None if cache_dir is None else ConfigCopy(cache_dir, self._prefix)
+        self._copy = copy
         self._defaults: State | None = None if defaults is None else (dict(defaults), {})
         self._context, self._is_blocking = copy_context(), runtime.is_blocking()
         self._claims: dict[int, object] = {os.getpid(): self}
         """Marks the processes in which a job was started."""
         self._jobs: dict[int, Job] = {}
+        self._version = 0
+        """Counts the changes. A call of ``on_change`` may read a later state that is then reverted, so
+        comparing the values after the call would not show that another call is due."""
+        self._reported_version = 0
+        self._reporting: dict[int, object] = {}
+        """Marks the processes in which a job is calling ``on_change``."""
+        self._reporters: dict[int, Job] = {}
         self._calling: tuple[int, int, Future[None]] | None = None
         """The process and the thread of the latest call of ``on_change``, and its completion."""
 
@@ -142,7 +149,8 @@ class Follower:
                 "the configuration under %r comes from %s until the cluster is available: %s",
                 self._prefix, "its copy on disk" if copy else "the defaults", error,
             )  # fmt: skip
-        self._reported, config._follower = config._values, self
+        self._counted_values = config._values
+        config._follower = self
         start = background.start_isolated if self._is_blocking else TaskJob
         self._jobs[os.getpid()] = start(lambda: self._follow(index))
         if self._is_blocking:
@@ -165,9 +173,10 @@ class Follower:
     async def _end(self) -> None:
         _THREADED.discard(self)
         self._config._follower = self._config._process = None
-        if (job := self._jobs.get(os.getpid())) is not None:
-            job.cancel()
-            await best_effort(job.wait())
+        for jobs in (self._jobs, self._reporters):
+            if (job := jobs.get(os.getpid())) is not None:
+                job.cancel()
+                await best_effort(job.wait())
         if (call := self._calling) and call[0] == os.getpid() and call[1] != threading.get_ident():
             await best_effort(runtime.result(call[2]))
 
@@ -181,15 +190,16 @@ class Follower:
                     index = await self._update(None if config.error else index)
                 except KvnodeError as error:
                     was_outage = isinstance(config.error, NotNow)
-                    if config.error is None or (was_outage and isinstance(error, BadRequest)):
+                    if config.error is None or (was_outage and not isinstance(error, NotNow)):
                         LOG.warning(
                             "the configuration under %r may be out of date: %s", self._prefix, error
                         )
                     config.error = error
                     await runtime.sleep(RETRY_S)
-                if self._on_change and (state := config._state) and state[0] != self._reported:
-                    await self._report(self._on_change)
-                    self._reported = state[0]  # a child that is forked during the call repeats it
+                if (state := config._state) and state[0] != self._counted_values:
+                    self._version += 1
+                    self._counted_values = state[0]
+                self._start_reporter()
         finally:
             if config._process == process and config._follower in (self, None):
                 config._process = None
@@ -228,6 +238,36 @@ class Follower:
         if self._copy is not None:
             store = partial(self._copy.store, self._requester.bases, state)
             await runtime.result(background.call_in_thread(store))
+
+    def _start_reporter(self) -> None:
+        """Call ``on_change`` if that is due, in a separate job, so that updates never wait for it."""
+        is_due = self._version != self._reported_version and self._config._follower is self
+        if self._on_change is None or not is_due:
+            return
+        process = os.getpid()
+        claim = object()
+        if self._reporting.setdefault(process, claim) is not claim:
+            return  # the running job checks again when it ends
+        start = ThreadJob if runtime.is_blocking() else TaskJob
+        try:
+            self._reporters[process] = start(partial(self._report_latest, self._on_change, process))
+        except RuntimeError as error:  # no thread can start; the next response leads here again
+            del self._reporting[process]
+            LOG.warning(
+                "on_change of the configuration under %r is delayed: %s", self._prefix, error
+            )
+
+    async def _report_latest(self, on_change: Callable[[LiveConfig], object], process: int) -> None:
+        version = self._version
+        try:
+            if version != self._reported_version and self._config._follower is self:
+                await self._report(on_change)
+                self._reported_version = (
+                    version  # a child that is forked during the call repeats it
+                )
+        finally:
+            del self._reporting[process]
+        self._start_reporter()
 
     async def _report(self, on_change: Callable[[LiveConfig], object]) -> None:
         done = runtime.running_future()

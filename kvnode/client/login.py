@@ -18,7 +18,7 @@ from typing import Final
 from yarl import URL
 
 from kvnode.client import runtime
-from kvnode.client.failures import error_from_response
+from kvnode.client.failures import error_from_response, reject_foreign_success
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token
 from kvnode.client.routes import Outgoing, Reply
@@ -109,6 +109,7 @@ class Login:
         headers = {"X-Consul-Token": secret} if secret else {}
         try:
             reply = await self._send(Outgoing("POST", url, body, headers), TIMEOUT_S)
+            reject_foreign_success(url, reply)
             if is_success(reply.status, reply.headers):
                 return reply.body
             failure = error_from_response(url, *reply)

@@ -2,7 +2,10 @@
 
 A 404 means "no such key" only if it comes from kvnode or Consul, which both send an index with it. A
 response from any other server becomes an error that names the address, never an HTML page or an empty
-result.
+result. That error is an outage, because a proxy without backends responds in the same way.
+
+kvnode marks every response with a header. Consul 1.8 marks only reads, and a proxy may remove headers, so an
+unmarked response is foreign only if neither server would have sent it for that route.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from urllib.parse import unquote
 from yarl import URL
 
 from kvnode.client.results import Answer
-from kvnode.client.routes import display_url
+from kvnode.client.routes import Reply, display_url
 
 T = TypeVar("T")
 
@@ -26,6 +29,67 @@ _TITLE = re.compile(r"<(title|h1)[^>]*>(.*?)</\1", re.IGNORECASE | re.DOTALL)
 _TEXT_BYTES_MAX = 2000
 _WANTS_TLS = "Client sent an HTTP request to an HTTPS server."
 """The response of Go servers, and of kvnode, to plain HTTP on an HTTPS port."""
+_ABOUT_THE_REQUEST = frozenset({401, 403, 407, 413, 414, 429, 431})
+"""These statuses reject the caller or its request, and keep their meaning if a proxy sends them."""
+_SERVER_REJECTIONS = frozenset({400, 405, 409, 410, 412, 422})
+_CORE_ROUTES = {
+    re.compile(route): re.compile(body, re.DOTALL)
+    for route, body in {
+        "kv/": rb"\[\s*[^\s\]]|true|false|-?\d+\s*$",
+        "txn$": rb'\{.*"Results"',
+        "session/(create|renew/)": rb'.*"ID"',
+        "session/destroy/": rb"true",
+        "session/(info/|node/|list)|health/(service|checks|node|state)/": rb"\[|null",
+        "catalog/(service/|services|nodes)": rb"[\[{]",
+        "agent/(service/register|service/deregister/|check/update/)": rb"$",
+        "status/leader": rb'"',
+        "acl/login": rb'\{.*"SecretID"',
+    }.items()
+}
+"""The routes under ``/v1/`` that applications depend on and that every server has, with the beginning of a
+successful response. An empty list of keys is not among those, because the servers send 404 instead."""
+
+
+def is_core_route(url: URL) -> bool:
+    """Whether a route is essential. Callers probe for other routes, which a gateway may block permanently."""
+    return _expected_body(url) is not None
+
+
+def is_foreign_error(url: URL, reply: Reply) -> bool:
+    """Whether a response that is neither a success nor a 5xx error comes from another server."""
+    status, headers, body = reply
+    if status >= 500 or status in _ABOUT_THE_REQUEST or has_server_headers(headers):
+        return False
+    if _is_html(headers) or body.lstrip().startswith(b"<"):
+        return True
+    if status != 404:
+        return status not in _SERVER_REJECTIONS
+    if is_not_found(*reply) or body.startswith(b"Invalid URL path"):
+        return False
+    # Consul 1.8 sends no body for an unknown route, and Vary with the message about an unknown object.
+    return is_core_route(url) or (bool(body) and headers.get("Vary") != "Accept-Encoding")
+
+
+def is_foreign_success(url: URL, reply: Reply) -> bool:
+    """Whether an apparent success comes from another server, such as a default backend's "OK"."""
+    if has_server_headers(reply.headers) or not is_success(reply.status, reply.headers):
+        return False
+    expected = _expected_body(url)
+    if expected is None or "raw" in url.query:
+        return False
+    return reply.status != 200 or not expected.match(reply.body.lstrip())
+
+
+def has_server_headers(headers: Mapping[str, str]) -> bool:
+    """Whether a response is marked as kvnode's or Consul's."""
+    return "X-Kvnode-Node" in headers or any(
+        name.lower().startswith(("x-kvnode-", "x-consul-")) for name in headers
+    )
+
+
+def _expected_body(url: URL) -> re.Pattern[bytes] | None:
+    path = url.raw_path.partition("/v1/")[2]
+    return next((body for route, body in _CORE_ROUTES.items() if route.match(path)), None)
 
 
 def is_not_found(status: int, headers: Mapping[str, str], body: bytes) -> bool:
@@ -73,13 +137,13 @@ def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> s
     if text == _WANTS_TLS:
         return f"{text[:-1]}: use the address {url.with_scheme('https').origin()}"
     page = text[:1] == "<" or _is_html(headers)
-    has_server_headers = any(
-        name.lower().startswith(("x-kvnode-", "x-consul-")) for name in headers
-    )
     if (
         text
         and not page
-        and (status != 404 or (has_server_headers and not text.startswith("Invalid URL path")))
+        and (
+            status != 404
+            or (has_server_headers(headers) and not text.startswith("Invalid URL path"))
+        )
     ):
         return text
     where = display_url(url)

@@ -28,6 +28,7 @@ from yarl import URL
 from kvnode.client import background, runtime
 from kvnode.client.catalog_results import CheckStatus, parse_instances
 from kvnode.client.durations import Duration, positive_seconds
+from kvnode.client.failures import ignoring_rejection
 from kvnode.client.holding import CLEAN_UP_S, best_effort
 from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.client.requester import Requester
@@ -37,7 +38,7 @@ from kvnode.client.runtime import LOG
 from kvnode.client.scope import Expired
 from kvnode.client.shared_instance import Heartbeat, SharedInstance
 from kvnode.client.watching import ATTEMPT_S, RETRY_S
-from kvnode.errors import BadRequest, KvnodeError, NotNow, Timeout
+from kvnode.errors import BadRequest, ForeignResponse, KvnodeError, NotNow, Timeout
 
 _CLUSTER_NODE: Final = "_cluster"
 """The catalog node of the instances that were registered through the cluster's address."""
@@ -189,7 +190,7 @@ class Heartbeats:
         self._nodes.add(node)
         self._is_registered, self._beats = True, 0
         # An existing check keeps its status, which is critical after a crash of the application.
-        with suppress(BadRequest):  # a load balancer chose another node
+        with ignoring_rejection(BadRequest):  # a load balancer chose another node
             await self._report()
         await self._remove_copies(node)
 
@@ -213,6 +214,8 @@ class Heartbeats:
         try:
             if self._is_registered:
                 await self._remove_copies(await self._report())
+        except ForeignResponse:
+            raise
         except BadRequest:  # this node does not have the check
             self._is_registered = False
         if not self._is_registered:
@@ -230,7 +233,7 @@ class Heartbeats:
             return  # no registration was ever sent
         is_replaced = await self._find_copies()
         if self._nodes and not is_replaced:
-            with suppress(BadRequest):  # Consul's response if this agent does not have the service
+            with ignoring_rejection(BadRequest):  # Consul's agent does not have the service
                 self._nodes.discard(await self._put(f"/v1/agent/service/deregister/{self._id}"))
         await self._remove_except("")
 

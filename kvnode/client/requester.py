@@ -13,8 +13,14 @@ from yarl import URL
 
 from kvnode.client import runtime
 from kvnode.client.destination import DefaultDestination, Destination
-from kvnode.client.failures import OutcomeUnknown, Rejected, error_from_response
-from kvnode.client.origin import is_not_found, is_success
+from kvnode.client.failures import (
+    ForeignRejection,
+    OutcomeUnknown,
+    Rejected,
+    error_from_response,
+    reject_foreign_success,
+)
+from kvnode.client.origin import is_core_route, is_not_found, is_success
 from kvnode.client.plain import PlainPool
 from kvnode.client.pools import Pools, load_aiohttp
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
@@ -23,11 +29,13 @@ from kvnode.client.tls import ClientTls
 from kvnode.client.transport import Transport
 from kvnode.errors import (
     BadRequest,
+    ForeignResponse,
     KvnodeError,
     NodeFailed,
     NotNow,
     PeerUnreachable,
     PermissionDenied,
+    RemoteProtocolError,
     Timeout,
 )
 from kvnode.net.backoff import Backoff
@@ -68,6 +76,8 @@ class Requester:
         self._idempotent = idempotent
         self._detecting = runtime.OneAtATime()
         self._logs_retries = True
+        self._doubts_address = False
+        """Whether a foreign response means a wrong address, not an outage, until the cluster responds."""
         self._is_outage_logged = False
         self.bases: list[URL] = []
         self._retired: list[Pools] = []
@@ -128,6 +138,7 @@ class Requester:
             patient=self._patient,
             idempotent=False,
         )
+        probe._doubts_address = True
         try:
             await probe.request(
                 "GET", "/v1/status/leader", [("stale", "")], safe=True, retry=retry,
@@ -140,8 +151,10 @@ class Requester:
     def use_plain_sender(self) -> None:
         """Send each request on a new connection without aiohttp, and do not log retries.
 
-        This suits the command line, which sends few requests and reports failures itself.
+        This suits the command line, which sends few requests and reports failures itself. Its user may have
+        mistyped the address, so a foreign response is an outage only after the cluster has responded.
         """
+        self._doubts_address = True
         self._logs_retries = False
         self._plain = self._pools.new_plain(keep_alive=False)
 
@@ -222,9 +235,7 @@ class Requester:
                 reply = _unless_denied(url, await attempt)
                 succeeded = is_success(reply.status, reply.headers)
                 if succeeded or (allow_missing and is_not_found(*reply)):
-                    if reply.headers.get("X-Consul-KnownLeader") == "false":
-                        self._fail_over(number)  # the node may be cut off from the others
-                    self._is_outage_logged = False
+                    self._note_success(number, reply)
                     return reply
                 raise _failure(url, reply, may_be_done=outcome_unknown and not safe)
             except OutcomeUnknown:
@@ -235,6 +246,8 @@ class Requester:
                 if method == "GET":
                     error.took_effect = "no"
                 reason = _carry_reason(error, reason)
+                if unreachable >= len(self.bases) and (safe or not outcome_unknown):
+                    self._raise_unless_outage(url, error)
                 if not retry or (
                     not (patient and self._patient) and unreachable >= len(self.bases)
                 ):
@@ -265,6 +278,21 @@ class Requester:
     async def ask(self, *args: Any, missing_is_an_answer: bool = False, **options: Any) -> Reply:
         """Call ``request`` under its name in version 0.2.0, which had no ``KvnodeClient.request``."""
         return await self.request(*args, allow_missing=missing_is_an_answer, **options)
+
+    def _note_success(self, number: int, reply: Reply) -> None:
+        if reply.headers.get("X-Consul-KnownLeader") == "false":
+            self._fail_over(number)  # the node may be cut off from the others
+        self._is_outage_logged = False
+
+    def _raise_unless_outage(self, url: URL, error: NotNow) -> None:
+        """End the retries if a foreign response probably results from a wrong address or a blocked route."""
+        if not isinstance(error, ForeignResponse):
+            return
+        if self._doubts_address and self._is_kvnode is None:
+            kind = BadRequest if isinstance(error, BadRequest) else RemoteProtocolError
+            raise kind(str(error)) from None
+        if not is_core_route(url):
+            raise error
 
     def _raise_if_node_failed(self, error: NotNow) -> None:
         if failure := self.node_failure():
@@ -328,8 +356,11 @@ class Requester:
         reply = await sender.send(request, timeout_s)
         if "X-Kvnode-Node" in reply.headers:
             self._is_kvnode = True
-        elif reply.status < 400:  # an error may come from a proxy
+        elif is_success(reply.status, reply.headers):  # an error or a page may come from a proxy
+            reject_foreign_success(request.url, reply)
             self._is_kvnode = False
+        elif "X-Consul-Index" in reply.headers:
+            self._doubts_address = False  # Consul has reported a missing key
         return reply
 
 
@@ -369,6 +400,8 @@ def _unless_denied(url: URL, reply: Reply) -> Reply:
 def _failure(url: URL, reply: Reply, *, may_be_done: bool) -> KvnodeError:
     """Return the error for a reply. ``may_be_done`` means that an earlier attempt may have been applied."""
     failure = error_from_response(url, *reply)
+    if may_be_done and isinstance(failure, ForeignRejection):  # BadRequest would deny any effect
+        return ForeignResponse(str(failure), took_effect="unknown")
     if may_be_done and isinstance(failure, BadRequest) and reply.status not in _APPLIED_STATUSES:
         return OutcomeUnknown(f"{failure}; an earlier attempt may have been applied")
     return failure

@@ -130,8 +130,9 @@ class Snapshots:
             request, is_sent = Outgoing(method, url, None, headers), False
             try:
                 async with transport.stream(request, limit_s, upload=upload()) as response:
-                    is_sent = True
+                    is_sent = method != "GET"  # a download can pass over a proxy without backends
                     await response.require_success(url)
+                    is_sent = True
                     yield response
                     return
             except PeerUnreachable as error:

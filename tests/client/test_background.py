@@ -148,6 +148,23 @@ def test_failed_callback_does_not_stop_the_updates(
         assert seen.get(timeout=HANG_S) == value
 
 
+def test_updates_wait_for_no_callback(sync: SyncKvnodeClient) -> None:
+    entered = threading.Event()
+    resume = threading.Event()
+    seen: SimpleQueue[str] = SimpleQueue()
+    slow = sync.live_config("a", on_change=lambda _: entered.set() or resume.wait()).start()
+    other = sync.live_config("b", on_change=lambda config: seen.put(config["x"])).start()
+    sync.put("a/x", "0")
+    try:
+        assert entered.wait(HANG_S)
+        for value in "123":
+            sync.transaction().put("a/x", value).put("b/x", value).commit()
+            block_until(lambda value=value: slow["x"] == other.get("x") == value)
+    finally:
+        resume.set()
+    assert seen.get(timeout=HANG_S) == "3"
+
+
 def test_on_lost_waits_for_no_other_callback(sync: SyncKvnodeClient) -> None:
     everyone = threading.Barrier(4, timeout=HANG_S)
     sync.live_config("many", on_change=lambda _: everyone.wait()).start()

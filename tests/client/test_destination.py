@@ -35,7 +35,10 @@ async def test_local_kvnode_is_preferred_only_to_consul(
     async with AsyncExitStack() as stack:
         for kind in (named, default):
             headers = {"X-Kvnode-Node": "n"} if kind == "kvnode" else {}
-            handler, seen = scripted_handler(web.Response(body=b"true", headers=headers))
+            bodies = [b'"10.0.0.1:8300"', b"true"] if kind == "consul" else [b"true"]
+            handler, seen = scripted_handler(
+                *[web.Response(body=body, headers=headers) for body in bodies]
+            )
             address = await stack.enter_async_context(serving(handler))
             addresses.append({"down": refusing, "socket": "unix:///missing"}.get(kind, address))
             requests.append(seen)

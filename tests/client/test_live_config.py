@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from kvnode.client import KvnodeClient, LiveConfig
+from tests.support.waiting import until
 
 
 async def test_mapping_is_complete_and_follows_transactions_as_a_whole(
@@ -30,3 +31,22 @@ async def test_mapping_is_complete_and_follows_transactions_as_a_whole(
     assert before == {"a": "ü"}
     assert not config.is_current
     assert "a bug in the callback" in caplog.text
+
+
+async def test_changes_during_a_callback_are_applied_and_reported_once(kv: KvnodeClient) -> None:
+    """The last change restores the value with which the call began, but the call may have read another."""
+    resume = asyncio.Event()
+    calls: list[str] = []
+
+    async def on_change(config: LiveConfig) -> None:
+        calls.append(config["x"])
+        await resume.wait()
+
+    async with kv.live_config("app", on_change=on_change) as config:
+        for value in "1231":
+            await kv.put("app/x", value)
+            await until(lambda value=value: calls and config["x"] == value)
+        assert calls == ["1"]
+        resume.set()
+        await asyncio.sleep(2)
+        assert calls == ["1", "1"]

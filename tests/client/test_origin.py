@@ -68,7 +68,7 @@ async def test_foreign_404_is_not_a_missing_key(response: dict[str, str]) -> Non
     async def handler(request: web.Request) -> web.StreamResponse:
         return web.Response(status=404, **response)  # type: ignore[arg-type]
 
-    async with serving(handler) as url, KvnodeClient(url + "consul") as kv:
+    async with serving(handler) as url, KvnodeClient(url + "consul", timeout_s=1) as kv:
         for call in (kv.get("k"), kv.list("k"), kv.keys("k"), kv.history("k"), kv.put("k", "v")):
             with pytest.raises(
                 BadRequest, match="not kvnode or Consul, or does not have"
@@ -88,17 +88,23 @@ async def test_plain_request_to_a_tls_port_suggests_https() -> None:
         assert str(caught.value).endswith(f": use the address https{url[4:].rstrip('/')}")
 
 
+def give_up(error: KvnodeError | None) -> None:
+    """End a feed at its first outage."""
+    if error is not None:
+        raise error
+
+
 async def test_login_page_of_a_proxy_is_an_error() -> None:
-    """Otherwise a restore would seem to succeed, and a change feed would wait forever."""
+    """Otherwise a restore would seem to succeed, and a change feed would wait without reporting why."""
     handler, _ = scripted_handler(
         web.Response(text="<title>Please log in</title>", content_type="text/html")
     )
-    async with serving(handler) as url, KvnodeClient(url) as kv:
+    async with serving(handler) as url, KvnodeClient(url, timeout_s=1) as kv:
         for call in (
             kv.get("k"),
             kv.put("k", "v"),
             kv.members(),
-            anext(kv.changes()),
+            anext(kv.changes(on_status=give_up)),
             kv.save_snapshot(lambda _: None),
             kv.restore_snapshot(BytesIO(b"archive"), 7),
         ):
@@ -183,8 +189,8 @@ async def test_basic_auth_credentials_are_sent_but_never_shown(refusing: str) ->
     handler, seen = scripted_handler(web.Response(status=404))
     async with serving(handler) as url:
         address = url.replace("http://", "http://me:secret@")
-        async with KvnodeClient(address) as kv:
-            feed = kv.changes()
+        async with KvnodeClient(address, patient=False) as kv:
+            feed = kv.changes(on_status=give_up)
             for call in (kv.get("k"), anext(feed), kv.save_snapshot(lambda _: None)):
                 with pytest.raises(BadRequest) as caught:
                     await call

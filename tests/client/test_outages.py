@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
 import stat
 import time
@@ -231,6 +232,32 @@ async def test_foreign_or_corrupt_copy_is_not_served(
             assert (config, config.source) == ({"b": "1"}, "defaults")
         with pytest.raises(NotNow):
             await client.live_config(prefix, cache_dir=copy.parent).start()
+
+
+@pytest.mark.parametrize(
+    ("mode", "group_access", "stranger", "source"),
+    [
+        (0o660, True, "", "disk"),
+        (0o660, True, "getegid", "disk"),  # fsGroup is a supplementary group
+        (0o660, False, "", "defaults"),
+        (0o666, True, "", "defaults"),
+        (0o660, True, "geteuid", "defaults"),
+        (0o660, True, "getegid getgroups", "defaults"),
+    ],
+)
+async def test_group_access_covers_only_the_own_user_and_groups(
+    network: Network, copy: Path, monkeypatch, caplog, mode, group_access, stranger, source
+) -> None:
+    copy.chmod(mode)
+    monkeypatch.setattr(os, "getgroups", lambda: [copy.stat().st_gid])
+    for name in stranger.split():
+        monkeypatch.setattr(os, name, list if name == "getgroups" else lambda: -1)
+    network.state = "down"
+    async with network.client.live_config(
+        "app", cache_dir=copy.parent, defaults={}, cache_group_access=group_access
+    ) as config:
+        assert config.source == source
+    assert ("cache_group_access=True" in caplog.text) != group_access
 
 
 async def test_copy_that_others_can_write_is_replaced(network: Network, copy: Path) -> None:

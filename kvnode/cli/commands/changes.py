@@ -24,7 +24,7 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import Change, KvnodeClient, KVPair, Revision
-from kvnode.errors import NotNow
+from kvnode.errors import BadRequest, KvnodeError
 
 _REPORTS_MAX = 20
 """Distinct errors that ``changes`` prints during one outage."""
@@ -134,10 +134,15 @@ def changes(
     Examples: kvnode kv changes app/ · kvnode kv changes --initial -o json | jq .key
     """
     reported: set[str] = set()
+    has_connected = False
 
-    def report(error: NotNow | None) -> None:
+    def report(error: KvnodeError | None) -> None:
         """Print each distinct error once per outage, and the end of the outage."""
+        nonlocal has_connected
+        if isinstance(error, BadRequest) and not has_connected:
+            raise error  # another server has responded, so the address is probably wrong
         if error is None:
+            has_connected = True
             if reported:
                 print_message("kvnode: the change feed is connected")
             reported.clear()

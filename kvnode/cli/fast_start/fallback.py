@@ -15,6 +15,7 @@ from multidict import CIMultiDict
 from kvnode.cli.fast_start.request import CONNECT_S, Failure, FastRequest, FastResponse
 from kvnode.cli.streams import print_message
 from kvnode.client.destination import Destination
+from kvnode.client.failures import reject_foreign_success
 from kvnode.client.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
@@ -73,7 +74,9 @@ class _Requester(Requester):
     async def _once(self, request: Outgoing, timeout_s: float) -> Reply:
         first, self._first = self._first, None
         if isinstance(first, FastResponse):
-            return Reply(first.status, CIMultiDict(first.headers.items()), first.body)
+            reply = Reply(first.status, CIMultiDict(first.headers.items()), first.body)
+            reject_foreign_success(request.url, reply)
+            return reply
         if first is not None and (error := _as_client_error(first, str(request.url.origin()))):
             raise error
         if "Idempotency-Key" in request.headers:

@@ -76,6 +76,9 @@ class FastRequest:
         if reply.status == 404:
             return self.method == "GET" and "X-Consul-Index" in reply.headers
         kind = reply.headers.get("Content-Type") or ""
+        is_marked = "X-Kvnode-Node" in reply.headers or "X-Consul-Index" in reply.headers
+        if not is_marked and reply.body.strip() not in (b"true", b"false"):
+            return False  # the client decides whether a proxy sent it
         return reply.status == 200 and not kind.startswith("text/html")
 
     def send(self) -> FastResponse | Failure:
