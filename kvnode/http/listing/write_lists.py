@@ -95,7 +95,7 @@ class WritesQuery(NamedTuple):
         complete_after = log.complete_after(partial(is_relevant_gap, view, self.prefix))
         head = (
             b'"Index":%d,"Oldest":%b,"AllSince":%b,"IsComplete":%b,"IsFiltered":%b,'
-            b'"Undoable":{"Keys":%d,"Bytes":%d},"CanFilter":true'
+            b'"Undoable":{"Keys":%d,"Bytes":%d}'
         ) % (
             past.meta.data_index,
             _point(log.oldest()),
