@@ -9,11 +9,14 @@ Requests     ``api.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``, ``oid
 Overview     ``overview.js``, ``health.js``, ``members.js``, ``chart.js``
 Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``usage.js``, ``acls.js``, ``acl-editor.js``
 Key list     ``keys.js``, ``previews.js``, ``search.js``, ``deleted.js``, ``folder.js``, ``undo.js``
-Changes      ``changes.js``, ``writes.js``, ``review.js``, ``restore.js``
+Changes      ``changes.js``, ``write-rows.js``, ``writes.js``
+Undo         ``undo-plan.js`` (the rules), ``restore.js``, ``review.js``, ``review-view.js``
 Key editor   ``editor.js``, ``value.js``, ``code-editor.js``, ``encoding.js``, ``history.js``, ``diff.js``
 Libraries    ``*.min.*``: CodeMirror, js-yaml, jsdiff and uPlot
 ===========  ==========================================================================================
 
+``make check-ui`` checks the format, lint rules and JSDoc types of the files that begin with
+``// @ts-check``. Begin every new file with that line.
 ``make editor`` generates the libraries and their licences from the npm packages listed in
 ``packages/editor``. Run ``npm update`` there to upgrade them.
 ``python -m tests.ui.picture docs/page.png`` regenerates the screenshot in the README.
@@ -26,8 +29,7 @@ Invariants
 - A view states when ACLs may hide data, and offers only the actions that the token may take.
 - Saving or deleting a key uses compare-and-set with the displayed index, so it never silently overwrites a
   concurrent change. Saving preserves the flags, the TTL, and a held lock with its LockIndex.
-- Undo and "Restore all" write only through ``restore.js``. It uses compare-and-set, and skips locks and
-  erased values.
+- Every undo is planned by ``undo-plan.js``, and written by ``restore.js`` with compare-and-set.
 - Unsaved edits are discarded only after a confirmation. Navigation changes the URL fragment, and ``route``
   prompts first. A concurrent change is displayed next to the edits.
 - URLs are relative, so the UI works behind a reverse proxy with a path prefix.

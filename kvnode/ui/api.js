@@ -99,8 +99,14 @@ export function startStale(changed, back) {
 export const withStale = (path) => (stale && /^(\.\.\/(v1|log|search|batch)|api)\b/.test(path) && !/[?&]stale\b/.test(path)
   ? path + (path.includes("?") ? "&" : "?") + "stale" : path);
 
-// Sends a request and returns the response. A `signal` marks a background request, which shows no waiting
-// indicator. Throws for any error status except 404; the error has a `status` if the node responded.
+/**
+ * Sends a request and returns the response. A `signal` marks a background request, which shows no
+ * waiting indicator. Throws for any error status except 404; the error has a `status` if the node
+ * responded.
+ * @param {string} method
+ * @param {string} path
+ * @param {{ body?: BodyInit | null, signal?: AbortSignal, token?: string, isRead?: boolean }} options
+ */
 export async function apiRequest(method, path, { body, signal, token = secret(), isRead = method === "GET" } = {}) {
   let response;
   try {

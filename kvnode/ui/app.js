@@ -15,7 +15,6 @@ import { watchKeys, isFound, listedPrefix, loadKeys, markKey, revealKey, startKe
 import { loadOverview } from "./overview.js";
 import { clearPage, drawPage, startPage } from "./page.js";
 import { may } from "./permissions.js";
-import { startReview } from "./review.js";
 import { startSearch } from "./search.js";
 import { locksView } from "./sessions.js";
 import { isSigningIn, loadAccess, resumeSignIn, startSignIn } from "./sign-in.js";
@@ -53,6 +52,7 @@ function parseKey(hash) {
 // Shows the section of the current view, and returns the view's name in the navigation.
 function showView() {
   for (const name of ["overview", "keys"]) $(`${name}-view`).hidden = name !== view;
+  $("changes-filters").hidden = view !== "changes";
   $("page").hidden = !PAGES[view];
   for (const link of document.querySelectorAll(".views a")) link.ariaCurrent = link.dataset.view === view ? "page" : null;
   return document.querySelector(".views [aria-current]").textContent.trim();
@@ -89,18 +89,24 @@ const focusMain = () => document.querySelector("main > :not([hidden]) h1").focus
 // The overview would be empty for a token that may read only keys.
 const homeHash = () => (may.readAnyKey && !(may.readCluster || may.readMetrics || may.readAnyService || may.readAnyNode) ? "#/" : "#overview");
 
+// Closes the dialogs that belong to the current view. Those with unsaved edits or a new secret stay open.
+function closeViewDialogs() {
+  for (const id of ["diff-box", "review-box", "folder-box"]) $(id).close();
+}
+
 async function route() {
   if (location.hash === place || isSigningIn()) return;
   if (!mayLeave()) {
     history.replaceState(null, "", place);
     return;
   }
+  if (place !== null) closeViewDialogs(); // null means that the same view is reloaded
   place = location.hash;
-  const [, kind, encoded = ""] = /^#(overview|changes|services|nodes|locks|cluster|usage|acls)(?:\/(.*))?$/.exec(place || homeHash()) ?? [];
+  const [, kind, encoded = "", query] = /^#(overview|changes|services|nodes|locks|cluster|usage|acls)(?:\/([^?]*))?(\?.*)?$/.exec(place || homeHash()) ?? [];
   const name = decoded(encoded);
   view = kind ?? "keys";
   isPolled = true;
-  readPage = PAGES[view] ? () => PAGES[kind](name) : null;
+  readPage = PAGES[view] ? () => PAGES[kind](name, new URLSearchParams(query)) : null;
   const label = showView();
   document.title = [kind ? name : parseKey(place).path, label, "kvnode"].filter(Boolean).join(" · ");
   if (view === "keys") {
@@ -112,7 +118,7 @@ async function route() {
   if (readPage) clearPage(label);
   else loadOverview();
   scrollTo(0, 0);
-  if (!document.activeElement.closest(".side")) focusMain(); // the link that had the focus is gone
+  if (!document.activeElement.closest(".side, #changes-filters:not([hidden])")) focusMain(); // the link that had the focus is gone
   await loadPage();
 }
 
@@ -209,7 +215,6 @@ startKeys();
 startSearch();
 startUndo();
 startDiff();
-startReview();
 startFolder(listedPrefix, showFolder);
 startEditor(placed);
 

@@ -1,109 +1,207 @@
+// @ts-check
 // Recent writes: the page that lists them, and the short list next to the keys of a folder.
 
 import { hashOf, keyHashOf, secret } from "./api.js";
-import { $, button, make, redraw, toast } from "./dom.js";
-import { describeAuthor } from "./history.js";
+import { $, button, element, make, redraw, toast } from "./dom.js";
 import { drawPage, filtered, link, table } from "./page.js";
-import { reviewWrite } from "./review.js";
-import { dateOf } from "./timestamps.js";
-import { describeReach, readWrites } from "./writes.js";
+import { ago, dateOf } from "./timestamps.js";
+import {
+  actionOf,
+  changesHash,
+  effectsOf,
+  FILTERED,
+  folderOf,
+  originOf,
+  readWithAuthors,
+  subjectOf,
+  writeItem,
+} from "./write-rows.js";
+import { describeReach, failureOf } from "./writes.js";
+
+/** @import { Write } from "./writes.js" */
+/** @typedef {Record<"until" | "author" | "kind" | "fold", string>} Filters */
 
 const PAGE_WRITES = 100;
 const SHOWN_WRITES_MAX = 500;
 const FOLDER_WRITES = 8;
-const FILTERED = "Your token may not read every key here, so some changes may be hidden.";
-const EFFECTS = [["Created", "passing"], ["Changed", "accent"], ["Deleted", "critical"]];
-const CAUSES = { expire: "TTL expired", "session-end": "session ended", acquire: "lock acquired", release: "lock released", copy: "copy", move: "move" };
 
-const changesHash = (prefix) => `#changes/${hashOf(prefix).slice(2)}`;
-const folderOf = (name) => name.slice(0, name.lastIndexOf("/") + 1);
-const subjectOf = ({ Keys, Names, Prefix }) => (Keys === 1 ? Names[0] : folderOf(Prefix) || "several folders");
-const causesOf = ({ By }) => By.map((cause) => CAUSES[cause]).filter(Boolean).join(", ");
-
-const effectsOf = (write) => make("span", { className: "tags" }, ...EFFECTS.filter(([field]) => write[field]).map(([field, level]) => make(
-  "span", { className: `kind ${level}` }, `${write.Keys > 1 ? `${write[field].toLocaleString()} ` : ""}${field.toLowerCase()}`)));
-
-async function readNamed(prefix, options) {
-  const log = await readWrites(prefix, options);
-  await Promise.all(log.Writes.map(async (write) => { write.authorName = write.Author ? await describeAuthor(write.Author, write.AuthorName) : ""; }));
-  return log;
-}
-
-function reviewButton(prefix, write) {
-  const facts = [write.Time && new Date(write.Time).toLocaleString(), write.authorName, causesOf(write)];
-  const text = facts.filter(Boolean).join(" · ");
-  return button("Review…", () => reviewWrite(prefix, write.Index, write.Keys, text), "", `Review or undo write ${write.Index}`);
-}
-
+/** @param {Write} write */
 function keysCell(write) {
-  const { Keys, Names, Prefix } = write;
-  if (Keys === 1) return link(keyHashOf(Names[0]), Names[0]);
-  const folder = folderOf(Prefix);
-  const names = Names.map((name) => name.slice(folder.length)).join(", ") + (Keys > Names.length ? ", …" : "");
-  return [link(hashOf(folder), subjectOf(write)), make("code", {}, names)];
+  const { Keys, Names, Prefix, Folded } = write;
+  const shared = Folded?.Prefix ?? Prefix;
+  const className = Folded ? "series" : "";
+  if (Keys === 1 && shared === Prefix) return link(keyHashOf(Names[0]), Names[0], className);
+  const folder = folderOf(shared);
+  const subject = link(hashOf(folder), subjectOf(write), className);
+  if (Folded) return subject;
+  const names = Names.map((name) => name.slice(folder.length));
+  if (Keys > Names.length) names.push("…");
+  return [subject, make("code", {}, names.join(", "))];
 }
 
-export async function changesView(prefix) {
-  const log = await readNamed(prefix, { limit: PAGE_WRITES });
-  let { Writes: writes, next } = log;
+/** @param {Write} write */
+function timeCell({ Time, Folded }) {
+  if (!Time) return "";
+  const isSpan = Folded && ago(new Date(Folded.Time)) !== ago(new Date(Time));
+  return make(
+    "span",
+    { className: "quiet" },
+    ...(isSpan ? [dateOf(Folded.Time), " to "] : []),
+    dateOf(Time),
+  );
+}
+
+/**
+ * Converts an RFC 3339 time to the value of a `datetime-local` field.
+ * @param {string} text
+ */
+function localTimeOf(text) {
+  const time = new Date(text);
+  const shifted = new Date(time.getTime() - time.getTimezoneOffset() * 60_000);
+  return shifted.toJSON()?.replace(/\.\d+Z$/, "") ?? "";
+}
+
+/**
+ * Shows the filters. Changing them navigates, so a filtered list can be shared as a link.
+ * @param {string} prefix
+ * @param {Filters} filters
+ */
+function drawFilters(prefix, filters) {
+  const kind = element("changes-kind", HTMLSelectElement);
+  const author = element("changes-author", HTMLInputElement);
+  const until = element("changes-until", HTMLInputElement);
+  const fold = element("changes-fold", HTMLInputElement);
+  kind.value = filters.kind;
+  author.value = filters.author;
+  until.value = localTimeOf(filters.until);
+  fold.checked = filters.fold !== "false";
+  /** @param {Event} event */
+  const apply = (event) => {
+    event.preventDefault();
+    location.hash = changesHash(prefix, {
+      kind: kind.value,
+      author: author.value.trim(),
+      until: until.value && new Date(until.value).toISOString(),
+      fold: fold.checked ? "" : "false",
+    });
+  };
+  $("changes-filters").onsubmit = apply;
+  kind.onchange = apply;
+  fold.onchange = apply;
+}
+
+/**
+ * @param {string} prefix
+ * @param {Filters} filters
+ * @param {Write[]} writes
+ */
+function writesTable(prefix, filters, writes) {
+  /** @param {Write} write */
+  const originCell = (write) => {
+    const author = write.AuthorName ?? write.Author;
+    if (!author) return originOf(write);
+    const href = changesHash(prefix, { ...filters, author });
+    return make("a", { href, className: "quiet", title: "Filter by this author" }, originOf(write));
+  };
+  /** @type {[string, (write: Write) => unknown, string?][]} */
+  const columns = [
+    ["Keys", keysCell, "name"],
+    ["Change", effectsOf],
+    ["When", timeCell],
+  ];
+  if (writes.some(originOf)) columns.push(["By", originCell]);
+  columns.push(["Index", ({ Index }) => Index, "number"]);
+  columns.push(["", (write) => actionOf(prefix, write), "buttons"]);
+  /** @param {Write} write */
+  const textOf = (write) => [...write.Names, write.authorLabel, write.Index];
+  const hasFilter = filters.until || filters.author || filters.kind;
+  const empty = hasFilter ? "No changes match these filters." : "The history has no changes here.";
+  return table(columns, filtered(writes, textOf), empty);
+}
+
+/**
+ * Returns the Changes page; see `page.js`.
+ * @param {string} prefix
+ * @param {URLSearchParams} parameters
+ */
+export async function changesView(prefix, parameters) {
+  const { until = "", author = "", kind = "", fold = "" } = Object.fromEntries(parameters);
+  const filters = { until, author, kind, fold };
+  drawFilters(prefix, filters);
   const place = location.hash;
+  const query = { ...filters, fold: fold !== "false", limit: PAGE_WRITES };
+  const log = await readWithAuthors(prefix, query);
+  let { Writes: writes, next } = log;
   const showOlder = async () => {
     try {
       const after = next;
-      const older = await readNamed(prefix, { limit: PAGE_WRITES, after });
+      const older = await readWithAuthors(prefix, { ...query, after });
       if (after !== next || place !== location.hash) return;
-      [writes, next] = [[...writes, ...older.Writes].slice(-SHOWN_WRITES_MAX), older.next];
+      writes = [...writes, ...older.Writes].slice(-SHOWN_WRITES_MAX);
+      next = older.next;
       drawPage();
     } catch (error) {
-      toast(error.message, true);
+      toast(failureOf(error).message, true);
     }
   };
-  const columns = () => [
-    ["Keys", keysCell, "name"],
-    ["Change", effectsOf],
-    ["When", ({ Time }) => (Time ? dateOf(Time) : "")],
-    ...writes.some((write) => write.authorName || causesOf(write)) ? [["By", (write) => [write.authorName, causesOf(write)].filter(Boolean).join(" · ")]] : [],
-    ["Index", ({ Index }) => Index, "number"],
-    ["", (write) => reviewButton(prefix, write), "buttons"],
-  ];
   return {
     title: prefix || "Changes",
     parent: prefix && ["#changes", "Changes"],
     filter: "Filter, or press Enter for a key prefix",
-    onEnter: (typed) => { location.hash = changesHash(typed.startsWith(prefix) ? typed : prefix + typed); },
+    /** @param {string} typed */
+    onEnter(typed) {
+      location.hash = changesHash(typed.startsWith(prefix) ? typed : prefix + typed, filters);
+    },
     note: log.IsFiltered ? FILTERED : "",
     isCostly: true, // also, rows must not move under the pointer
     body: () => [
       make("p", { className: "quiet" }, describeReach(log)),
-      table(columns(), filtered(writes, (write) => [...write.Names, write.authorName, write.Index]), "The history has no changes here."),
+      writesTable(prefix, filters, writes),
       next ? button("Show older", showOlder) : "",
     ],
   };
 }
 
-// --- next to the keys of a folder -----------------------------------------------------------------------
+/**
+ * The short list next to the keys of a folder.
+ * @typedef {object} Recent
+ * @property {string | null} prefix
+ * @property {string} token
+ * @property {Write[]} writes
+ * @property {number} index The index at which `writes` is current.
+ * @property {boolean} isLoading
+ */
 
-let recent = null; // the `prefix` and `token` of the short list, its `writes`, and the `index` that they are current at
+/** @type {Recent | null} */
+let recent = null;
 
-// Updates the short list if it is visible. Only new writes are read, because a search of the history is slow.
+/**
+ * Updates the short list if it is visible. It is polled, so it reads only the new writes and does
+ * not fold them, which would read the whole history.
+ * @param {string | null} prefix
+ */
 export async function loadRecent(prefix) {
   if (recent?.prefix !== prefix || recent.token !== secret()) {
-    recent = { prefix, token: secret(), writes: [], index: 0 };
+    recent = { prefix, token: secret(), writes: [], index: 0, isLoading: false };
     $("recent").hidden = true;
   }
-  const mine = recent;
-  if (prefix === null || !$("empty").checkVisibility() || mine.isLoading) return;
-  mine.isLoading = true;
-  const log = await readNamed(prefix, { limit: FOLDER_WRITES, since: mine.index, signal: new AbortController().signal }).catch(() => null);
-  mine.isLoading = false;
-  if (!log || recent !== mine) return; // the list of keys reports failures
-  mine.writes = [...log.Writes, ...mine.writes.filter(({ Index }) => Index >= (log.Oldest?.Index ?? Infinity))].slice(0, FOLDER_WRITES);
-  mine.index = log.Index;
+  const list = recent;
+  if (prefix === null || !$("empty").checkVisibility() || list.isLoading) return;
+  list.isLoading = true;
+  const query = { limit: FOLDER_WRITES, since: list.index };
+  const log = await readWithAuthors(prefix, query, new AbortController().signal).catch(() => null);
+  list.isLoading = false;
+  if (!log || recent !== list) return; // the list of keys reports failures
+  const retained = list.writes.filter(({ Index }) => Index >= (log.Oldest?.Index ?? Infinity));
+  list.writes = [...log.Writes, ...retained].slice(0, FOLDER_WRITES);
+  list.index = log.Index;
   $("recent").hidden = false;
-  $("recent-all").href = changesHash(prefix);
-  $("recent-note").textContent = [mine.writes.length ? "" : "No recent changes here.", describeReach(log), log.IsFiltered ? FILTERED : ""].join(" ").trim();
-  redraw($("recent-writes"), ...mine.writes.map((write) => make("li", {},
-    make("code", {}, subjectOf(write).replace(prefix, "") || prefix), effectsOf(write),
-    make("span", { className: "quiet small when" }, write.Time ? dateOf(write.Time) : "", write.authorName && ` by ${write.authorName}`),
-    reviewButton(prefix, write))));
+  element("recent-all", HTMLAnchorElement).href = changesHash(prefix);
+  const notes = [
+    list.writes.length ? "" : "No recent changes here.",
+    describeReach(log),
+    log.IsFiltered ? FILTERED : "",
+  ];
+  $("recent-note").textContent = notes.join(" ").trim();
+  redraw($("recent-writes"), ...list.writes.map((write) => writeItem(prefix, write)));
 }

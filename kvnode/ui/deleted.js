@@ -1,67 +1,109 @@
-// Finds the deleted keys of a folder in the history, and offers to restore them all.
+// @ts-check
+// The "Restore…" list of a folder: the deletes that can be undone, and the keys that are gone.
 
-import { counted, make } from "./dom.js";
-import { skipDenied, stepOf } from "./restore.js";
-import { review } from "./review.js";
-import { pagesOfChanges, readWrites } from "./writes.js";
+import { $, counted, element, redraw } from "./dom.js";
+import { listFound } from "./keys.js";
+import { dateOf } from "./timestamps.js";
+import { changesHash, FILTERED, readWithAuthors, writeItem } from "./write-rows.js";
+import { describeReach, failureOf, pagesOfChanges } from "./writes.js";
 
-const PAGE_WRITES = 5000;
-const DELETES_MAX = 1000; // each takes a request
+/** @import { Write } from "./writes.js" */
 
-async function* deletingWrites(prefix, signal) {
-  for (let after = ""; after !== null;) {
-    const log = await readWrites(prefix, { limit: PAGE_WRITES, after, signal });
-    yield* log.Writes.filter(({ Deleted }) => Deleted);
-    after = log.next;
+const WRITES_MAX = 1000; // each takes a request
+const OFFERS_MAX = 100;
+const REDRAW_MS = 300;
+const AUTOMATIC = ["expire", "session-end"];
+
+export class DeletedKeys {
+  /** @type {Map<string, Write>} The keys that are gone, each with its delete, newest first. */
+  #keys = new Map();
+  /** @type {Set<string>} The keys whose newest delete was read, including the recreated ones. */
+  #seen = new Set();
+  /** @type {Write[]} Repetitive deletes, such as finished jobs. Their keys are not listed. */
+  #series = [];
+  #note = "Reading the history…";
+  #prefix;
+  #signal;
+  #onWritten;
+
+  /**
+   * @param {string} prefix
+   * @param {AbortSignal} signal Ends the reading and drawing.
+   * @param {() => void} onWritten Called after a delete was undone.
+   */
+  constructor(prefix, signal, onWritten) {
+    this.#prefix = prefix;
+    this.#signal = signal;
+    this.#onWritten = onWritten;
   }
-}
 
-// Returns the `steps` (see `restore.js`) for the keys under a prefix that were deleted and not recreated, newest
-// first. Each also has the index, `time` and `cause` of its `write`. `isTruncated` means that older deletes exist.
-export async function readDeleted(prefix, { progress, signal } = {}) {
-  const [steps, seen] = [[], new Set()];
-  let count = 0;
-  for await (const { Index: write, Keys, Names } of deletingWrites(prefix, signal)) {
-    if (Keys === Names.length && Names.every((name) => seen.has(name))) continue;
-    if (count++ === DELETES_MAX) return { steps, isTruncated: true };
+  async load() {
+    this.draw();
+    const timer = setInterval(() => this.draw(), REDRAW_MS);
     try {
-      for await (const { Changes } of pagesOfChanges(prefix, write, signal)) {
-        for (const change of Changes.filter(({ Key, New }) => New === null && !seen.has(Key))) {
-          seen.add(change.Key);
-          if (!change.Current) steps.push({ ...stepOf(change), write, time: change.Time, cause: change.By });
+      const query = { limit: WRITES_MAX, kind: ["delete", ...AUTOMATIC].join(), fold: true };
+      const log = await readWithAuthors(this.#prefix, query, this.#signal);
+      const deletes = log.Writes.filter(({ Deleted }) => Deleted);
+      for (const write of deletes.filter(({ Folded }) => !Folded)) await this.#readKeys(write);
+      this.#series = deletes.filter(({ Folded }) => Folded);
+      const notes = [
+        !this.#keys.size && !this.#series.length && "No deleted keys here.",
+        this.#series.length && "The keys of repetitive deletes are not listed.",
+        log.next
+          ? "Older deletes are not listed; open a subfolder to find them."
+          : describeReach(log),
+        log.IsFiltered && FILTERED,
+      ];
+      this.#note = notes.filter(Boolean).join(" ");
+    } catch (error) {
+      this.#note = failureOf(error).message;
+    }
+    clearInterval(timer);
+    this.draw();
+  }
+
+  /** @param {Write} write */
+  async #readKeys(write) {
+    const { Index, Keys, Names } = write;
+    if (Keys === Names.length && Names.every((name) => this.#seen.has(name))) return;
+    try {
+      for await (const { Changes } of pagesOfChanges(this.#prefix, Index, this.#signal)) {
+        for (const { Key, New, Current } of Changes) {
+          if (New || this.#seen.has(Key)) continue;
+          this.#seen.add(Key);
+          if (!Current) this.#keys.set(Key, write);
         }
-        progress?.(steps.length);
       }
     } catch (error) {
-      if (error.status !== 410) throw error; // otherwise the write has just left the history
+      // After a 410, the write has just left the history.
+      if (failureOf(error).status !== 410) throw error;
     }
   }
-  return { steps, isTruncated: false };
-}
 
-// Returns one option for each delete, which selects it and the later ones. The default is the latest delete of
-// a whole folder, because keys that were deleted before it were not part of that folder.
-function scopesOf(steps) {
-  const preferred = (steps.find(({ cause }) => cause === "delete-tree") ?? steps.at(-1)).write;
-  return steps.flatMap(({ write, time }, at) => (steps[at + 1]?.write === write ? [] : make(
-    "option", { value: write, selected: write === preferred },
-    `${time ? new Date(time).toLocaleString() : `Index ${write}`} · ${counted(at + 1, "key")}`)));
-}
+  /** Shows the keys that match the folder's filter, and offers the deletes that removed them. */
+  draw() {
+    if (this.#signal.aborted) return;
+    const prefix = this.#prefix;
+    const filter = element("filter", HTMLInputElement).value.toLowerCase();
+    const matches = new Map(
+      [...this.#keys].filter(([key]) => key.slice(prefix.length).toLowerCase().includes(filter)),
+    );
+    const offers = [...new Set(matches.values()), ...this.#series]
+      .filter(({ By }) => By.some((cause) => !AUTOMATIC.includes(cause)))
+      .slice(0, OFFERS_MAX);
+    redraw($("deletes-list"), ...offers.map((write) => writeItem(prefix, write, this.#onWritten)));
+    element("deletes-all", HTMLAnchorElement).href = changesHash(prefix, { kind: "delete" });
 
-// Offers to restore the listed steps. `done` is called after the keys were written.
-export async function restoreAll(prefix, listed, done) {
-  const keys = new Set(listed.map(({ key }) => key));
-  const plan = (steps) => skipDenied(prefix, steps.filter(({ key }) => keys.has(key))
-    .map((step) => ({ ...step, skip: step.skip || (step.cause === "expire" ? "its TTL expired" : "") })));
-  review({
-    title: `Restore deleted keys${prefix && ` in ${prefix}`}`,
-    text: "Each key gets its last value, flags and TTL. A key that exists again stays as it is.",
-    verb: "Restore",
-    scopes: scopesOf(listed),
-    steps: await plan(listed),
-    total: listed.length,
-    read: async (options) => plan((await readDeleted(prefix, options)).steps),
-    keepsLater: true,
-    done,
-  });
+    const total = counted(this.#keys.size, "deleted key");
+    const count = filter ? `${matches.size.toLocaleString()} of ${total} match.` : `${total}.`;
+    listFound({
+      names: [...matches.keys()],
+      /** @param {string} name */
+      detailsOf(name) {
+        const time = matches.get(name)?.Time;
+        return time ? [dateOf(time)] : [];
+      },
+      note: this.#keys.size ? `${count} ${this.#note}` : this.#note,
+    });
+  }
 }

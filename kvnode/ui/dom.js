@@ -1,7 +1,28 @@
 // DOM helpers and toast notifications.
 
+/** @type {(id: string) => HTMLElement} */
 export const $ = (id) => document.getElementById(id);
 
+/**
+ * Like `$`, but checks the element's class, so that its properties are typed.
+ * @template {HTMLElement} T
+ * @param {string} id
+ * @param {new () => T} type
+ * @returns {T}
+ */
+export function element(id, type) {
+  const node = $(id);
+  if (!(node instanceof type)) throw new TypeError(`#${id} is not an ${type.name}`);
+  return node;
+}
+
+/**
+ * @template {keyof HTMLElementTagNameMap} Tag
+ * @param {Tag} tag
+ * @param {Partial<HTMLElementTagNameMap[Tag]>} properties
+ * @param {...(Node | string)} children
+ * @returns {HTMLElementTagNameMap[Tag]}
+ */
 export const make = (tag, properties = {}, ...children) => {
   const element = Object.assign(document.createElement(tag), properties);
   element.append(...children);

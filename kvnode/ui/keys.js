@@ -42,7 +42,7 @@ function drawCrumbs() {
   }
   $("crumbs").replaceChildren(...crumbs);
   $("create").hidden = !access.writesAny;
-  $("restore-all").hidden = !access.writesAny;
+  $("deleted").textContent = access.writesAny ? "Restore…" : "Deleted keys";
   $("folder-copy").hidden = prefix === "" || !access.readsAll || !access.writesSomewhere;
   $("folder-move").hidden = $("folder-delete").hidden = prefix === "" || !access.writesAll;
 }

@@ -1,199 +1,205 @@
-// The dialog that shows the changes of a write, or deleted keys, and reverts them. See `restore.js` for steps.
+// @ts-check
+// The dialog that shows the changes of a write, and undoes them. `review-view.js` draws it.
 
-import { diffTable } from "./diff.js";
-import { $, changed, counted, make } from "./dom.js";
-import { asContent, decodeBase64 } from "./encoding.js";
-import { badge } from "./page.js";
+import { $, changed, element } from "./dom.js";
 import { may } from "./permissions.js";
-import { applySteps, batchesOf, describeEffect, isOpen, readLimits, readUndo } from "./restore.js";
+import { applySteps, readLimits, readUndo, TRANSACTION } from "./restore.js";
+import { drawReview, resetKeys, showMoreKeys } from "./review-view.js";
+import { CHANGED_AGAIN, isOpen, planUndo } from "./undo-plan.js";
+import { failureOf } from "./writes.js";
 
-const PAGE_KEYS = 50;
-const EXPANDED_KEYS_MAX = 3;
-const NAMES_MAX = 5000;
+/** @import { Effect, ReadOptions } from "./restore.js" */
+/** @import { Choices, Skipped, Step } from "./undo-plan.js" */
 
-let task = null; // see `review`; also has `steps`, `limits`, `shown`, `abort`, and `isWriting` while keys are written
+/**
+ * @typedef {object} ReviewedWrite
+ * @property {number} index
+ * @property {string} prefix The prefix under which the write was listed.
+ * @property {number} keys The number of its keys under that prefix.
+ * @property {string} description
+ * @property {() => void} [onWritten] Called after keys were written.
+ */
 
-const contentOf = (entry) => entry && { ...asContent(decodeBase64(entry.Value)), flags: entry.Flags, ttl: entry.TTL };
-const selected = () => task.steps.filter(({ write = 0 }) => write >= Number($("review-scope").value));
-const choice = () => $("review-form").elements.conflicts.value;
-const toWrite = (steps) => steps.filter((step) => isOpen(step) && (!step.isConflict || choice() === "overwrite"));
+/** One use of the dialog. All state is here; the elements only display it. */
+export class Review {
+  /** @type {Step[]} */
+  steps = [];
+  /** @type {Choices} */
+  choices = { onConflict: "", revivesExpired: false };
+  acceptsSplitMove = false;
+  limits = TRANSACTION;
+  /** @type {{ phase: "reading" | "checking" | "writing", done: number, total: number } | null} */
+  progress = null;
+  /** @type {{ effect: Effect, skipped: Skipped[] } | null} */
+  outcome = null;
+  problem = "";
+  plan = planUndo(this.steps, this.choices);
+  mayHideKeys = false;
 
-function comparison(caption, before, after) {
-  if (!before && !after) return [];
-  const missing = before?.Missing ?? after?.Missing;
-  const gone = missing === "purged" ? "A value was erased from the history." : "A value is no longer in the history.";
-  return [make("p", { className: "quiet small" }, missing ? gone : caption), missing ? "" : diffTable(contentOf(before), contentOf(after))];
-}
+  #dialog = element("review-box", HTMLDialogElement);
+  /** Aborts the current reads or writes. */
+  #work = new AbortController();
 
-function keyRow(step, isExpanded) {
-  const { key, before, after, current } = step;
-  const [level, kind] = !after ? ["critical", "deleted"] : before ? ["accent", "changed"] : ["passing", "created"];
-  const state = step.isConflict ? badge("warning", "changed again") : make("span", { className: "quiet small" }, step.isDone ? "already as it was" : step.skip && `skipped: ${step.skip}`);
-  const row = make("details", { open: isExpanded }, make("summary", {}, make("span", { className: `kind ${level}` }, kind), make("code", {}, key), state));
-  row.addEventListener("toggle", () => row.append(
-    ...comparison(step.isConflict ? "This write" : "", before, after),
-    ...step.isConflict ? comparison("Since then", after, current) : [],
-  ), { once: true });
-  return row;
-}
-
-function drawKeys() {
-  const rank = (step) => (step.isConflict ? 0 : step.skip ? 1 : step.isDone ? 3 : 2);
-  const steps = selected().sort((a, b) => rank(a) - rank(b));
-  const [drawn, hidden] = [$("review-keys").children.length, steps.length - task.shown];
-  $("review-keys").append(...steps.slice(drawn, task.shown).map((step) => keyRow(step, steps.length <= EXPANDED_KEYS_MAX)));
-  $("review-more").hidden = hidden <= 0;
-  $("review-more").textContent = `Show more (${hidden.toLocaleString()} hidden)`;
-}
-
-function drawSkipped(skipped) {
-  $("review-skipped").hidden = !skipped.length;
-  $("review-skipped-title").textContent = `Skipped: ${counted(skipped.length, "key")}`;
-  $("review-skipped-keys").textContent = skipped.slice(0, NAMES_MAX).map(({ key, skip }) => `${key}: ${skip}`).join("\n")
-    + (skipped.length > NAMES_MAX ? "\n…" : "");
-}
-
-function drawPlan() {
-  const steps = selected();
-  const [conflicts, written] = [steps.filter(({ isConflict }) => isConflict).length, toWrite(steps)];
-  const [deletes, batches] = [written.filter(({ before }) => !before).length, batchesOf(written, task.limits).length];
-  const parts = [written.length > deletes && `restore ${counted(written.length - deletes, "key")}`, deletes && `delete ${counted(deletes, "key")}`];
-  const isUndecided = conflicts > 0 && !choice();
-  $("review-conflicts").hidden = !conflicts;
-  $("review-conflicts-title").textContent = `${counted(conflicts, "key")} changed again after this write. Nothing is written until you choose.`;
-  $("review-status").textContent = isUndecided ? "" : !written.length ? "There is nothing to write."
-    : `This will ${parts.filter(Boolean).join(" and ")}${batches > 1 ? `, in ${batches.toLocaleString()} separate writes` : ""}.`;
-  $("review-do").disabled = isUndecided || !written.length;
-  drawSkipped(steps.filter(({ skip }) => skip));
-}
-
-function draw(steps = task.steps) {
-  Object.assign(task, { steps, shown: PAGE_KEYS });
-  $("review-keys").replaceChildren();
-  for (const option of $("review-form").elements.conflicts) option.checked = false;
-  drawKeys();
-  drawPlan();
-}
-
-// Shows the progress of work, during which the choices are locked. Without arguments, the work has ended.
-function drawProgress(verb, done, total) {
-  $("review-progress").hidden = !verb;
-  $("review-choices").disabled = Boolean(verb);
-  $("review-close").textContent = task.isWriting ? "Stop" : "Close";
-  if (!verb) return;
-  $("review-do").disabled = true;
-  Object.assign($("review-progress"), { max: Math.max(total, 1), value: done });
-  $("review-status").textContent = `${verb} ${done.toLocaleString()} of ${counted(Math.max(done, total), "key")}…`;
-}
-
-// Returns the steps, which it reads unless they are `known`. Returns null after a failure, or if the dialog was closed.
-async function read(verb, known) {
-  const mine = task;
-  const { signal } = mine.abort = new AbortController();
-  const progress = (done) => { if (!signal.aborted) drawProgress(verb, done, mine.total); };
-  progress(0);
-  try {
-    const [steps, limits] = await Promise.all([known ?? mine.read({ progress, signal }), readLimits()]);
-    mine.limits = limits;
-    return signal.aborted ? null : steps;
-  } catch (error) {
-    if (!signal.aborted) {
-      $("review-status").textContent = "";
-      $("review-problem").textContent = error.status === 410 ? "The history no longer has this write." : error.message;
-      $("review-do").disabled = !mine.steps.length;
-    }
-    return null;
-  } finally {
-    if (!signal.aborted) drawProgress();
+  /** @param {ReviewedWrite} write */
+  constructor(write) {
+    this.write = write;
   }
-}
 
-// Reads the steps again, because a key may have been changed, locked or erased during the review. Returns
-// whether the user has seen all that would be written.
-async function isCurrent() {
-  const stateOf = ({ write, current }) => `${write} ${current?.ModifyIndex}`;
-  const reviewed = new Map(task.steps.filter(isOpen).map((step) => [step.key, stateOf(step)]));
-  const steps = await read("Checking");
-  if (!steps) return false;
-  task.steps = steps;
-  if (selected().every((step) => !isOpen(step) || reviewed.get(step.key) === stateOf(step))) return true;
-  draw();
-  $("review-problem").textContent = "Another client has changed some of these keys in the meantime. Nothing was written.";
-  return false;
-}
+  get isWriting() {
+    return this.progress?.phase === "writing";
+  }
 
-async function submit(event) {
-  event.preventDefault();
-  $("review-problem").textContent = $("review-result").textContent = "";
-  if (!await isCurrent()) return;
-  const [steps, { signal }] = [selected(), task.abort];
-  const written = toWrite(steps);
-  const progress = (done) => drawProgress("Written", done, written.length);
-  task.isWriting = true;
-  progress(0);
-  const effect = await applySteps(written, task.limits, { skipsRaces: task.keepsLater || choice() === "keep", progress, signal });
-  task.isWriting = false;
-  drawProgress();
-  const kept = [...choice() === "keep" ? steps.filter(({ isConflict }) => isConflict) : [], ...effect.raced];
-  const skipped = [...steps.filter(({ skip }) => skip), ...kept.map(({ key }) => ({ key, skip: "it was changed again" }))];
-  drawSkipped(skipped);
-  $("review-skipped").open = true;
-  $("review-result").textContent = describeEffect(effect);
-  $("review-result").className = `callout ${effect.left || skipped.length ? "warning" : "passing"}`;
-  $("review-problem").textContent = effect.problem;
-  $("review-status").textContent = effect.left ? `Stopped with ${counted(effect.left, "key")} left.` : "";
-  $("review-do").textContent = "Continue";
-  $("review-do").disabled = $("review-do").hidden = !effect.left;
-  $("review-choices").hidden = !effect.left;
-  if (!effect.left) $("review-close").focus();
-  task.done?.();
-  changed();
-}
+  get needsChoice() {
+    const hasOpenConflict = this.plan.conflicts.length > 0 && !this.choices.onConflict;
+    return hasOpenConflict || (this.plan.splitsMove && !this.acceptsSplitMove);
+  }
 
-// Opens the dialog. `read({ progress, signal })` returns the steps, of which there are about `total`; `steps`
-// may already have them. `scopes` are options that select the steps from a `write` on. With `keepsLater`, a key
-// that changes concurrently is skipped. `done` is called after writing.
-export async function review({ title, text, verb, scopes = [], steps, ...work }) {
-  task = { ...work, steps: [], shown: 0 };
-  $("review-title").textContent = title;
-  $("review-text").textContent = text;
-  $("review-do").textContent = verb;
-  $("review-do").hidden = $("review-choices").hidden = $("review-skipped").open = false;
-  $("review-problem").textContent = $("review-result").textContent = "";
-  $("review-scope").replaceChildren(...scopes);
-  $("review-scope-field").hidden = scopes.length < 2;
-  draw([]);
-  drawProgress();
-  $("review-box").showModal();
-  const found = await read("Read", steps);
-  if (found) draw(found);
-}
+  async open() {
+    this.#listen();
+    this.#present([]);
+    this.#dialog.showModal();
+    const steps = await this.#read("reading");
+    if (steps) this.#present(steps);
+  }
 
-// Shows a write that was listed under a prefix, and offers to undo it. Its changes elsewhere are included if
-// the token may list them, because undoing half of a move would delete the keys.
-export function reviewWrite(prefix, index, total, facts) {
-  const readAll = (options) => readUndo("", index, options).catch((error) => {
-    if (error.status !== 403) throw error;
-    return readUndo(prefix, index, options);
-  });
-  const text = [facts, may.readAllKeys ? "" : "Keys that your token may not read are neither shown nor undone."].filter(Boolean).join("\n");
-  review({ title: `Write ${index}`, text, verb: "Undo", total, read: readAll });
-}
+  /** Replaces the event handlers of the previous review. */
+  #listen() {
+    $("review-form").onsubmit = (event) => {
+      event.preventDefault();
+      this.#submit();
+    };
+    $("review-form").onchange = ({ target }) => {
+      if (target instanceof HTMLInputElement) this.#choose(target);
+    };
+    $("review-more").onclick = () => showMoreKeys(this.steps);
+    $("review-close").onclick = (event) => this.#stop(event);
+    this.#dialog.oncancel = (event) => this.#stop(event);
+    // Navigation or a second Escape closes the dialog, but writes in progress must be reported.
+    this.#dialog.onclose = () => {
+      if (this.isWriting) this.#dialog.showModal();
+      else if (!this.#dialog.open) this.#work.abort();
+    };
+  }
 
-// While keys are being written, the dialog stays open to report the effect.
-function stop(event) {
-  task.abort?.abort();
-  if (task.isWriting) event.preventDefault();
-  else $("review-box").close();
-}
+  /** @param {HTMLInputElement} input */
+  #choose({ id, value, checked }) {
+    if (id === "review-revive") this.choices.revivesExpired = checked;
+    else if (id === "review-accept-split") this.acceptsSplitMove = checked;
+    else if (value === "keep" || value === "overwrite") this.choices.onConflict = value;
+    this.outcome = null;
+    this.#replan();
+  }
 
-export function startReview() {
-  $("review-form").addEventListener("submit", submit);
-  $("review-conflicts").addEventListener("change", drawPlan);
-  $("review-scope").addEventListener("change", () => draw());
-  $("review-more").addEventListener("click", () => { task.shown += PAGE_KEYS; drawKeys(); });
-  $("review-close").addEventListener("click", stop);
-  $("review-box").addEventListener("cancel", stop);
-  // A browser closes the dialog on a second Escape, but the writes in progress still have to be reported.
-  $("review-box").addEventListener("close", () => { if (task.isWriting) $("review-box").showModal(); });
+  /** @param {Event} event */
+  #stop(event) {
+    this.#work.abort();
+    if (this.isWriting) event.preventDefault();
+    else this.#dialog.close();
+  }
+
+  #replan() {
+    this.plan = planUndo(this.steps, this.choices);
+    drawReview(this);
+  }
+
+  /**
+   * Shows new steps. Earlier choices do not apply to them.
+   * @param {Step[]} steps
+   */
+  #present(steps) {
+    this.steps = steps;
+    this.choices = { onConflict: "", revivesExpired: false };
+    this.acceptsSplitMove = false;
+    resetKeys(steps);
+    this.#replan();
+  }
+
+  /**
+   * Includes the changes outside the prefix if the token may list them, so that a move is whole.
+   * @param {ReadOptions} options
+   */
+  async #readWholeWrite(options) {
+    try {
+      return await readUndo("", this.write.index, options);
+    } catch (error) {
+      if (failureOf(error).status !== 403) throw error;
+      return readUndo(this.write.prefix, this.write.index, options);
+    }
+  }
+
+  /**
+   * Returns the current steps, or null after a failure or if the dialog was closed.
+   * @param {"reading" | "checking"} phase
+   */
+  async #read(phase) {
+    this.#work = new AbortController();
+    const { signal } = this.#work;
+    /** @param {number} done */
+    const progress = (done) => {
+      this.progress = { phase, done, total: Math.max(done, this.write.keys) };
+      if (!signal.aborted) drawReview(this);
+    };
+    progress(0);
+    try {
+      const [undo, limits] = await Promise.all([
+        this.#readWholeWrite({ progress, signal }),
+        readLimits(),
+      ]);
+      this.limits = limits;
+      this.mayHideKeys = !may.readAllKeys && !undo.isWhole;
+      return signal.aborted ? null : undo.steps;
+    } catch (error) {
+      const { status, message } = failureOf(error);
+      this.problem = status === 410 ? "The history no longer has this write." : message;
+      return null;
+    } finally {
+      this.progress = null;
+      if (!signal.aborted) drawReview(this);
+    }
+  }
+
+  /**
+   * Reads the steps again, because a key may have been changed, locked or erased during the review.
+   * Returns whether the user has seen and accepted all that would be written.
+   */
+  async #recheck() {
+    /** @param {Step} step */
+    const versionOf = ({ current, isConflict }) => `${current?.ModifyIndex} ${isConflict}`;
+    const reviewed = new Map(this.steps.filter(isOpen).map((step) => [step.key, versionOf(step)]));
+    const steps = await this.#read("checking");
+    if (!steps) return false;
+    this.steps = steps;
+    this.#replan();
+    const isSeen = steps.filter(isOpen).every((step) => reviewed.get(step.key) === versionOf(step));
+    if (isSeen && !this.needsChoice) return true;
+    this.problem =
+      "Another client has changed some of these keys in the meantime. Nothing was written.";
+    this.#present(steps);
+    return false;
+  }
+
+  async #submit() {
+    this.problem = "";
+    this.outcome = null;
+    if (!(await this.#recheck())) return;
+    const { writes, skipped } = this.plan;
+    /** @param {number} done */
+    const progress = (done) => {
+      this.progress = { phase: "writing", done, total: writes.length };
+      drawReview(this);
+    };
+    progress(0);
+    // Skipping the source of a move, and then deleting its target, would leave neither copy.
+    const skipsRaces = this.choices.onConflict === "keep" && !writes.some(({ isMoved }) => isMoved);
+    const { signal } = this.#work;
+    const effect = await applySteps(writes, this.limits, { skipsRaces, progress, signal });
+    const raced = effect.raced.map(({ key }) => ({ key, skip: CHANGED_AGAIN }));
+    this.progress = null;
+    this.problem = effect.problem;
+    this.outcome = { effect, skipped: [...skipped, ...raced] };
+    drawReview(this);
+    if (!effect.left) $("review-close").focus();
+    this.write.onWritten?.();
+    changed();
+  }
 }

@@ -1,11 +1,9 @@
 // Finding keys: the folder filter, the search in subfolders and values, and the list of deleted keys.
 
-import { readDeleted, restoreAll } from "./deleted.js";
+import { DeletedKeys } from "./deleted.js";
 import { linkOf, listedNames, listedPrefix, listFound } from "./keys.js";
 import { apiRequest, hashOf, readPage, routePath } from "./api.js";
 import { $, counted, make, toast } from "./dom.js";
-import { dateOf } from "./timestamps.js";
-import { describeReach, readReach } from "./writes.js";
 
 const PAGE_NAMES = 10_000; // per request
 const PAGE_MATCHES = 500;
@@ -13,7 +11,7 @@ const FOUND_MAX = 5000; // a search stops after this many matches
 const CONTEXT_CHARACTERS = 12; // before a match, so that it stays visible in a narrow column
 
 let running = null; // aborts the current search
-let deleted = null; // while deleted keys are listed: their `steps` and a `note`
+let deleted = null; // the `DeletedKeys`, while they are listed
 
 // Ends the current search, and returns the signal of a new one. Check it after every await.
 function begin() {
@@ -65,7 +63,7 @@ async function searchValues(level, wanted, hits, signal) {
 
 async function search() {
   if (deleted) {
-    listDeleted();
+    deleted.draw();
     return;
   }
   const [signal, wanted, hits] = [begin(), $("filter").value, []];
@@ -80,56 +78,20 @@ async function search() {
 
 // --- deleted keys ----------------------------------------------------------------------------------------
 
-function matchingDeleted() {
-  const [wanted, { length }] = [$("filter").value.toLowerCase(), listedPrefix()];
-  return deleted.steps.filter(({ key }) => key.slice(length).toLowerCase().includes(wanted));
-}
-
-function listDeleted() {
-  const times = new Map(matchingDeleted().map(({ key, time }) => [key, time]));
-  const all = counted(deleted.steps.length, "deleted key");
-  const count = times.size < deleted.steps.length ? `${times.size.toLocaleString()} of ${all} match.` : `${all}.`;
-  $("restore-all").disabled = !times.size;
-  $("restore-all").textContent = times.size < deleted.steps.length ? "Restore these…" : "Restore all…";
-  listFound({
-    names: [...times.keys()],
-    detailsOf: (name) => (times.get(name) ? [dateOf(times.get(name))] : []),
-    note: deleted.steps.length ? `${count} ${deleted.note}` : deleted.note,
-  });
-}
-
 function setDeleted(state) {
   deleted = state;
   $("deleted").ariaPressed = String(Boolean(state));
   $("keys-view").classList.toggle("deleted", Boolean(state));
 }
 
-async function loadDeleted() {
-  const [signal, prefix] = [begin(), listedPrefix()];
-  const show = (steps, note) => {
-    if (signal.aborted) return;
-    setDeleted({ steps, note });
-    listDeleted();
-  };
-  const progress = (count) => show([], `Reading the history: ${counted(count, "deleted key")} so far…`);
-  progress(0);
-  try {
-    const [{ steps, isTruncated }, reach] = await Promise.all([readDeleted(prefix, { progress, signal }), readReach(prefix)]);
-    show(steps, [
-      steps.length ? "" : "No deleted keys here.",
-      isTruncated ? "Older deletes are not listed; open a subfolder to find them." : describeReach(reach),
-      reach.IsFiltered ? "Your token may not read every key here, so some may be hidden." : "",
-    ].join(" ").trim());
-  } catch (error) {
-    show([], error.message);
-  }
-}
-
 function toggleDeleted() {
   const leave = deleted !== null;
   $("search").reset();
   if (leave) listFound(null);
-  else loadDeleted();
+  else {
+    setDeleted(new DeletedKeys(listedPrefix(), begin(), () => deleted && toggleDeleted()));
+    deleted.load();
+  }
 }
 
 // --- input -------------------------------------------------------------------------------------------------
@@ -160,5 +122,4 @@ export function startSearch() {
     setDeleted(null);
   });
   $("deleted").addEventListener("click", toggleDeleted);
-  $("restore-all").addEventListener("click", () => restoreAll(listedPrefix(), matchingDeleted(), () => deleted && toggleDeleted()));
 }

@@ -3,8 +3,9 @@
 
 import { $, toast } from "./dom.js";
 import { asBytes, encodeBase64 } from "./encoding.js";
-import { applySteps, describeEffect, isOpen, readLimits, readUndo, stepOf } from "./restore.js";
-import { reviewWrite } from "./review.js";
+import { applySteps, describeEffect, readLimits, readUndo } from "./restore.js";
+import { Review } from "./review.js";
+import { CHANGED_AGAIN, planUndo, stepOf } from "./undo-plan.js";
 
 const OFFERS_MAX = 10; // each can be as large as the limits in `folder.js` allow
 
@@ -42,7 +43,7 @@ export const stepFromCopy = (entry) => stepOf({
 // Returns the steps from the history, which knows of erased values, or from the copy if the history lacks them.
 async function stepsOf({ name, index, entries }) {
   try {
-    const steps = index ? await readUndo(name, index) : [];
+    const steps = index ? (await readUndo(name, index)).steps : [];
     if (steps.length) return steps;
   } catch (error) {
     if (![403, 410].includes(error.status)) throw error;
@@ -55,9 +56,9 @@ async function restore(deletion) {
   const { name, entries, show } = deletion;
   try {
     const steps = await stepsOf(deletion);
-    const effect = await applySteps(steps.filter((step) => isOpen(step) && !step.isConflict), await readLimits(), { skipsRaces: true });
-    const existing = [...steps.filter(({ isConflict }) => isConflict), ...effect.raced].map(({ key }) => ({ key, skip: "it exists again" }));
-    const skipped = [...steps.filter(({ skip }) => skip), ...existing];
+    const plan = planUndo(steps, { onConflict: "keep", revivesExpired: false });
+    const effect = await applySteps(plan.writes, await readLimits(), { skipsRaces: true });
+    const skipped = [...plan.skipped, ...effect.raced.map(({ key }) => ({ key, skip: CHANGED_AGAIN }))];
     if (effect.restored) show();
     if (effect.problem) throw new Error(`${effect.restored ? describeEffect(effect) : ""} ${effect.problem}`.trim());
     toast(effect.restored && steps.length === 1 && entries[0]?.name === name ? `Restored ${name}.` : describeEffect(effect, skipped), skipped.length > 0);
@@ -71,7 +72,7 @@ export function startUndo() {
     const { text, deletion } = offers.pop();
     draw();
     if (deletion.entries) restore(deletion);
-    else reviewWrite(deletion.name, deletion.index, deletion.count, text);
+    else new Review({ prefix: deletion.name, index: deletion.index, keys: deletion.count, description: text }).open();
   });
   $("undo-close").addEventListener("click", () => {
     offers.length = 0;

@@ -1,52 +1,170 @@
-// Reads the history by write: the recent writes under a prefix, their changes, and how far back they reach.
+// @ts-check
+// Reads the history by write: the recent writes under a prefix, their changes, and their reach.
 
 import { apiRequest, getJson, routePath } from "./api.js";
 import { ago } from "./timestamps.js";
 
-const PAGE_CHANGES = 5000;
-const CHANGE_BYTES = 90; // what the history needs for a change, apart from the value and twice the name
+/**
+ * The state of a key. With `Missing`, the history lacks it, and the other fields are absent.
+ * @typedef {object} Entry
+ * @property {string | null} Value In base64.
+ * @property {string} Flags A string, because a number cannot hold 64 bits.
+ * @property {string} [TTL]
+ * @property {string} [Session]
+ * @property {number} [ModifyIndex]
+ * @property {"purged" | "trimmed"} [Missing]
+ */
 
+/**
+ * @typedef {object} Change
+ * @property {string} Key
+ * @property {string} [By]
+ * @property {Entry | null} Old
+ * @property {Entry | null} New
+ * @property {Entry | null} [Current] Present if the key has changed since.
+ */
+
+/**
+ * @typedef {object} Write
+ * @property {number} Index
+ * @property {string} [Time]
+ * @property {string} [Author]
+ * @property {string} [AuthorName]
+ * @property {string} [authorLabel] Added by the UI.
+ * @property {string[]} By
+ * @property {number} Keys
+ * @property {number} Created
+ * @property {number} Changed
+ * @property {number} Deleted
+ * @property {string} Prefix
+ * @property {string[]} Names
+ * @property {{ Writes: number, Index: number, Time: string, Prefix: string }} [Folded]
+ */
+
+/** @typedef {{ Index: number, Time?: string }} Point */
+
+/**
+ * @typedef {object} Log
+ * @property {number} Index
+ * @property {Point | null} Oldest
+ * @property {Point | null} AllSince
+ * @property {boolean} IsFiltered
+ * @property {{ Keys: number, Bytes: number }} Undoable
+ * @property {Write[]} Writes Newest first.
+ * @property {string | null} next The `after` value of the next page.
+ */
+
+/**
+ * @typedef {object} WritesQuery
+ * @property {number} limit
+ * @property {string | null} [after]
+ * @property {number} [since]
+ * @property {string} [until]
+ * @property {string} [author]
+ * @property {string} [kind]
+ * @property {boolean} [fold]
+ */
+
+const PAGE_CHANGES = 5000;
+/** The history's space for a change, apart from the value and twice the name. */
+const CHANGE_BYTES = 90;
+
+/**
+ * Types a caught error. It has a `status` if the node responded.
+ * @param {unknown} error
+ * @returns {Error & { status?: number }}
+ */
+export const failureOf = (error) => (error instanceof Error ? error : new Error(String(error)));
+
+/**
+ * @param {string} prefix
+ * @param {string} query
+ * @param {AbortSignal} [signal]
+ */
 async function readLog(prefix, query, signal) {
   const response = await apiRequest("GET", `${routePath("log", prefix)}?${query}`, { signal });
-  if (!response.ok) throw new Error("This node is running an older version, which cannot list changes.");
-  const json = (await response.text()).replace(/"Flags":(\d+)/g, '"Flags":"$1"'); // a number cannot hold 64 bits
+  if (!response.ok) {
+    throw new Error("This node is running an older version, which cannot list changes.");
+  }
+  // During an upgrade, the page and its data can come from different versions.
+  if (/until|author|kind/.test(response.headers.get("X-Kvnode-Ignored-Parameters") ?? "")) {
+    throw new Error("This node is running an older version, which cannot filter changes.");
+  }
+  const json = (await response.text()).replace(/"Flags":(\d+)/g, '"Flags":"$1"');
   return { ...JSON.parse(json), next: response.headers.get("X-Kvnode-Next-After") };
 }
 
-// Reads a page of writes, newest first. `next` is the `after` value for the following page, or null.
-export const readWrites = (prefix, { limit, after, since, signal }) => readLog(
-  prefix, `limit=${limit}${after ? `&after=${after}` : ""}${since ? `&since=${since}` : ""}`, signal);
+/**
+ * Reads a page of writes.
+ * @param {string} prefix
+ * @param {WritesQuery} query
+ * @param {AbortSignal} [signal]
+ * @returns {Promise<Log>}
+ */
+export function readWrites(prefix, { limit, ...optional }, signal) {
+  const query = new URLSearchParams({ limit: String(limit) });
+  for (const [name, value] of Object.entries(optional)) {
+    if (value) query.set(name, String(value));
+  }
+  return readLog(prefix, String(query), signal);
+}
 
-// Yields the changes of one write in pages. Fails with the status 410 if the history lacks any of them.
+/**
+ * Yields the changes of one write in pages. Fails with the status 410 if the history lacks any.
+ * @param {string} prefix
+ * @param {number} index
+ * @param {AbortSignal} [signal]
+ * @returns {AsyncGenerator<{ Changes: Change[], IsWhole?: boolean }>}
+ */
 export async function* pagesOfChanges(prefix, index, signal) {
   for (let after = ""; after !== null;) {
-    const page = await readLog(prefix, `write=${index}&limit=${PAGE_CHANGES}${after && `&after=${after}`}`, signal);
+    const query = `write=${index}&limit=${PAGE_CHANGES}${after && `&after=${after}`}`;
+    const page = await readLog(prefix, query, signal);
     yield page;
     after = page.next;
   }
 }
 
-// Reads only the limits and the extent of the history.
+/**
+ * Reads only the limits and the extent of the history.
+ * @param {string} prefix
+ */
 export const readReach = (prefix) => readWrites(prefix, { limit: 0 });
 
+/** @param {Point} point */
 function pointOf({ Index, Time }) {
   if (!Time) return `index ${Index}`;
   const time = new Date(Time);
   return `${time.toLocaleString([], { dateStyle: "medium", timeStyle: "short" })} (${ago(time)})`;
 }
 
+/**
+ * States how far back the history is complete for the prefix of a log.
+ * @param {Log} log
+ */
 export function describeReach({ Oldest, AllSince, Undoable }) {
-  if (!Oldest) return Undoable.Keys ? "The history is empty." : "The history is off, so changes cannot be undone.";
-  const reach = `The history reaches back to ${pointOf(Oldest)}.`;
-  if (AllSince?.Index === Oldest.Index) return reach;
-  return `${reach} ${AllSince ? `Before ${pointOf(AllSince)}, it` : "It"} has only the changes of rarely written keys.`;
+  if (!Oldest && !Undoable.Keys) return "The history is off, so changes cannot be undone.";
+  if (!Oldest) return "The history is empty.";
+  if (!AllSince) {
+    return `The history reaches back to ${pointOf(Oldest)}, but may lack changes here.`;
+  }
+  const complete = `The history has every change here since ${pointOf(AllSince)}.`;
+  if (AllSince.Index === Oldest.Index) return complete;
+  return `${complete} Before that, back to ${pointOf(Oldest)}, some may be missing.`;
 }
 
-// Returns whether the history would keep the delete of a folder: "yes", "no" or "maybe".
+/**
+ * Returns whether the history would keep the delete of a folder: "yes", "no" or "maybe".
+ * @param {string} prefix
+ */
 export async function keepsDelete(prefix) {
-  const [{ Undoable }, { Keys, Bytes }] = await Promise.all([readReach(prefix), getJson(`${routePath("usage/keys", prefix)}?limit=1`)]);
-  // `Bytes` counts names and values once. A name is longer than the prefix, and the names may be all of it.
-  const [least, most] = [Bytes + Keys * (CHANGE_BYTES + prefix.length), 2 * Bytes + Keys * CHANGE_BYTES];
+  const [{ Undoable }, { Keys, Bytes }] = await Promise.all([
+    readReach(prefix),
+    getJson(`${routePath("usage/keys", prefix)}?limit=1`),
+  ]);
+  // `Bytes` counts names and values once. The names take between the prefix and all of it.
+  const least = Bytes + Keys * (CHANGE_BYTES + prefix.length);
+  const most = 2 * Bytes + Keys * CHANGE_BYTES;
   if (Keys > Undoable.Keys || least > Undoable.Bytes) return "no";
   return most > Undoable.Bytes ? "maybe" : "yes";
 }

@@ -225,7 +225,7 @@ async def test_limited_token_is_offered_only_its_actions_and_told_what_is_hidden
     await tab.wait_for_text("Read-only: your token may not change this key.")
     await tab.click("#past summary")
     await tab.wait_for_text("put by token 00000000")
-    assert await tab.texts("main button") == ["Deleted", "Export", "Copy…", "Copy", "Diff"]
+    assert await tab.texts("main button") == ["Deleted keys", "Export", "Copy…", "Copy", "Diff"]
     assert await tab.run("document.getElementById('value').readOnly")
 
     await site.open("write/a")

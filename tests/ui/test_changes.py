@@ -1,4 +1,4 @@
-"""Browser tests of recent changes, Undo and "Restore all"."""
+"""Browser tests of recent changes and Undo."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.client.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 from tests.support.processes import running_cluster
+from tests.support.waiting import until
 from tests.ui.conftest import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
@@ -31,7 +32,7 @@ async def test_write_is_shown_as_text_and_undone_with_flags_and_ttls(site: Site)
     index = await site.write({"a": "wrong", "b": None, markup: "new"})
     await tab.set_viewport(320)
     await review(site, index)
-    await site.wait_for_text("The history reaches back to")
+    await site.wait_for_text("The history has every change here since")
     await site.wait_for_text("This will restore 2 keys and delete 1 key")
     await site.wait_for_text("The TTL changed from 1h0m0s to none.")
     assert markup in await tab.texts("#review-keys .removed")
@@ -115,27 +116,115 @@ async def test_move_is_undone_whole_from_the_list_next_to_its_target(site: Site)
     assert await site.values("old/x new/x") == ["one", None]
 
 
-async def test_deleted_folder_is_filtered_and_restored_as_it_was(site: Site) -> None:
+async def test_stopped_undo_of_a_move_loses_no_value(site: Site) -> None:
+    await site.write({"old/a": "one", "old/b": "two"})
+    await site.put("new/", "", f"move={site.prefix}old/&recurse")
+    await site.open("new/")
+    await site.tab.run("""{
+      const send = window.fetch;
+      window.fetch = async (path, options) => path === "../batch" && options.method === "GET"
+        ? Response.json({ Keys: 2, Bytes: 10000 }) : send(path, options);
+    }""")
+    await site.hold("method === 'PUT'")
+    await site.tab.click("#recent-writes button")
+    await site.tab.click("#review-do")
+    await site.tab.until("window.go")
+    await site.tab.run("location.hash = '#nodes'")  # the dialog must stay, to report the effect
+    await site.tab.until("document.title.startsWith('Nodes')")
+    await site.tab.click("#review-close")
+    await site.tab.run("window.go()")
+    await site.wait_for_text("Stopped with 2 keys left.")
+    assert await site.values("old/a old/b new/a new/b") == ["one", "two", "one", "two"]
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Deleted 2 keys.")
+
+
+async def test_half_of_a_move_needs_consent_even_if_it_arises_during_the_review(site: Site) -> None:
+    await site.put("old", "one")
+    await site.put("new", "", f"move={site.prefix}old")
+    await review(site, (await site.entry("new"))["ModifyIndex"])
+    await site.wait_for_text("This will restore 1 key and delete 1 key.")
+    await delete(site, "old", "history")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("only one half of a move")
+    assert await site.tab.run("document.getElementById('review-do').disabled")
+    assert await site.value("new") == "one"
+    await site.tab.click("#review-accept-split")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Deleted 1 key.")
+
+
+async def test_expired_key_is_revived_only_on_request(site: Site) -> None:
+    async def has_expired() -> bool:
+        return await site.entry("a") is None
+
+    await site.put("a", "one", "ttl=100ms")
+    await until(has_expired)
+    await site.tab.open(f"{site.url}/ui/#changes/{site.prefix}?kind=expire")
+    await site.tab.click("td button")
+    await site.wait_for_text("There is nothing to write.")
+    await site.tab.click("#review-revive")
+    await site.tab.click("#review-do")
+    await site.wait_for_text("Restored 1 key.")
+
+
+async def finish_jobs(site: Site) -> None:
+    for number in range(12):
+        await site.put(f"jobs/{number}", "to do")
+        await delete(site, f"jobs/{number}")
+
+
+async def test_changes_are_folded_and_filtered(site: Site) -> None:
     tab = site.tab
-    await site.write({"earlier": "old", "a1": "old", "a2": "old", "b": "old", "again": "old"})
-    await delete(site, "earlier")
-    await delete(site, "?recurse")
-    await site.put("again", "new")
+    await site.put("a", "one")
+    await delete(site, "a")
+    await finish_jobs(site)
+    await tab.call("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+    await tab.open(f"{site.url}/ui/#changes/{site.prefix}")
+    rows = "document.querySelectorAll('#page-body tbody tr').length"
+    await tab.until(f"{rows} === 4")
+    await tab.tab_to("#changes-kind")
+    await tab.press("ArrowDown", 40)
+    await tab.until(f"{rows} === 2")
+    assert await tab.texts("td .tags") == ["deleted \N{MULTIPLICATION SIGN} 12", "deleted"]
+    await tab.click("td.buttons a")
+    await tab.until(f"{rows} === 24")
+    await tab.type("#changes-author", "nobody")
+    await tab.enter()
+    await site.wait_for_text("No changes match these filters.")
+    await tab.open(f"{site.url}/ui/#changes/{site.prefix}?until=2020-01-01T00:00:00Z")
+    await tab.until("document.getElementById('changes-until').value === '2020-01-01T09:00'")
+    await site.wait_for_text("No changes match these filters.")
+
+    await tab.run("""{
+      const send = window.fetch;
+      const headers = { "X-Kvnode-Ignored-Parameters": "until, fold" };
+      window.fetch = async (path, options) =>
+        path.startsWith("../log/") ? Response.json({}, { headers }) : send(path, options);
+    }""")
+    await tab.click("#changes-apply")
+    await site.wait_for_text("older version, which cannot filter")
+    assert (await tab.run("location.hash")).endswith(quote("2020-01-01T00:00:00.000Z"))
+    await tab.open("about:blank")
+
+
+async def test_only_the_chosen_delete_is_undone(site: Site) -> None:
+    tab = site.tab
+    await site.write({"earlier": "old", "db/a1": "old", "db/a2": "old", "later": "old", "b": "old"})
+    for path in ("earlier", "db/?recurse", "later"):
+        await delete(site, path)
+    await finish_jobs(site)
     await site.open()
     await tab.click("#deleted")
-    await site.wait_for_text("4 deleted keys.")
-    assert await tab.texts("#folder button") == ["Deleted", "Restore all…"]
+    await site.wait_for_text("4 deleted keys. The keys of repetitive deletes are not listed.")
+    assert await tab.texts("#deletes code") == ["later", "db/", "earlier", "jobs/…"]
     await tab.type("#filter", "A2")
     await site.wait_for_text("1 of 4 deleted keys match.")
-    assert await tab.texts("#keys .name") == ["a2"]
-    await tab.press("Backspace", 8)
-    await tab.press("Backspace", 8)
-    await tab.click("#restore-all")
-    await site.wait_for_text("This will restore 3 keys.")
-    await site.put("b", "new")
+    assert await tab.texts("#keys .name") == ["db/a2"]
+    await tab.click("#deletes button")
     await tab.click("#review-do")
     await site.wait_for_text("Restored 2 keys.")
-    assert await site.values("earlier a1 a2 b again") == [None, "old", "old", "new", "new"]
+    assert await site.values("earlier db/a1 db/a2 later jobs/0") == [None, "old", "old", None, None]
 
 
 async def test_delete_that_the_history_will_not_keep_is_announced(
@@ -208,7 +297,7 @@ async def test_restore_of_fifty_thousand_keys_can_be_stopped_and_continued(
         await tab.until(f"location.hash === '#/{site.prefix}'")
         await tab.click("#deleted")
         await site.wait_for_text("50,000 deleted keys.")
-        await tab.click("#restore-all")
+        await tab.click("#deletes button")
         await site.hold("method === 'PUT'")
         await tab.click("#review-do")
         await site.wait_for_text("Written 0 of 50,000 keys")

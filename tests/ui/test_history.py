@@ -27,6 +27,8 @@ async def test_revisions_are_compared_side_by_side(site: Site) -> None:
     await tab.tab_to("#diff-from")
     await tab.press("ArrowDown", 40)
     await tab.until("document.querySelector('#diff .removed + td').textContent === 'first'")
+    await tab.run("location.hash = '#nodes'")
+    await tab.until("!document.querySelector('dialog[open]')")
 
 
 async def test_earlier_values_can_be_erased(site: Site) -> None:
