@@ -146,6 +146,27 @@ sbom: ## list the image's Python packages, with versions and hashes, as CycloneD
 editor: ## rebuild the web UI's editor bundle from packages/editor (needs Node.js)
 	cd packages/editor && npm ci --ignore-scripts --no-audit --no-fund && node bundle.js
 
+UI_CHECKS := packages/ui-checks
+UI_BIN := $(UI_CHECKS)/node_modules/.bin
+UI_INSTALLED := $(UI_CHECKS)/node_modules/.package-lock.json
+# The marker does for one file what --checkJs would also do for all the files that it imports.
+UI_FILES = $$(grep -lx '// @ts-check' kvnode/ui/*.js)
+PRETTIER := $(UI_BIN)/prettier --print-width 100 --log-level warn
+
+$(UI_INSTALLED): $(UI_CHECKS)/package-lock.json
+	cd $(UI_CHECKS) && npm ci --ignore-scripts --no-audit --no-fund
+
+.PHONY: check-ui format-ui
+check-ui: $(UI_INSTALLED) ## check the format, lint rules and types of the web UI (needs Node.js)
+	$(PRETTIER) --check $(UI_FILES)
+	$(UI_BIN)/eslint --config $(UI_CHECKS)/eslint.config.js $(UI_FILES)
+	$(UI_BIN)/tsc --allowJs --noEmit --strict --skipLibCheck --target es2022 --module preserve $(UI_FILES)
+
+format-ui: $(UI_INSTALLED) ## format the files that check-ui checks (needs Node.js)
+	$(PRETTIER) --write $(UI_FILES)
+	$(UI_BIN)/eslint --config $(UI_CHECKS)/eslint.config.js --fix $(UI_FILES)
+	$(PRETTIER) --write $(UI_FILES)
+
 format: install-dev ## sort imports and format the code
 	$(BIN)/ruff check --fix
 	$(BIN)/ruff format

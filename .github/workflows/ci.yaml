@@ -25,6 +25,6 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The lowest dependency versions need Python 3.11.
-      - run: apt-get update && apt-get install --yes python3.11-venv
+      # The lowest dependency versions need Python 3.11, and `make check-ui` needs npm.
+      - run: apt-get update && apt-get install --yes python3.11-venv npm
       - run: sh .ci/run
