@@ -28,7 +28,7 @@ Guarantees:
 ``client.changes(prefix)`` follows a change feed (``feed``, ``events``). Whenever a stream ends, it
 resumes from its position at the next address, without gaps or duplicates.
 
-Undo, rollback and import share one mechanism (``undo``): ``sources`` and ``write_log`` read two states,
+Undo, rollback and import share one mechanism (``undo``): ``sources`` and ``reverting`` read two states,
 ``differences`` compares them, and ``applying`` writes the result with compare-and-set.
 
 The logic exists once, as coroutines that wait only through ``runtime`` and a ``transport``. Under asyncio
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
     from kvnode.client.catalog_results import SessionInfo as SessionInfo
     from kvnode.client.client import KvnodeClient as KvnodeClient
     from kvnode.client.differences import Difference as Difference
+    from kvnode.client.differences import Move as Move
     from kvnode.client.differences import Plan as Plan
     from kvnode.client.differences import Source as Source
     from kvnode.client.differences import compare as compare
@@ -90,6 +91,7 @@ if TYPE_CHECKING:
     from kvnode.client.sync_handles import SyncSessionHandle as SyncSessionHandle
     from kvnode.client.tls import ClientTls as ClientTls
     from kvnode.client.transactions import Transaction as Transaction
+    from kvnode.client.write_log import Folded as Folded
     from kvnode.client.write_log import Write as Write
     from kvnode.client.write_log import WriteLog as WriteLog
 
@@ -98,7 +100,7 @@ _MODULES = {
     "applying": "Applied",
     "catalog_results": "CatalogNode HealthCheck ServiceInstance SessionInfo",
     "client": "KvnodeClient",
-    "differences": "Difference Plan Source compare",
+    "differences": "Difference Move Plan Source compare",
     "feed": "ChangeFeed",
     "handles": "LiveConfigHandle LockHandle ServiceHandle SessionHandle",
     "holding": "Lock Session",
@@ -111,7 +113,7 @@ _MODULES = {
     "sync_handles": "SyncLiveConfigHandle SyncLockHandle SyncServiceHandle SyncSessionHandle",
     "tls": "ClientTls",
     "transactions": "Transaction",
-    "write_log": "Write WriteLog",
+    "write_log": "Folded Write WriteLog",
 }
 """The public names of each module. Modules are imported on first use."""
 _MODULE_OF = {name: module for module, names in _MODULES.items() for name in names.split()}

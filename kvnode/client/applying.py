@@ -24,9 +24,10 @@ from kvnode.client.differences import (
     lock_reason,
     without_locks,
 )
+from kvnode.client.optional_routes import read_optional
 from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
-from kvnode.client.results import expecting, parse_boolean, parse_results
+from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
 from kvnode.client.sources import read_key
 from kvnode.client.transactions import Transaction
@@ -131,15 +132,10 @@ class PlanWriter:
         return group or [self._pending[0]]
 
     async def _batch_limits(self) -> _Limits | None:
-        try:
-            reply = await self._requester.request("GET", "/batch", safe=True)
-        except BadRequest:  # Consul, an older version of kvnode, or a blocked route
-            return None
-        with expecting("the limits of a batch", reply.body):
-            limits = json.loads(reply.body)
-            return (
-                _Limits(int(limits["Keys"]), int(limits["Bytes"]), True) if limits["Keys"] else None
-            )
+        match await read_optional(self._requester, "/batch"):
+            case {"Keys": int(keys), "Bytes": int(size)} if keys:
+                return _Limits(keys, size, is_batch=True)
+        return None
 
     async def _send(self, group: Sequence[Difference]) -> Reply:
         """Write a group atomically. Raise ``TransactionFailed`` if a key has changed."""

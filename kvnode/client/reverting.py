@@ -7,6 +7,7 @@ import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.client.differences import (
@@ -28,11 +29,12 @@ from kvnode.client.sources import (
     HIDDEN,
     RENAMED,
     parse_state,
+    read_log_page,
     read_past,
     read_present,
     sees_all,
 )
-from kvnode.client.write_log import Write, read_log
+from kvnode.client.write_log import FilterUnsupported, Write, read_log
 from kvnode.errors import BadRequest
 
 _PAGE: Final = 5000
@@ -97,8 +99,14 @@ class RevertPlanner:
         )
 
     async def _moves_since(self, since: Moment) -> Sequence[Write]:
-        """Return writes that include the later moves."""
-        return (await read_log(self._requester, self._prefix, since, math.inf)).writes
+        """Return writes that include the later moves, as far as the log has them."""
+        if not await read_log_page(self._requester, self._prefix, limit=0):
+            return ()  # a rollback also works through a proxy that passes only /v1/
+        read = partial(read_log, self._requester, self._prefix, since, math.inf)
+        try:
+            return (await read(filters={"kind": "move"})).writes
+        except FilterUnsupported:
+            return (await read()).writes
 
     async def _read_moves(self, writes: Iterable[Write], plan: Plan) -> None:
         """Record the moves among some writes that may concern a plan."""

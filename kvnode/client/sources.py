@@ -8,9 +8,10 @@ from typing import Any, Final
 
 from kvnode.client.differences import Source
 from kvnode.client.durations import Moment, moment_parameter
+from kvnode.client.optional_routes import read_optional
 from kvnode.client.origin import number_in
 from kvnode.client.requester import Requester
-from kvnode.client.results import KVPair, expecting, parse_object, parse_pair, parse_pairs
+from kvnode.client.results import KVPair, expecting, parse_pair, parse_pairs
 from kvnode.client.routes import kv_path, make_query, next_after
 from kvnode.errors import BadRequest
 
@@ -88,15 +89,17 @@ async def read_source(requester: Requester, prefix: str, as_of: Moment | None) -
     return replace(source, gaps={**source.gaps, "": HIDDEN})
 
 
+async def read_log_page(requester: Requester, prefix: str, **query: int) -> dict[str, Any]:
+    """Return a page of the recent writes, or an empty object if ``/log/`` is unavailable."""
+    page = await read_optional(requester, kv_path(prefix, "/log/"), make_query(**query))
+    return page if "Writes" in page else {}
+
+
 async def sees_all(requester: Requester, prefix: str) -> bool:
     """Whether the token can certainly read every key under a prefix."""
-    try:
-        reply = await requester.request(
-            "GET", kv_path(prefix, "/log/"), make_query(limit=0), safe=True
-        )
-        return parse_object(reply.body).get("IsFiltered") is False
-    except BadRequest:
-        pass  # Consul and older versions of kvnode, which filter lists without reporting it
+    if log := await read_log_page(requester, prefix, limit=0):
+        return log.get("IsFiltered") is False
+    # Consul and older versions of kvnode filter lists without reporting it.
     try:
         reply = await requester.request("GET", "/v1/acl/token/self", safe=True)
     except BadRequest as error:

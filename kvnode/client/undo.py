@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from kvnode.client.durations import Moment
+from kvnode.client.durations import Moment, moment_parameter
 from kvnode.client.requester import Requester
 
 if TYPE_CHECKING:  # most applications never need these modules
@@ -20,15 +20,35 @@ class Undo:
     requester: Requester
 
     async def log(
-        self, prefix: str = "", *, since: Moment | None = None, limit: int = 100
+        self,
+        prefix: str = "",
+        *,
+        since: Moment | None = None,
+        limit: int = 100,
+        until: Moment | None = None,
+        author: str = "",
+        kind: str = "",
+        fold: bool = False,
     ) -> WriteLog:
         """Return up to ``limit`` recent writes under a prefix, and the history's reach. Requires kvnode.
 
-        ``since`` is an index, a ``datetime``, or a ``timedelta`` before now.
+        Args:
+            prefix: The key prefix.
+            since: List only later writes: an index, a ``datetime``, or a ``timedelta`` before now.
+            limit: The maximum number of rows.
+            until: List only the writes up to this index or time.
+            author: A person's name, or the start of an accessor ID.
+            kind: ``create``, ``change``, ``delete`` or an operation such as ``move``, or several with commas.
+            fold: Merge repetitive writes, such as heartbeats, into the row of the newest one.
         """
         from kvnode.client.write_log import read_log
 
-        return await read_log(self.requester, prefix, since, limit)
+        filters = {
+            "until": None if until is None else moment_parameter(until),
+            "author": author or None,
+            "kind": kind or None,
+        }
+        return await read_log(self.requester, prefix, since, limit, filters=filters, fold=fold)
 
     async def source(self, prefix: str = "", *, as_of: Moment | None = None) -> Source:
         """Read the keys under a prefix, now or in the past, for ``compare`` or ``plan``."""

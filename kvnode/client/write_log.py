@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
@@ -11,8 +12,22 @@ from kvnode.client.durations import Moment, moment_parameter
 from kvnode.client.requester import Requester
 from kvnode.client.results import expecting, parse_time
 from kvnode.client.routes import kv_path, make_query, next_after
+from kvnode.errors import BadRequest
 
 _PAGE: Final = 5000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Folded:
+    """The repetitive writes that one row of a log stands for."""
+
+    writes: int
+    index: int
+    """The index of the oldest write."""
+    time: datetime | None
+    """The time of the oldest write."""
+    prefix: str
+    """The common prefix of their keys."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +48,8 @@ class Write:
     """The common prefix of the keys."""
     names: tuple[str, ...]
     """The first three keys."""
+    folded: Folded | None = None
+    """With ``fold``, the repetitive writes of which this is the newest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,13 +69,27 @@ class WriteLog:
     oldest: datetime | None
     """The time of the oldest change in the history, or None if it is not known."""
     all_since: datetime | None
-    """The time from which on the history has every change."""
+    """The time from which on the history has every change under the prefix."""
+
+
+class FilterUnsupported(BadRequest):
+    """The server has ignored a filter of the log, because it runs an older version."""
 
 
 async def read_log(
-    requester: Requester, prefix: str, since: Moment | None, limit: float, before: int | None = None
+    requester: Requester,
+    prefix: str,
+    since: Moment | None,
+    limit: float,
+    before: int | None = None,
+    *,
+    filters: Mapping[str, str | None] | None = None,
+    fold: bool = False,
 ) -> WriteLog:
-    """Return up to ``limit`` writes after ``since`` and below the index ``before``."""
+    """Return up to ``limit`` writes after ``since`` and below the index ``before``.
+
+    ``filters`` are query parameters. An older server ignores ``fold``, and lists every write.
+    """
     await requester.require_kvnode("the log of writes")
     writes, is_complete = list[Write](), True
     after, start = (
@@ -67,7 +98,14 @@ async def read_log(
     )
     while True:
         query = make_query(since=start, after=after, limit=int(min(_PAGE, limit - len(writes))))
+        query += make_query(fold=fold, **(filters or {}))
         reply = await requester.request("GET", kv_path(prefix, "/log/"), query, safe=True)
+        # Each page is checked, because during an upgrade it may come from another version.
+        for name in reply.headers.get("X-Kvnode-Ignored-Parameters", "").split(", "):
+            if name in (filters or ()):
+                raise FilterUnsupported(
+                    f"the server is too old to filter the log by {name}; upgrade it, or omit the filter"
+                )
         with expecting("a list of writes", reply.body):
             page, after = json.loads(reply.body), next_after(reply)
             writes += map(_write, page["Writes"])
@@ -96,4 +134,11 @@ def _write(item: dict[str, Any]) -> Write:
         deleted=item["Deleted"],
         prefix=item["Prefix"],
         names=tuple(item["Names"]),
+        folded=_folded(item["Folded"]) if item.get("Folded") else None,
+    )
+
+
+def _folded(item: dict[str, Any]) -> Folded:
+    return Folded(
+        writes=item["Writes"], index=item["Index"], time=parse_time(item), prefix=item["Prefix"]
     )

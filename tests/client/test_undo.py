@@ -10,10 +10,12 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from yarl import URL
 
 from kvnode.client import Applied, KvnodeClient, Source, SyncKvnodeClient, compare
 from kvnode.client.differences import LOCK_FLAGS, SEMAPHORE_FLAGS
-from kvnode.errors import BadRequest, Compacted, Conflict, Timeout, ValueTooLarge
+from kvnode.client.routes import Reply
+from kvnode.errors import BadRequest, Compacted, Conflict, PeerUnreachable, Timeout, ValueTooLarge
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.kv import KvSet
 from tests.support.replicas import ObservedReplica
@@ -263,3 +265,52 @@ def test_blocking_client_lists_writes_and_rolls_back(address: str) -> None:
         assert kv.roll_back("a/key", log.writes[0].index)
         assert kv.get("a/key", ttl=True).ttl == "1h0m0s"
         assert kv.apply(kv.plan_roll_back("a/", log.writes[0].index - 1)).deleted == 1
+
+
+def intercept_attempts(
+    kv: KvnodeClient, patch: pytest.MonkeyPatch, respond: Callable[[URL], Reply | None]
+) -> None:
+    """Let ``respond`` replace the response to each attempt, as a proxy can."""
+    send = kv.requester._once
+
+    async def once(request: Any, timeout_s: float) -> Reply:
+        return respond(request.url) or await send(request, timeout_s)
+
+    patch.setattr(kv.requester, "_once", once)
+
+
+@pytest.mark.parametrize("status", [200, 302, 403, 404, 502, 503, None])
+async def test_plans_work_through_a_proxy_that_passes_only_v1(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch, status: int | None
+) -> None:
+    def proxy(url: URL) -> Reply | None:
+        if url.path.startswith("/v1/"):
+            return None
+        if status is None:
+            raise PeerUnreachable("the connection was closed")
+        return Reply(status, {}, b"default backend")
+
+    intercept_attempts(kv, monkeypatch, proxy)
+    first, _ = (await fill(kv, 130)).indexes
+    assert (await kv.apply(await kv.plan_roll_back("shop/", first))).deleted == 2
+
+
+async def test_one_failed_request_does_not_cost_a_plan_its_atomicity(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failures = {"/batch": Reply(502, {}, b"")}
+    intercept_attempts(kv, monkeypatch, lambda url: failures.pop(url.path, None))
+    assert len((await fill(kv, 130)).indexes) == 1
+
+
+async def test_filter_that_an_older_server_ignores_is_an_error(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await kv.put("old", "1")
+    before = await last_write(kv)
+    await kv.move("old", "new")
+    ignored = Reply(200, {"X-Kvnode-Node": "old", "X-Kvnode-Ignored-Parameters": "fold, kind"}, b"")
+    intercept_attempts(kv, monkeypatch, lambda url: ignored if "kind" in url.query else None)
+    with pytest.raises(BadRequest, match="too old to filter the log by kind"):
+        await kv.log(kind="delete", fold=True)
+    assert (await kv.plan_roll_back("new", before)).split_moves == (await last_write(kv),)
