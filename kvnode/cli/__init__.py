@@ -20,7 +20,8 @@ something.
   prefix, ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
 - ``archive_input.py`` opens and decrypts snapshot archives, and ``age_keys.py`` reads their keys.
 - ``sources.py`` and ``file_items.py`` read the sets of keys that commands compare, ``plans.py`` prints and
-  applies the differences, and ``moments.py`` parses indexes and times.
+  applies the differences, ``line_diff.py`` compares values, ``undo_hint.py`` prints the command that undoes
+  a write, and ``moments.py`` parses indexes and times.
 - ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and
   ``log_stream.py`` follows a node's log.
 - ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.

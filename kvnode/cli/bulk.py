@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Final
+from contextlib import suppress
+from typing import Final, NamedTuple
 
-from kvnode.cli.effects import Effect, effect_of
+from kvnode.cli.effects import Effect, effect_of, index_of
 from kvnode.cli.output import print_message, progress
 from kvnode.cli.streams import is_outcome_unknown
+from kvnode.cli.undo_hint import common_folder, print_undo_hint
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.client.durations import Moment
-from kvnode.client.results import parse_results
-from kvnode.client.routes import Reply
-from kvnode.client.sources import read_past
+from kvnode.client.results import parse_boolean, parse_results
+from kvnode.client.routes import Reply, kv_path, make_query
+from kvnode.client.sources import read_log_page, read_past
 from kvnode.client.transactions import Transaction
+from kvnode.client.write_log import read_log
 from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
 
@@ -26,7 +30,7 @@ CONCURRENT_BATCHES: Final = 4
 BATCHED_VALUE_BYTES_MAX: Final = 16_384
 """A larger value is sent in its own request, which avoids base64 and JSON."""
 BATCH_RESULT_BYTES_MAX: Final = 16_000
-"""The server retains a result of up to 16 KiB, so such a batch can be retried after a leader item."""
+"""The server retains a result of up to 16 KiB, so such a batch can be retried after a leader change."""
 PAGE: Final = 500
 TXN_OPS_MAX: Final = 128
 TXN_BYTES_MAX: Final = 524_288
@@ -68,23 +72,50 @@ async def read_as_of(kv: KvnodeClient, prefix: str, as_of: Moment) -> Sequence[K
     return list(source.pairs.values())
 
 
-async def write_all(kv: KvnodeClient, items: Sequence[Item]) -> Effect | None:
-    """Store items without comparing them. Return the effect if they were one write, and it is known.
+class Written(NamedTuple):
+    """The outcome of ``write_all``."""
+
+    effect: Effect | None = None
+    """The effect, if there was one write and the history has it."""
+    indexes: Sequence[int] = ()
+    """The writes that an undo must revert, if several keys have changed."""
+
+
+async def write_all(kv: KvnodeClient, items: Sequence[Item]) -> Written:
+    """Store items without comparing them.
 
     Raises:
         KvnodeError: Not everything was written. If several requests were used, stderr reports the
             progress.
     """
     if not items:
-        return None
+        return Written()
+    folder = common_folder(item.key for item in items)
     if (reply := await _write_atomically(kv, items)) is not None:
-        return await effect_of(kv, reply)
+        effect = await effect_of(kv, reply, folder)
+        return Written(effect, [index_of(reply)] if effect and sum(effect) > 1 else [])
     if len(items) > 1:
         print_message("too large for one transaction; writing in batches")
     kv.requester.use_pool()
     with progress("importing", len(items)) as advance:
-        await _BatchWriter(kv, items, advance).run()
-    return None
+        writer = _BatchWriter(kv, items, advance)
+        try:
+            await writer.run()
+        except KvnodeError:
+            print_undo_hint(writer.indexes, folder)
+            raise
+    return Written(None, await _undoable(kv, writer.indexes, folder) if len(items) > 1 else [])
+
+
+async def _undoable(kv: KvnodeClient, indexes: set[int], folder: str) -> list[int]:
+    """Return the writes that have changed keys, or none unless the history has all of them."""
+    with suppress(KvnodeError):  # the writes have succeeded, so this must not fail the command
+        if indexes and await read_log_page(kv.requester, folder, limit=0):
+            log = await read_log(kv.requester, folder, min(indexes) - 1, math.inf, max(indexes) + 1)
+            logged = [write.index for write in log.writes if write.index in indexes]
+            if log.is_complete or len(logged) == len(indexes):
+                return logged
+    return []
 
 
 async def _write_atomically(kv: KvnodeClient, items: Sequence[Item]) -> Reply | None:
@@ -170,6 +201,8 @@ class _BatchWriter:
         self._items = items
         self._advance = advance
         self._written = 0
+        self.indexes: set[int] = set()
+        """The indexes of the acknowledged writes. Consul reports none."""
         self._ops_max = TXN_OPS_MAX
         """Lowered after a rejection, so that later batches are split before they are sent."""
 
@@ -199,7 +232,7 @@ class _BatchWriter:
         try:
             is_written = await self._try_transaction(batch)
             if not is_written and len(batch) == 1:
-                await self._kv.put(batch[0].key, batch[0].value, flags=batch[0].flags)
+                await self._put(batch[0])
         except KvnodeError as error:
             self._report(batch, error)
             raise
@@ -210,12 +243,24 @@ class _BatchWriter:
             await self._write(batch[: len(batch) // 2])
             await self._write(batch[len(batch) // 2 :])
 
+    async def _put(self, item: Item) -> None:
+        query = make_query(flags=item.flags or None)
+        reply = await self._kv.requester.request(
+            "PUT", kv_path(item.key), query, body=item.value, once=True
+        )
+        parse_boolean(reply.body)  # raises if the response is from another kind of server
+        self._record(reply)
+
+    def _record(self, reply: Reply) -> None:
+        if index := index_of(reply):
+            self.indexes.add(index)
+
     async def _try_transaction(self, batch: list[Item]) -> bool:
         """Commit a batch. Return False if it certainly had no effect and needs smaller requests."""
         if len(batch) > self._ops_max or not _is_batchable(batch[0]):
             return False
         try:
-            await _commit(self._kv, batch)
+            self._record(await _commit(self._kv, batch))
         except TransactionFailed:
             return False
         except BadRequest:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from kvnode.cli.effects import effect_of, new_pair, plan_of, read_pairs, with_effect
+from kvnode.cli.effects import effect_of, new_pair, offer_undo, plan_of, read_pairs, with_effect
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.lock_holders import with_holders
 from kvnode.cli.output import Output, finish, print_message
 from kvnode.cli.plans import print_dry_run
+from kvnode.cli.undo_hint import common_folder
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.routes import kv_path, make_query
@@ -39,13 +40,15 @@ class Transfer(NamedTuple):
                 raise
             message = await with_holders(kv, str(error), [self.source], recurse=self.recurse)
             raise BadRequest(message) from error
-        count, effect = number_in(reply.headers, "X-Kvnode-Count"), None
-        if self.overwrite:  # otherwise every target is new
-            effect = await effect_of(kv, reply, self.target if self.verb == "copy" else "")
+        count = number_in(reply.headers, "X-Kvnode-Count")
+        scope = self.target if self.verb == "copy" else common_folder([self.source, self.target])
+        logged = await effect_of(kv, reply, scope) if self.overwrite or count > 1 else None
+        effect = logged if self.overwrite else None  # otherwise every target is new
         done = f"{'copied' if self.verb == 'copy' else 'moved'} {counted_keys(count)}"
         finish(
             output, with_effect(done, effect), keys=count, **(effect._asdict() if effect else {})
         )
+        offer_undo(reply, logged, scope)
 
     async def preview(self, kv: KvnodeClient, output: Output, *, show_values: bool) -> None:
         """Print the changes. Raise ``BadRequest`` if the present keys would make the write fail."""

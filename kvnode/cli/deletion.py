@@ -8,13 +8,15 @@ from contextlib import suppress
 from typing import Final
 
 from kvnode.cli.bulk import read_all
-from kvnode.cli.effects import plan_of
+from kvnode.cli.effects import index_of, plan_of
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.cli.plans import print_changes
 from kvnode.client import KvnodeClient
-from kvnode.client.results import parse_object
-from kvnode.client.routes import kv_path
+from kvnode.client.results import parse_boolean, parse_object, parse_results
+from kvnode.client.routes import kv_path, make_query
+from kvnode.client.sources import read_log_page
+from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, TransactionFailed
 from kvnode.formats.names import is_addressable
 
@@ -27,15 +29,25 @@ def _needs_transaction(key: str) -> bool:
     return not (key.startswith("/") or is_addressable(key))
 
 
-async def delete_keys(kv: KvnodeClient, key: str, *, recurse: bool, cas: int | None) -> bool:
-    """Delete a key or a prefix. Return False if the compare-and-set fails."""
+async def delete_tree(kv: KvnodeClient, prefix: str) -> int:
+    """Delete a prefix. Return the index of the write, or 0 if the server reports none."""
+    request = kv.requester.request
+    if _needs_transaction(prefix):
+        transaction = Transaction(lambda body: request("PUT", "/v1/txn", body=body, once=True))
+        reply = await transaction.delete_tree(prefix).commit()
+        parse_results(reply.body)  # raises if the response is from another kind of server
+    else:
+        reply = await request("DELETE", kv_path(prefix), make_query(recurse=True), once=True)
+        parse_boolean(reply.body)
+    return index_of(reply)
+
+
+async def delete_key(kv: KvnodeClient, key: str, cas: int | None) -> bool:
+    """Delete a key. Return False if the compare-and-set fails."""
     if not _needs_transaction(key):
-        return await (kv.delete_tree(key) if recurse else kv.delete(key, cas=cas))
-    transaction = kv.transaction()
+        return await kv.delete(key, cas=cas)
     try:
-        await (
-            transaction.delete_tree(key) if recurse else transaction.delete(key, cas=cas)
-        ).commit()
+        await kv.transaction().delete(key, cas=cas).commit()
     except TransactionFailed as error:
         if cas is None or "stale" not in str(error):
             raise
@@ -99,8 +111,7 @@ async def undo_warning(kv: KvnodeClient, prefix: str, count: int | None) -> str:
     """Return a warning unless the history would keep a recursive deletion of ``count`` keys."""
     readable = _addressable(prefix)
     try:
-        log = await kv.request("GET", kv_path(readable, "/log/"), params={"limit": 0})
-        limits = parse_object(log.body)["Undoable"]
+        limits = (await read_log_page(kv.requester, readable, limit=0))["Undoable"]
         keys_max, bytes_max = limits["Keys"], limits["Bytes"]
         if not (keys_max and bytes_max):
             return "This cannot be undone, because the history is off."

@@ -10,11 +10,13 @@ import typer
 
 from kvnode.cli.formatting import NOTHING_CHANGED
 from kvnode.cli.output import fail
+from kvnode.cli.undo_hint import print_undo_hint
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.differences import Difference, Plan, is_same
 from kvnode.client.origin import number_in
-from kvnode.client.results import parse_object, parse_pairs
+from kvnode.client.results import parse_pairs
 from kvnode.client.routes import Reply, kv_path, make_query
+from kvnode.client.sources import read_log_page
 from kvnode.errors import KvnodeError
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without making them.")]
@@ -31,18 +33,27 @@ class Effect(NamedTuple):
     deleted: int
 
 
+def index_of(reply: Reply) -> int:
+    """Return the index of a write, or 0 if the server reports none."""
+    return number_in(reply.headers, "X-Kvnode-Index")
+
+
+def offer_undo(reply: Reply, effect: Effect | None, prefix: str) -> None:
+    """Print the command that undoes a write, if it has changed several keys and the history has it."""
+    if effect is not None and sum(effect) > 1:
+        print_undo_hint([index_of(reply)], prefix)
+
+
 async def effect_of(kv: KvnodeClient, reply: Reply, prefix: str = "") -> Effect | None:
     """Look up the effect of a successful write on a prefix in the history.
 
     Returns None if that is unknown, as on Consul, on an older version or with the history off.
     """
-    index = number_in(reply.headers, "X-Kvnode-Index")
+    index = index_of(reply)
     if not index:
         return None
-    query = {"since": index - 1, "after": index + 1, "limit": 1}
     with suppress(KvnodeError):  # the write has succeeded, so this must not fail the command
-        found = await kv.request("GET", kv_path(prefix, "/log/"), params=query)
-        log = parse_object(found.body)
+        log = await read_log_page(kv.requester, prefix, since=index - 1, after=index + 1, limit=1)
         for write in log.get("Writes", ()):
             return Effect(write["Created"], write["Changed"], write["Deleted"])
         if log.get("IsComplete"):

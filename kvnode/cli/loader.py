@@ -18,7 +18,7 @@ _PARTS: Final = {
     "kv history": "changes:history",
     "kv diff": "diff:diff",
     "kv purge": "changes:purge",
-    "kv log": "undo:log",
+    "kv log": "write_log:log",
     "kv undo": "undo:undo",
     "kv rollback": "undo:rollback",
     "kv changes": "changes:changes",

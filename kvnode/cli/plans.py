@@ -5,9 +5,8 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from difflib import unified_diff
 from enum import StrEnum
 from typing import Annotated, Any, Final
 
@@ -15,16 +14,17 @@ import typer
 
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
+from kvnode.cli.line_diff import unified_lines
 from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
 from kvnode.cli.streams import one_line
+from kvnode.cli.undo_hint import print_undo_hint, undo_command
 from kvnode.client import Applied, KVPair, Plan
-from kvnode.client.differences import CHANGED_AGAIN, OnConflict
+from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
 from kvnode.errors import Conflict
 
 INCOMPLETE: Final = 3
 """The exit code if keys were skipped, as for a restore."""
 _NAMES_MAX: Final = 20
-_INDEXES_MAX: Final = 100
 
 
 class Choice(StrEnum):
@@ -62,7 +62,7 @@ def diff_lines(before: KVPair | None, after: KVPair | None, names: list[str]) ->
         return
     # A missing final newline is usual in values, so it is reported only if it is a difference.
     marks_end = bool(old and new) and old.endswith(b"\n") != new.endswith(b"\n")
-    for line in unified_diff(texts[0], texts[1], names[0], names[1]):
+    for line in unified_lines(texts[0], texts[1], names):
         yield _escaped(line.removesuffix("\n")) + "\n"
         if marks_end and not line.endswith("\n"):
             yield "\\ No newline at end of value\n"
@@ -108,7 +108,12 @@ def print_changes(plan: Plan, output: Output, *, values: bool = True) -> None:
         result["values"] = {
             key: {"old": document(old), "new": document(new)} for key, old, new in changes
         }
-    emit_json(result | omissions(plan))
+    hazards = {
+        "expired": plan.expired,
+        "neighbors": plan.neighbors,
+        "split_moves": plan.split_moves,
+    }
+    emit_json(result | omissions(plan) | {name: items for name, items in hazards.items() if items})
 
 
 def print_dry_run(plan: Plan, output: Output, *, values: bool) -> None:
@@ -181,7 +186,7 @@ def apply_plan(cluster: Cluster, plan: Plan, prefix: str, choice: Choice) -> App
         is_partial = so_far is not None and _written(so_far) > 0
         if so_far is not None and is_partial:
             print_message(f"stopped early: {_effect(so_far, 'wrote')}; the same command resumes")
-            print_undo_hint(so_far, prefix)
+            print_undo_hint(so_far.indexes, prefix)
         if not isinstance(error, Conflict):
             raise
         _print_some(
@@ -204,12 +209,33 @@ def _effect(applied: Applied, verb: str) -> str:
     return "; ".join([done, *(f"{count} {name}" for count, name in counts if count)])
 
 
-def print_undo_hint(applied: Applied, prefix: str) -> None:
-    """Print the command that reverts exactly the writes of a plan, or their range if there are many."""
-    if indexes := applied.indexes:
-        is_long = len(indexes) > _INDEXES_MAX
-        writes = f"{indexes[0]}..{indexes[-1]}" if is_long else ",".join(map(str, indexes))
-        print_message(f"to undo: kvnode kv undo {writes} {prefix and shlex.quote(prefix)}".rstrip())
+def check_scope(plan: Plan, prefix: str, *, dry_run: bool) -> None:
+    """Exit with 1 if a plan reaches a neighboring prefix or splits a move. A dry run only warns."""
+    problems = []
+    if plan.neighbors:
+        folder = shlex.quote(prefix + "/")
+        problems.append(
+            f"the prefix {prefix} also selects {counted_keys(len(plan.neighbors))} outside {folder}, such "
+            f"as {plan.neighbors[0]}; write {folder} for only that folder"
+        )
+    problems += [
+        f"write {index} is a move, and this reverts only one half of it, which leaves both copies or "
+        f"neither; to see all of it, run: {undo_command(str(index), '')} --dry-run"
+        for index in plan.split_moves
+    ]
+    _print_some(problems, "{} more moves")
+    if problems and dry_run:
+        print_message("kvnode: warning: applying this plan requires --force")
+    elif problems:
+        fail("nothing was written; pass --force to go on anyway")
+
+
+def _print_revived(keys: Sequence[str], verb: str) -> None:
+    _print_some(
+        [f"{verb} {key}: {EXPIRED}" for key in keys], f"{verb} {{}} more; --output json names all"
+    )
+    if keys:
+        print_message("--skip-expired leaves such keys deleted")
 
 
 def restore(
@@ -217,9 +243,9 @@ def restore(
 ) -> None:
     """Apply or print the plan of an undo or a rollback. Exit with 3 if anything was left out."""
     if dry_run:
-        plan = plan if choice is Choice.fail else plan.resolved(choice.on_conflict)
         print_changes(plan, output)
         print_omissions(plan, "would skip")
+        _print_revived(plan.expired, "would revive")
         deleted = sum(change.new is None for change in plan.changes)
         stored = counted_keys(len(plan.changes) - deleted)
         print_message(f"would restore {stored}, delete {deleted}; {plan.unchanged} unchanged")
@@ -229,18 +255,24 @@ def restore(
         return
     applied = apply_plan(cluster, plan, prefix, choice)
     print_omissions(applied)
+    revived = [key for key in plan.expired if key not in applied.skipped]
+    _print_revived(revived, "revived")
     if output is Output.json:
         facts = {
             name: getattr(applied, name) for name in ("created", "changed", "deleted", "unchanged")
         }
+        if revived:
+            facts["expired"] = revived
         emit_json({"success": True, **facts, "indexes": applied.indexes, **omissions(applied)})
     else:
         print_message(_effect(applied, "restored"))
-        print_undo_hint(applied, prefix)
+    print_undo_hint(applied.indexes, prefix)
     exit_if_incomplete(applied)
 
 
 def exit_if_incomplete(applied: Applied) -> None:
-    """Exit with 3 if anything was left out, except for conflicts, which the user has chosen to skip."""
-    if applied.gaps or any(reason != CHANGED_AGAIN for reason in applied.skipped.values()):
+    """Exit with 3 if anything was left out, except for the keys that the user has chosen to skip."""
+    if applied.gaps or any(
+        reason not in (CHANGED_AGAIN, EXPIRED) for reason in applied.skipped.values()
+    ):
         raise typer.Exit(INCOMPLETE)

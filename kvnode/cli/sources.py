@@ -16,10 +16,10 @@ from kvnode.cli.age_keys import IdentityFiles
 from kvnode.cli.connection import Cluster
 from kvnode.cli.file_items import read_items
 from kvnode.cli.inputs import argument_text, path
-from kvnode.cli.moments import call_on_history, parse_moment
-from kvnode.cli.output import fail
+from kvnode.cli.moments import call_on_history, parse_moment, read_moment
+from kvnode.cli.output import fail, print_message
 from kvnode.client import ClientTls, KVPair, Source
-from kvnode.errors import BadArchive
+from kvnode.errors import BadArchive, PermissionDenied
 from kvnode.formats import Item
 from kvnode.formats.options import ReadOptions
 
@@ -69,21 +69,25 @@ class Location(NamedTuple):
     """``@FILE`` or a URL, or empty for our own cluster."""
     prefix: str
     as_of: int | datetime | None
+    argument: str
+    """The source as the user wrote it."""
 
     @classmethod
     def parse(cls, text: str) -> Location:
         """Split an argument. A prefix always means a folder."""
-        origin, as_of = "", None
+        argument = text
+        origin = ""
+        as_of = None
         if text.startswith(("@", "http://", "https://", "s3://")):
             origin, _, text = text.rpartition("#") if "#" in text else (text, "", "")
         prefix, at, when = text.rpartition("@")
         # A prefix may contain @, as in npm/@scope/, but then it ends in a slash.
         if at and not when.endswith("/"):
             try:
-                text, as_of = prefix, parse_moment(when)
+                text, as_of = prefix, read_moment(when)
             except ValueError as error:
                 fail(f"{error}; if it is part of the prefix, end it with a slash", code=2)
-        return cls(origin, f"{text.strip('/')}/".lstrip("/"), as_of)
+        return cls(origin, f"{text.strip('/')}/".lstrip("/"), as_of, argument)
 
     @property
     def is_cluster(self) -> bool:
@@ -94,12 +98,45 @@ class Location(NamedTuple):
 def read_location(
     cluster: Cluster, location: Location, other: OtherCredentials, keys: IdentityFiles
 ) -> Source:
-    """Read a source, or exit."""
-    origin, prefix, as_of = location
+    """Read a source, or exit. Warn if it has no keys."""
+    try:
+        source = _read(cluster, location, other, keys)
+    except (
+        PermissionDenied
+    ) as error:  # for a team's token, a mistyped source is not empty but forbidden
+        if advice := _advice_on_typo(location):
+            fail(f"{error}; {advice}", code=2)
+        raise
+    if not (source.pairs or source.missing):
+        problem = f"the source {location.argument!r} has no keys"
+        if advice := _advice_on_typo(location):
+            fail(f"{problem}; {advice}", code=2)
+        print_message(f"kvnode: warning: {problem}{' that can be read' if source.gaps else ''}")
+    return source
+
+
+def _advice_on_typo(location: Location) -> str:
+    """Return the remedy if a folder's name looks like a file or a time that lacks its @."""
+    if location.origin:
+        return ""
+    argument = location.argument
+    file = argument.rpartition("#")[0]
+    if file and os.path.isfile(path(file)):
+        return f"to read the file {file}, write {'@' + argument!r}"
+    with suppress(ValueError):
+        parse_moment(argument)
+        return f"write {'PREFIX/@' + argument!r} for an earlier state, or {argument + '/'!r} for that folder"
+    return ""
+
+
+def _read(
+    cluster: Cluster, location: Location, other: OtherCredentials, keys: IdentityFiles
+) -> Source:
+    origin, prefix, as_of, _ = location
     if location.is_cluster:
         cluster = other.cluster(origin, cluster.timeout_s)
     if location.is_cluster or not origin:
-        return call_on_history(cluster, lambda kv: kv.source(prefix, as_of=as_of))
+        return call_on_history(cluster, prefix, lambda kv: kv.source(prefix, as_of=as_of))
     if as_of is not None:
         fail(f"{origin} has no history; remove the @ and the time after the prefix", code=2)
     if origin.startswith("s3://") or _is_archive(origin[1:]):

@@ -130,7 +130,20 @@ def _read_json(text: str, options: ReadOptions, *, is_tree: bool = False) -> lis
         and {*map(str.lower, document)} == {"key", "value"}
     ):
         options.warn("key and value are imported as two keys; for an export, use --format consul")
+    if _is_etcd_response(document):
+        options.warn(
+            "this looks like the output of etcdctl, which is imported as keys such as kvs/0/key; to import "
+            'its keys instead, see "Copying the data" in docs/migrating/etcd.md'
+        )
     return _read_documents([document], options, is_tree=is_tree)
+
+
+def _is_etcd_response(document: Any) -> bool:
+    match document:
+        case {"header": {"revision": _}, "kvs": [{"key": _}, *_]}:
+            return True
+        case _:
+            return False
 
 
 def _read_documents(

@@ -15,6 +15,7 @@ from kvnode.client import KvnodeClient, SyncKvnodeClient
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.kv import KvSet
 from tests.cli.conftest import Run
+from tests.cli.writes import undo_line
 from tests.support.replicas import ObservedReplica
 
 
@@ -29,8 +30,10 @@ def test_recursive_delete_is_previewed_confirmed_and_counted(
     assert declined.exit_code == 1
     assert "Delete 4 keys in the whole store?" in declined.stderr
     confirmed = run("kv", "delete", "--recurse", "a/", stdin="y\n")
-    assert confirmed.stderr.endswith("deleted 2 keys with the prefix a/\n")
-    assert run("kv", "delete", "--recurse", "--yes", "").stderr == "deleted 2 keys\n"
+    assert confirmed.stderr.endswith("deleted 2 keys with the prefix a/\n" + undo_line(run, "a/"))
+    assert run("kv", "delete", "--recurse", "--yes", "").stderr == "deleted 2 keys\n" + undo_line(
+        run
+    )
 
 
 def test_unaddressable_keys_can_be_deleted_but_not_imported(run: Run, cluster_of_one: str) -> None:

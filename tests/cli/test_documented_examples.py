@@ -141,6 +141,9 @@ def run_page(page: str, address: str, folder: Path) -> list[str]:
         done = run_example(text, {"KVNODE_HTTP_ADDR": address}, folder)
         output = done.stdout + done.stderr
         ids |= dict(zip(_ids(shown), _ids(output), strict=False))
+        if "kv delete" in command and (hint := re.search(r"kv undo (\d+)", output)):
+            # The manual's mistaken delete has the index 4711.
+            ids |= {" 4711 ": f" {hint[1]} ", " 4710 ": f" {int(hint[1]) - 1} "}
         is_free = not shown or any(part in command for part in DIFFERENT)
         is_shown = is_free or any(map(re.compile(_pattern(shown)).fullmatch, output.splitlines()))
         if done.code or not is_shown:

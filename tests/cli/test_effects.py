@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 from kvnode.cli.app import app
 from kvnode.cli.consul import main as consul
 from tests.cli.conftest import Node, Run
+from tests.cli.writes import undo_line
 from tests.support.waiting import block_until, fetch
 
 
@@ -30,11 +31,11 @@ def test_deleting_a_missing_key_succeeds_and_reports_no_change(run: Run) -> None
 def test_copy_and_transaction_report_their_effect(run: Run) -> None:
     run("kv", "import", "a/1=x", "a/2=x", "a/3=x", "ä ?/1=x", "ä ?/2=old")
     copy = ("kv", "cp", "--recurse", "--overwrite", "a/", "ä ?/")
-    assert run(*copy).stderr == "copied 3 keys: created 1, changed 1\n"
+    assert run(*copy).stderr == "copied 3 keys: created 1, changed 1\n" + undo_line(run, "ä ?/")
     assert run(*copy).stderr == "copied 3 keys: nothing changed\n"
-    assert (
-        run("kv", "txn", stdin="put b 1\ndelete-tree a/").stderr == "done: created 1, deleted 3\n"
-    )
+    assert run(
+        "kv", "txn", stdin="put b 1\ndelete-tree a/"
+    ).stderr == "done: created 1, deleted 3\n" + undo_line(run)
     assert run("kv", "txn", stdin="put b 1\ndelete-tree a/").stderr == "done: nothing changed\n"
 
 
@@ -46,6 +47,9 @@ def test_effect_is_not_guessed_without_the_history(start: Callable[..., Node]) -
     assert CliRunner().invoke(app, ["kv", "txn"], input="put a 1", env=env).stderr == "done\n"
     preview = CliRunner().invoke(app, ["kv", "delete", "--recurse", "--dry-run", "a"], env=env)
     assert "This cannot be undone, because the history is off." in preview.stderr
+    deleted = CliRunner().invoke(app, ["kv", "delete", "--recurse", "a"], env=env)
+    assert deleted.stderr == "deleted 1 key with the prefix a\n"
+    assert "this list may be incomplete" in CliRunner().invoke(app, ["kv", "log"], env=env).stderr
 
 
 @pytest.mark.parametrize(

@@ -57,8 +57,9 @@ def diff(
         _diff_key(cluster, key, old, new, output)
         return
     first = Location.parse(key)
-    second = Location("", first.prefix, None) if old is None else Location.parse(old)
-    if new is not None or (old is None and (first == second or not (first.prefix or first.as_of))):
+    second = Location("", first.prefix, None, first.prefix) if old is None else Location.parse(old)
+    is_present = not first.origin and first.as_of is None
+    if new is not None or (old is None and (is_present or not (first.prefix or first.as_of))):
         fail("--recurse compares two sources, such as staging/ prod/ or shop/@1h shop/", code=2)
     if first.is_cluster and second.is_cluster and first.origin != second.origin:
         fail("only one source can be in another cluster; select the other with --http-addr", code=2)
@@ -85,7 +86,7 @@ def _diff_key(cluster: Cluster, key: str, old: str | None, new: str | None, outp
             hint = "; --recurse compares prefixes" if key.endswith("/") else ""
             fail(f"the history has no change of {key}{hint}")
         first, last = revisions[0].index - 1, revisions[0].index
-    before = call_on_history(cluster, lambda kv: kv.get_as_of(key, first))
+    before = call_on_history(cluster, key, lambda kv: kv.get_as_of(key, first))
     after = cluster.call(lambda kv: kv.get(key) if last is None else kv.get_as_of(key, last))
     if before is None and after is None:
         fail(f"{key} did not exist at either index")

@@ -13,7 +13,7 @@ from kvnode.cli.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.bulk import read_all, read_as_of, write_all
 from kvnode.cli.commands.kv import consistency
 from kvnode.cli.connection import Cluster, Stale
-from kvnode.cli.effects import DryRun, ShowValues, require_dry_run, with_effect
+from kvnode.cli.effects import DryRun, ShowValues, new_pair, plan_of, require_dry_run, with_effect
 from kvnode.cli.file_items import read_items
 from kvnode.cli.moments import call_on_history, moment_option
 from kvnode.cli.output import (
@@ -31,7 +31,6 @@ from kvnode.cli.plans import (
     omissions,
     print_dry_run,
     print_omissions,
-    print_undo_hint,
 )
 from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.cli.sources import (
@@ -42,8 +41,10 @@ from kvnode.cli.sources import (
     read_location,
     stream_archive,
 )
-from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source, compare
+from kvnode.cli.undo_hint import common_folder, print_undo_hint
+from kvnode.client import Applied, KvnodeClient, KVPair, Plan
 from kvnode.client.client import Consistency
+from kvnode.client.sources import read_present
 from kvnode.formats import FileFormat, Item, write
 from kvnode.formats.consul import dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
@@ -115,7 +116,7 @@ def export(
     if snapshot:
         earlier = list(read_archive(snapshot, literal, IdentityFiles(identity)).pairs.values())
     elif as_of is not None:
-        earlier = call_on_history(cluster, lambda kv: read_as_of(kv, literal, as_of))
+        earlier = call_on_history(cluster, literal, lambda kv: read_as_of(kv, literal, as_of))
     if form is FileFormat.consul:
         if earlier is None:
             _export_pairs(prefix, cluster.call(lambda kv: read_all(kv, prefix, mode)))
@@ -295,12 +296,15 @@ def store(
     items = [Item(prefix + key, value, flags) for key, value, flags in items]
     if dry_run:
         below = _common_prefix([item.key for item in items])
-        pairs = cluster.call(lambda kv: read_all(kv, below, "default"))
-        present = Source(prefix="", pairs={pair.key: pair for pair in pairs})
-        print_dry_run(compare(present, file_source(items), prune=False), output, values=values)
+        present = cluster.call(lambda kv: read_present(kv.requester, below))
+        before = {pair.key: pair for pair in present.pairs.values()}
+        # Every key is written, which also removes its TTL.
+        after = {item.key: new_pair(*item) for item in items}
+        print_dry_run(plan_of(before, after), output, values=values)
     else:
-        effect = cluster.call(lambda kv: write_all(kv, items))
+        effect, indexes = cluster.call(lambda kv: write_all(kv, items))
         finish(output, with_effect(f"imported {len(items)} keys", effect), written=len(items))
+        print_undo_hint(indexes, common_folder(item.key for item in items))
 
 
 def _check(names: Sequence[str], prefix: str, *, prune: bool) -> None:
@@ -332,7 +336,7 @@ def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied
         same=applied.unchanged,
         **omissions(applied),
     )
-    print_undo_hint(applied, prefix)
+    print_undo_hint(applied.indexes, prefix)
     return applied
 
 

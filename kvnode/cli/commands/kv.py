@@ -89,7 +89,7 @@ def get(
         else:
             from kvnode.cli.bulk import read_as_of
 
-            pairs = call_on_history(cluster, lambda kv: read_as_of(kv, key, as_of))
+            pairs = call_on_history(cluster, key, lambda kv: read_as_of(kv, key, as_of))
         _print_tree(key, pairs, output)
         return
     if not key:
@@ -98,7 +98,7 @@ def get(
     if as_of is None:
         pair = KeyApi(lambda: cluster).get(key, stale=stale, ttl=ttl)
     else:
-        pair = call_on_history(cluster, lambda kv: kv.get_as_of(key, as_of, ttl=ttl))
+        pair = call_on_history(cluster, key, lambda kv: kv.get_as_of(key, as_of, ttl=ttl))
     if pair is None:
         fail(no_such_key(key))
     if output is Output.json and not raw:
@@ -193,7 +193,7 @@ def delete(
 
     It reports the keys that it found just before the deletion. --recurse asks for confirmation when it is
     typed at a shell without redirection, but not in a script, and first warns if the history cannot keep
-    so large a deletion.
+    so large a deletion. Afterwards, it prints the command that undoes it.
 
     Examples: kvnode kv delete app/db · kvnode kv delete --recurse --dry-run app/
     """
@@ -210,8 +210,9 @@ def delete(
         if count != 0 and not yes and is_interactive():
             confirm_deletion(key, count, cluster.call(lambda kv: undo_warning(kv, key, count)))
             count = api.count(key)  # the user may have taken a while
-        api.delete(key, recurse=True)
+        index = api.delete_tree(key)
         exit_unless_zero(report_deleted_prefix(output is Output.json, key, count))
+        api.offer_undo(index, key)
     else:
         existed = api.exists(key)
         written = api.delete(key, cas=cas)

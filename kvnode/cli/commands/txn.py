@@ -17,6 +17,7 @@ from kvnode.cli.effects import (
     ShowValues,
     effect_of,
     new_pair,
+    offer_undo,
     plan_of,
     read_pairs,
     require_dry_run,
@@ -35,6 +36,7 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.cli.plans import print_dry_run
+from kvnode.cli.undo_hint import common_folder
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
@@ -122,17 +124,21 @@ async def _commit(kv: KvnodeClient, operations: bytes, output: Output) -> None:
             keys = [each["key"] for each in failed if each.get("verb") in _LOCKING]
         fail(await with_holders(kv, f"nothing was changed: {error}{lacks}", keys))
     pairs = parse_results(reply.body)
+    parsed = []
+    with suppress(ValueError):
+        parsed = _key_operations(operations)
+    folder = common_folder(str(each.get("key") or "") for each in parsed)
+    # The history does not have the changes of the catalog.
+    effect = await effect_of(kv, reply, folder) if parsed and all(parsed) else None
     if output is Output.json:
         emit_json([document(pair) for pair in pairs])
-        return
-    # For a write, the server returns the indexes without the value.
-    rows = [(pair.key, pair.modify_index, preview_value(pair.value)) for pair in pairs]
-    if rows:
-        emit_table(("key", "modify_index", "value"), rows)
-    is_about_keys = False
-    with suppress(ValueError):  # the history does not have the changes of the catalog
-        is_about_keys = all(_key_operations(operations))
-    print_message(with_effect("done", await effect_of(kv, reply) if is_about_keys else None))
+    else:
+        # For a write, the server returns the indexes without the value.
+        rows = [(pair.key, pair.modify_index, preview_value(pair.value)) for pair in pairs]
+        if rows:
+            emit_table(("key", "modify_index", "value"), rows)
+        print_message(with_effect("done", effect))
+    offer_undo(reply, effect, folder)
 
 
 def _key_operations(body: bytes) -> list[dict[str, Any]]:

@@ -1,125 +1,51 @@
-"""``kvnode kv log|undo|rollback``: list recent writes, and take them back."""
+"""``kvnode kv undo|rollback``: revert writes, or restore an earlier state."""
 
 from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import asdict
 from datetime import datetime
 from typing import Annotated, Any
 
 import typer
 
 from kvnode.cli.connection import Cluster
+from kvnode.cli.deletion import confirm_deletion, undo_warning
 from kvnode.cli.effects import DryRun
 from kvnode.cli.moments import (
     FORMS,
     call_on_history,
     describe,
-    describe_reach,
-    local_time,
+    describe_index,
     moment,
-    moment_option,
 )
 from kvnode.cli.output import (
     Output,
     OutputOption,
-    emit_json,
-    emit_table,
     fail,
     finish,
     print_message,
 )
-from kvnode.cli.plans import Choice, ChoiceOption, print_changes, restore
-from kvnode.client import Difference, KvnodeClient, KVPair, Plan, Write
+from kvnode.cli.plans import Choice, ChoiceOption, check_scope, print_changes, restore
+from kvnode.cli.streams import is_interactive
+from kvnode.cli.undo_hint import common_folder, undo_command
+from kvnode.client import Difference, KvnodeClient, KVPair, Plan
 from kvnode.client.differences import is_same, lock_reason
+from kvnode.client.sources import HIDDEN, sees_all
 from kvnode.errors import BadRequest
 
 Prefix = Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")]
-
-
-def log(
-    cluster: Cluster,
-    prefix: Prefix = "",
-    since: Annotated[Any, moment_option("--since", "List only later writes")] = None,
-    limit: Annotated[
-        int, typer.Option("--limit", "-n", min=1, help="Maximum number of writes.")
-    ] = 100,
-    output: OutputOption = Output.text,
-) -> None:
-    """List the recent writes under a prefix, newest first, and show how far back the history reaches.
-
-    The author is a person's name with the start of the token's accessor ID. For other tokens, it is the
-    description, or the accessor ID if you may not read that. To see the values of a write, run
-    kvnode kv undo --dry-run with its index.
-
-    Examples: kvnode kv log · kvnode kv log shop/ --since 1h · kvnode kv log shop/ --since 14:30 -n 1000
-    """
-    found = cluster.call(lambda kv: kv.log(prefix, since=since, limit=limit))
-    authors = {write.author for write in found.writes if not write.author_name} - {""}
-    names = cluster.call(lambda kv: _author_names(kv, authors)) if authors else {}
-    if output is Output.json:
-        writes = [
-            asdict(write)
-            | {
-                "time": _utc(write.time),
-                "author_name": write.author_name or names.get(write.author),
-            }
-            for write in found.writes
-        ]
-        times = {"oldest": _utc(found.oldest), "all_since": _utc(found.all_since)}
-        emit_json(asdict(found) | times | {"writes": writes})
-        return
-    if found.writes:
-        rows = (_row(write, names.get(write.author) or write.author) for write in found.writes)
-        emit_table(("index", "time", "author", "by", "effect", "keys"), rows)
-    else:
-        print_message("no writes found")
-    if found.has_more:
-        print_message(f"older writes may exist; --limit is {limit}")
-    if found.is_filtered:
-        print_message("ACLs may hide keys from this token")
-    print_message(describe_reach(found))
-
-
-def _utc(time: datetime | None) -> str | None:
-    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z") if time else None
-
-
-async def _author_names(kv: KvnodeClient, accessors: Iterable[str]) -> dict[str, str]:
-    """Return the descriptions of the tokens that exist and that the caller may read."""
-    tokens = []
-    with suppress(BadRequest):
-        tokens.append(await kv.acl_self())
-    for accessor in set(accessors) - {token.get("AccessorID") for token in tokens}:
-        with suppress(BadRequest):
-            tokens.append(await kv.acl_get("token", accessor) or {})
-    return {
-        token["AccessorID"]: token["Description"] for token in tokens if token.get("Description")
-    }
-
-
-def _row(write: Write, author: str) -> tuple[object, ...]:
-    counts = {"created": write.created, "changed": write.changed, "deleted": write.deleted}
-    effect = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
-    is_whole = sum(counts.values()) == len(write.names)
-    keys = (
-        " ".join(write.names)
-        if is_whole
-        else f"{write.prefix}…"
-        if write.prefix
-        else f"{write.names[0]} …"
-    )
-    return (
-        write.index,
-        local_time(write.time),
-        f"{write.author_name} ({write.author[:8]})" if write.author_name else author or "-",
-        ",".join(write.by) or "?",
-        effect,
-        keys,
-    )
+Force = Annotated[
+    bool,
+    typer.Option(
+        "--force",
+        help="Go on even if this reverts half of a move, or if app selects app-prod/ besides app/.",
+    ),
+]
+SkipExpired = Annotated[
+    bool, typer.Option("--skip-expired", help="Do not revive keys whose TTL has expired.")
+]
 
 
 def undo(
@@ -133,6 +59,8 @@ def undo(
     ],
     prefix: Prefix = "",
     on_conflict: ChoiceOption = Choice.fail,
+    skip_expired: SkipExpired = False,
+    force: Force = False,
     dry_run: DryRun = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -147,14 +75,36 @@ def undo(
     kvnode kv undo 4711,4715 --on-conflict skip
     """
     spans = [_span(part) for part in writes.split(",")]
-    plan = call_on_history(cluster, lambda kv: kv.plan_undo(spans, prefix))
+    plan = call_on_history(cluster, prefix, lambda kv: kv.plan_undo(spans, prefix))
     if not (plan.changes or plan.conflicts or plan.skipped or plan.unchanged):
         keys = "key that this token can read" if plan.gaps else "key"
         where = f" under {prefix}" if prefix else ""
         fail(
             f"nothing to undo: the history shows no {keys}{where} as changed at {writes}; see kvnode kv log"
         )
+    plan = _with_choices(plan, on_conflict, skip_expired=skip_expired)
+    if not force:
+        check_scope(plan, prefix, dry_run=dry_run)
+    if plan.gaps.get(prefix) == HIDDEN:
+        _suggest_prefix(cluster, plan, writes, prefix)
     restore(cluster, plan, prefix, on_conflict, output, dry_run=dry_run)
+
+
+def _with_choices(plan: Plan, choice: Choice, *, skip_expired: bool) -> Plan:
+    """Return the plan that is checked, and then printed or applied."""
+    plan = plan.without_expired() if skip_expired else plan
+    return plan if choice is Choice.fail else plan.resolved(choice.on_conflict)
+
+
+def _suggest_prefix(cluster: Cluster, plan: Plan, writes: str, prefix: str) -> None:
+    """Name a folder for which the token gets a complete result."""
+    folder = common_folder(change.key for change in plan.changes + plan.conflicts)
+    if len(folder) <= len(prefix) or not cluster.call(lambda kv: sees_all(kv.requester, folder)):
+        folder = "PREFIX"
+    print_message(
+        "this token cannot tell whether other keys were changed too; for a complete result, name a prefix "
+        f"that it can read entirely: {undo_command(writes, folder)}"
+    )
 
 
 def _span(text: str) -> range:
@@ -173,6 +123,17 @@ def rollback(
         bool, typer.Option("--recurse", help="Roll back all keys with the prefix KEY.")
     ] = False,
     on_conflict: ChoiceOption = Choice.fail,
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--exclude",
+            metavar="NAME",
+            help="Subfolder or key to leave alone, such as shop/jobs/ or jobs/. Repeatable.",
+        ),
+    ] = None,
+    skip_expired: SkipExpired = False,
+    force: Force = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     dry_run: DryRun = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -180,24 +141,35 @@ def rollback(
 
     With --recurse, the prefix becomes what it was, and all later changes are discarded; kvnode kv undo
     keeps them. It skips the same keys as that command, and is atomic up to the same size. Exits with 1,
-    and writes nothing, if a key is changed concurrently.
+    and writes nothing, if a key is changed concurrently. A rollback that would empty the prefix asks for
+    confirmation when it is typed at a shell, as kvnode kv delete --recurse does.
 
     Examples: kvnode kv rollback app/db 4711 · kvnode kv rollback --recurse --dry-run shop/ 1h ·
-    kvnode kv rollback --recurse shop/ '2026-03-09 14:30'
+    kvnode kv rollback --recurse --exclude jobs/ shop/ '2026-03-09 14:30'
     """
     if recurse:
-        if isinstance(when, datetime):  # a duration would mean another time when it is resumed
-            print_message(f"the state to restore is that of {describe(when)}")
-        plan = call_on_history(cluster, lambda kv: kv.plan_roll_back(key, when))
+        excluded = [_excluded_name(cluster, key, name, when) for name in exclude or ()]
+        plan = call_on_history(
+            cluster, key, lambda kv: kv.plan_roll_back(key, when, exclude=excluded)
+        )
+        plan = _with_choices(plan, on_conflict, skip_expired=skip_expired)
+        _print_time_of(cluster, when, key)
+        if not force:
+            check_scope(plan, key, dry_run=dry_run)
+        _confirm_if_emptied(cluster, plan, key, may_ask=not (yes or dry_run))
         restore(cluster, plan, key, on_conflict, output, dry_run=dry_run)
         return
     if on_conflict is not Choice.fail:
         fail("--on-conflict requires --recurse", code=2)
-    then = call_on_history(cluster, lambda kv: kv.get_as_of(key, when, ttl=True))
+    if exclude or skip_expired:
+        fail("--exclude and --skip-expired require --recurse", code=2)
+    then = call_on_history(cluster, key, lambda kv: kv.get_as_of(key, when, ttl=True))
     now = cluster.call(lambda kv: kv.get(key, ttl=True))
     is_unchanged = is_same(now, then)
     if key.endswith("/") or (then is None and now is None):
         _check_for_folder(cluster, key, when, then or now)
+    if not is_unchanged:
+        _print_time_of(cluster, when, key)
     if not is_unchanged and (reason := lock_reason(Difference(key, now, then))):
         print_message(f"kvnode: warning: {key}: {reason}")
     if dry_run:
@@ -213,6 +185,40 @@ def rollback(
         effect = "restored it" if then else "deleted it, because it did not exist then"
         failure = "" if done else f"{key} was changed concurrently"
         finish(output, f"rolled back {key} to {describe(when)}: {effect}", failure, changed=done)
+
+
+def _print_time_of(cluster: Cluster, when: int | datetime, prefix: str) -> None:
+    if isinstance(when, int):
+        print_message(cluster.call(lambda kv: describe_index(kv, when, prefix)))
+
+
+def _excluded_name(cluster: Cluster, prefix: str, name: str, when: int | datetime) -> str:
+    """Return the full name for ``--exclude``. Warn if it selects nothing, because it may be a typo."""
+    if not name.startswith(prefix):
+        name = f"{prefix.removesuffix('/')}/{name.lstrip('/')}"
+    if not cluster.call(lambda kv: _is_in_use(kv, name, when)):
+        print_message(f"kvnode: warning: --exclude {name} matches no key")
+    return name
+
+
+async def _is_in_use(kv: KvnodeClient, name: str, since: int | datetime) -> bool:
+    """Whether a key or a folder exists, or has changed."""
+    folder = name.removesuffix("/") + "/"
+    with suppress(BadRequest):
+        if await kv.count(folder) or (await kv.history(name, limit=1)).revisions:
+            return True
+    return await _has_changed(kv, folder, since)
+
+
+def _confirm_if_emptied(cluster: Cluster, plan: Plan, prefix: str, *, may_ask: bool) -> None:
+    if not plan.changes or plan.unchanged or any(change.new for change in plan.changes):
+        return
+    count = len(plan.changes)
+    print_message(
+        f"kvnode: warning: this empties {prefix or 'the store'}, whose keys did not exist then"
+    )
+    if may_ask and is_interactive():
+        confirm_deletion(prefix, count, cluster.call(lambda kv: undo_warning(kv, prefix, count)))
 
 
 def _check_for_folder(

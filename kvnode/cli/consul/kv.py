@@ -106,7 +106,9 @@ def _delete(line: Line) -> int:
         raise BadRequest("-modify-index requires -cas")
     if index is not None and recurse:
         raise BadRequest("-recurse and -cas are mutually exclusive")
-    if not Api(line).delete(key, recurse=recurse, cas=index):
+    if recurse:
+        Api(line).delete_tree(key)
+    elif not Api(line).delete(key, cas=index):
         return print_failure(index_mismatch("deleted", key))
     return print_lines([f"Success! Deleted {'keys with prefix' if recurse else 'key'}: {key}"])
 

@@ -119,8 +119,10 @@ def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) ->
     if cas is not None or (is_interactive() and "--yes" not in options):
         raise _Unsupported
     count = api.count(key)
-    api.delete(key, recurse=True)
-    return report_deleted_prefix(_in_json(options), key, count)
+    index = api.delete_tree(key)
+    code = report_deleted_prefix(_in_json(options), key, count)
+    api.offer_undo(index, key)
+    return code
 
 
 def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
-from kvnode.errors import BadRequest, RemoteProtocolError
+from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
 
 if TYPE_CHECKING:
     from kvnode.cli.connection import Cluster
@@ -124,13 +124,44 @@ class KeyApi:
         feature = "" if ttl_s is None else "a key TTL"
         return _is_applied(self.request("PUT", _path(key), query, value, feature))
 
-    def delete(self, key: str, *, recurse: bool = False, cas: int | None = None) -> bool:
-        """Delete a key or a prefix. Return False if the compare-and-set fails."""
+    def delete(self, key: str, *, cas: int | None = None) -> bool:
+        """Delete a key. Return False if the compare-and-set fails."""
         if PLAIN_KEY.fullmatch(key):
-            return _is_applied(self.request("DELETE", _path(key), {"recurse": recurse, "cas": cas}))
-        from kvnode.cli.deletion import delete_keys
+            return _is_applied(self.request("DELETE", _path(key), {"cas": cas}))
+        from kvnode.cli.deletion import delete_key
 
-        return self.cluster.call(lambda kv: delete_keys(kv, key, recurse=recurse, cas=cas))
+        return self.cluster.call(lambda kv: delete_key(kv, key, cas))
+
+    def delete_tree(self, prefix: str) -> int:
+        """Delete a prefix. Return the index of the write, or 0 if the server reports none."""
+        if PLAIN_KEY.fullmatch(prefix):
+            response = self.request("DELETE", _path(prefix), {"recurse": True})
+            _is_applied(response)  # raises if the response is from another kind of server
+            return int(response.headers.get("X-Kvnode-Index") or 0)
+        from kvnode.cli.deletion import delete_tree
+
+        return self.cluster.call(lambda kv: delete_tree(kv, prefix))
+
+    def offer_undo(self, index: int, prefix: str) -> None:
+        """Print the command that undoes a write, if the history has it."""
+        from kvnode.cli.undo_hint import common_folder, print_undo_hint
+
+        with suppress(KvnodeError):  # the write has succeeded, so this must not fail the command
+            if index and self._is_logged(index, common_folder([prefix])):
+                print_undo_hint([index], prefix)
+
+    def _is_logged(self, index: int, folder: str) -> bool:
+        query = [("write", str(index)), ("limit", "1")]
+        if self._target and (not folder or PLAIN_KEY.fullmatch(folder)):
+            response = FastRequest(self._target, "GET", f"/log/{folder}", query).send()
+            return not isinstance(response, Failure) and b'"Changes":[{' in response.body
+        from kvnode.client.optional_routes import read_optional
+        from kvnode.client.routes import kv_path
+
+        page = self.cluster.call(
+            lambda kv: read_optional(kv.requester, kv_path(folder, "/log/"), query)
+        )
+        return bool(page.get("Changes"))
 
 
 def send(request: FastRequest) -> FastResponse:

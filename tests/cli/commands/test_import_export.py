@@ -11,6 +11,7 @@ from kvnode.cli.commands.watch import variables
 from kvnode.formats import Item
 from kvnode.formats.consul import parse
 from tests.cli.conftest import Run
+from tests.cli.writes import undo_line
 
 
 @pytest.mark.integration
@@ -27,7 +28,10 @@ def test_export_and_import_round_trip(run: Run, tmp_path: Path) -> None:
     assert [row["key"] for row in rows] == sorted(values, key=str.encode)
     run("kv", "delete", "--recurse", "exp/")
     done = run("kv", "import", stdin=exported)
-    assert (done.exit_code, done.stderr) == (0, "imported 41 keys: created 41\n")
+    assert (done.exit_code, done.stderr) == (
+        0,
+        "imported 41 keys: created 41\n" + undo_line(run, "exp/"),
+    )
     assert run("kv", "export", "exp/").stdout_bytes == exported
     file = tmp_path / "export.json"
     file.write_bytes(exported)

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.cli.conftest import Run
+from tests.cli.writes import undo_line
 from tests.support.waiting import block_until
 
 
@@ -36,7 +37,9 @@ def test_key_expires_after_its_ttl(run: Run) -> None:
 def test_copies_and_moves(run: Run) -> None:
     for name in ("1", "2"):
         run("kv", "put", f"beyond/a/{name}", name)
-    assert run("kv", "cp", "--recurse", "beyond/a/", "beyond/b/").stderr == "copied 2 keys\n"
+    assert run(
+        "kv", "cp", "--recurse", "beyond/a/", "beyond/b/"
+    ).stderr == "copied 2 keys\n" + undo_line(run, "beyond/b/")
     rejected = run("kv", "mv", "--recurse", "beyond/a/", "beyond/b/")
     assert rejected.exit_code != 0
     assert "exists" in rejected.stderr

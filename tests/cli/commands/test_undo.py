@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -17,17 +16,10 @@ from kvnode.cli.moments import parse_moment
 from kvnode.cli.sources import Location
 from kvnode.client import SyncKvnodeClient
 from tests.cli.conftest import MANAGEMENT, Run
+from tests.cli.writes import hinted_undo, last_write
 from tests.support.ports import free_ports
 
 Admin = Callable[..., Result]
-
-
-def last_write(run: Run) -> str:
-    return str(json.loads(run("kv", "log", "-n", "1", "-o", "json").stdout)["writes"][0]["index"])
-
-
-def hinted_undo(done: Result) -> list[str]:
-    return shlex.split(re.findall(r"to undo: kvnode (.*)", done.stderr)[0])
 
 
 @pytest.fixture
@@ -46,7 +38,7 @@ def test_rollback_of_a_folder_requires_recurse(run: Run, deleted: int) -> None:
     absent = run("kv", "rollback", "absent", str(deleted))
     assert (absent.exit_code, absent.stderr[:15]) == (0, "nothing changed")
     done = run("kv", "rollback", "--recurse", "shop/", str(deleted - 1))
-    assert (done.exit_code, done.stderr.splitlines()[0]) == (0, "restored 2 keys, deleted 0")
+    assert (done.exit_code, done.stderr.splitlines()[1]) == (0, "restored 2 keys, deleted 0")
     pair = json.loads(run("kv", "get", "shop/a", "-o", "json").stdout)
     assert (pair["value"], pair["flags"], pair["ttl"]) == ("one", 7, "1h0m0s")
     assert run(*hinted_undo(done)).stderr.startswith("restored 0 keys, deleted 2\n")
@@ -58,6 +50,7 @@ def test_log_lists_writes_and_the_reach_of_the_history(run: Run, deleted: int) -
     assert (index, rest) == (str(deleted), ["-", "delete-tree", "deleted", "2", "shop/a", "shop/b"])
     assert 0 <= (datetime.now(UTC) - parse_moment(when)).total_seconds() < 3600
     assert "--limit is 2" in done.stderr
+    assert "incomplete" not in run("kv", "log", "shop/", "--since", str(deleted - 1)).stderr
     assert re.search(r"reaches back to \d{4}-.* ago\)", done.stderr)
 
 
@@ -214,7 +207,13 @@ def berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("1h30m", "03-29T08:30"), ("2d", "03-27T10:00"), ("5 min ago", "03-29T09:55"),
         ("9:15", "03-29T07:15"), ("14:30", "03-28T13:30"), ("09:00Z", "03-29T09:00"),
         ("2026-03-09", "03-08T23:00"), ("2026-03-09 14:30", "03-09T13:30"),
-        ("2026-03-09T14:30:00-05:00", "03-09T19:30"),
+        ("2026-03-09T14:30:00-05:00", "03-09T19:30"), ("09:00:00.000+01:00", "03-29T08:00"),
+        ("1w", "03-22T10:00"), ("2 weeks ago", "03-15T10:00"), ("1w2d", "03-20T10:00"),
+        ("now", "03-29T10:00"), ("today", "03-28T23:00"), ("Yesterday", "03-27T23:00"),
+        ("9am", "03-29T07:00"), ("12am", "03-28T23:00"), ("12pm", "03-29T10:00"),
+        ("2:30 PM", "03-28T13:30"), ("yesterday at 9am", "03-28T08:00"), ("9:15 utc", "03-29T09:15"),
+        ("9am PST", "03-28T17:00"), ("9:00 UTC+2", "03-29T07:00"), ("9:00 +0530", "03-29T03:30"),
+        ("2026-03-09 9:30 America/New_York", "03-09T13:30"), ("2026-03-09T14:30 CET", "03-09T13:30"),
     ],
 )  # fmt: skip
 def test_times_are_local_and_in_the_past(berlin: None, text: str, utc: str) -> None:
@@ -223,7 +222,12 @@ def test_times_are_local_and_in_the_past(berlin: None, text: str, utc: str) -> N
     assert parse_moment(text, now) == datetime.fromisoformat(f"2026-{utc}Z")
 
 
-@pytest.mark.parametrize("text", ["", "-1", "-1h", "1.5", "25:00", "2026-13-01", "99999999d"])
+MISTYPED = ("9:", ":", "13pm", "UTC", "9am Mars/Base", "9am Europe", "9am +99", "..w", "9999999w")
+
+
+@pytest.mark.parametrize(
+    "text", ["", "-1", "-1h", "1.5", "25:00", "2026-13-01", "99999999d", *MISTYPED]
+)
 def test_invalid_time_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="is not an index"):
         parse_moment(text)
@@ -242,4 +246,4 @@ def test_invalid_time_is_rejected(text: str) -> None:
     ],
 )
 def test_source_is_split_into_origin_prefix_and_time(text: str, parts: tuple[object, ...]) -> None:
-    assert Location.parse(text) == parts
+    assert Location.parse(text) == (*parts, text)

@@ -69,7 +69,11 @@ def by_typer(address: str, words: str) -> tuple[int, bytes, bytes]:
 
 def without_indexes(output: tuple[int | None, bytes, bytes]) -> tuple[int | None, bytes, bytes]:
     """Mask the indexes, which are higher the second time that the commands run."""
-    return output[0], re.sub(rb'(_index": )\d+', rb"\1N", output[1]), output[2]
+    return (
+        output[0],
+        re.sub(rb'(_index": )\d+', rb"\1N", output[1]),
+        re.sub(rb"undo \d+", b"undo N", output[2]),
+    )
 
 
 def test_fast_start_and_typer_give_the_same_results(

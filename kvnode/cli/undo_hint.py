@@ -1,0 +1,61 @@
+"""Prints the command that undoes a write. It imports little, so that ``fast_start`` can use it."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Iterable, Sequence
+from itertools import groupby, pairwise
+from os.path import commonprefix
+from typing import Final
+
+from kvnode.cli.streams import print_message
+
+_LISTED_MAX: Final = 100
+
+
+def common_folder(names: Iterable[str]) -> str:
+    """Return the deepest folder that contains some keys or prefixes, and that a URL can address."""
+    folder = ""
+    for segment in commonprefix(list(names)).split("/")[:-1]:  # noqa: RUF071  # keys are not paths
+        if segment in ("", ".", "..") or not segment.isprintable():
+            break
+        folder += segment + "/"
+    return folder
+
+
+def undo_command(writes: str, prefix: str) -> str:
+    """Return a command line for the cluster that this command uses."""
+    words = ["kvnode", "kv", "undo", *_address_options(sys.argv[1:]), writes]
+    if prefix:
+        words += ["--", prefix] if prefix.startswith("-") else [prefix]
+    return shlex.join(words)
+
+
+def _address_options(arguments: Sequence[str]) -> list[str]:
+    """Repeat ``--http-addr`` without a password, because in another cluster an index is another write."""
+    options = []
+    for argument, following in pairwise([*arguments, ""]):
+        name, equals, value = argument.partition("=")
+        if name in ("--http-addr", "-http-addr"):
+            address = value if equals else following
+            options += ["--http-addr", "ADDRESS" if "@" in address else address]
+    return options
+
+
+def print_undo_hint(indexes: Iterable[int], prefix: str) -> None:
+    """Print the command that reverts exactly some writes, or their range if there are too many to list."""
+    ordered = sorted(indexes)
+    parts = list(map(str, ordered)) if len(ordered) <= _LISTED_MAX else _ranges(ordered)
+    if len(parts) > _LISTED_MAX:
+        print_message(f"to undo: {undo_command(f'{ordered[0]}..{ordered[-1]}', prefix)}")
+        print_message("that range includes the writes of other clients, so try --dry-run first")
+    elif parts:
+        # The indexes select the keys. The folder only shows that ACLs hide none of them.
+        print_message(f"to undo: {undo_command(','.join(parts), common_folder([prefix]))}")
+
+
+def _ranges(indexes: Sequence[int]) -> list[str]:
+    groups = groupby(enumerate(indexes), key=lambda pair: pair[1] - pair[0])
+    runs = ([index for _, index in group] for _, group in groups)
+    return [f"{run[0]}..{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs]

@@ -1,0 +1,24 @@
+"""Finds the last write, and the command that undoes it."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+
+from typer.testing import Result
+
+from tests.cli.conftest import Run
+
+
+def last_write(run: Run) -> str:
+    return str(json.loads(run("kv", "log", "-n", "1", "-o", "json").stdout)["writes"][0]["index"])
+
+
+def hinted_undo(done: Result) -> list[str]:
+    return shlex.split(re.findall(r"to undo: kvnode (.*)", done.stderr)[0])
+
+
+def undo_line(run: Run, *prefix: str) -> str:
+    """Return the line with which a command offers to undo the last write."""
+    return f"to undo: kvnode kv undo {shlex.join([last_write(run), *prefix])}\n"
