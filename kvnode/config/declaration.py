@@ -63,7 +63,27 @@ class Setting(NamedTuple):
         return "KVNODE_" + self.name.upper()
 
 
-def setting(default: Value, text: str, *, form: StringFormat = "text", **options: Any) -> Any:
+def setting(
+    default: Value,
+    text: str,
+    *,
+    section: str,
+    bounds: tuple[float, float] | None = None,
+    choices: tuple[str, ...] = (),
+    consul_flags: tuple[str, ...] = (),
+    consul_json: tuple[str, ...] = (),
+    secret: bool = False,
+    form: StringFormat = "text",
+) -> Any:
     """Declare one setting with its help text. The keyword arguments are fields of ``Setting``."""
-    metadata = {"help": text, "form": form, **options}
-    return dataclasses.field(default=default, metadata=metadata, repr=not options.get("secret"))
+    metadata = {
+        "help": text,
+        "section": section,
+        "bounds": bounds,
+        "choices": choices,
+        "consul_flags": consul_flags,
+        "consul_json": consul_json,
+        "secret": secret,
+        "form": form,
+    }
+    return dataclasses.field(default=default, metadata=metadata, repr=not secret)
