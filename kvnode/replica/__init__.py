@@ -15,6 +15,7 @@ Modules:
 - ``facade``: the interface for callers. ``replica``: holds the ``subsystems``, which build the components.
 - ``node``: the context that all components share. ``driver``: the Raft loop.
 - ``lifecycle``: the states of the node, and their transitions. ``methods``: the declaration of peer methods.
+- ``peer_client``: calls the methods of peers.
 - ``listener``: events from the transport. ``codec``: the encoding of commands and results.
 - ``probing``: the requests that servers exchange about health checks.
 - ``long_reads``: limits the disk space that slow readers retain.

@@ -23,7 +23,8 @@ from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, 
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import ZERO, Entry, HardState, Index, Member, Membership, NodeId, Role
 from kvnode.replica.lifecycle import Event, Lifecycle
-from kvnode.replica.methods import Handler, PeerMethod
+from kvnode.replica.methods import Handler, PeerMethod, Request, Response
+from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
@@ -52,6 +53,7 @@ class NodeContext:
         worker: Worker,
         volume: Volume,
         transport: Transport,
+        peers: PeerClient,
         scheduler: Scheduler,
         rng: random.Random,
         on_fatal: Callable[[MustStop], None],
@@ -72,6 +74,7 @@ class NodeContext:
         self.journal = journal
         self.worker = worker
         self.transport = transport
+        self.peers = peers
         self.scheduler = scheduler
         self.rng = rng
         self.trace = trace
@@ -94,7 +97,7 @@ class NodeContext:
         """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
         self.report: Callable[[], dict[str, object]] = dict
         """Returns the fields of ``PodStatus`` that the node reports about itself; see ``report_with``."""
-        self.handlers: dict[str, Handler] = {}
+        self.handlers: dict[str, Handler[Any, Any]] = {}
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, scheduler)
 
@@ -137,7 +140,9 @@ class NodeContext:
         """Whether the node has stopped processing input. Every callback checks this."""
         return self.life.is_stopped
 
-    def serve(self, method: PeerMethod, handler: Handler) -> None:
+    def serve(
+        self, method: PeerMethod[Request, Response], handler: Handler[Request, Response]
+    ) -> None:
         """Register the handler of a method that peers can call."""
         self.handlers[method.name] = handler
 

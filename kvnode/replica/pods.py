@@ -10,29 +10,36 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
 from kvnode.catalog.findings import Finding
-from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError, Timeout
+from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.feature_levels import version_of
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
-from kvnode.replica.facade import Consistency, PodStatus, PodValue, ReadView, ServerHealth
+from kvnode.replica.facade import (
+    ClusterHealth,
+    Consistency,
+    PodStatus,
+    PodValue,
+    ReadView,
+    ServerHealth,
+)
 from kvnode.replica.membership.operation.addresses import AddressBook
-from kvnode.replica.membership.operation.autopilot import HEALTH, decode_health
-from kvnode.replica.methods import POD, Audience, PeerMethod
+from kvnode.replica.membership.operation.autopilot import HEALTH
+from kvnode.replica.methods import POD, Audience, PeerMethod, PodSummary, Request, Response
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 from kvnode.replica.state.digest_check import DIGEST
 from kvnode.wire_limits import ADDRESSES_MAX
 
 QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. A listing makes two rounds."""
 
-_Response = tuple[Hello, Any] | None
+_Response = tuple[Hello, Response] | None
 _REFUSED = f"[Errno {errno.ECONNREFUSED}]"
 _COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
 
@@ -41,17 +48,21 @@ UNREACHABLE = PodStatus(
     applied_index=0, lag=0, keys=0, digest_index=0, digest="",
 )  # fmt: skip
 
-REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, feature=Feature.POD_REPORTS)
-VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, feature=Feature.POD_VALUES)
+REPORT: Final = PeerMethod(
+    "report", Audience.OTHER_CLUSTERS, None, object, feature=Feature.POD_REPORTS
+)
+VALUE: Final = PeerMethod(
+    "value", Audience.MEMBERS, bytes, bytes | None, feature=Feature.POD_VALUES
+)
 
 
 def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]], None]) -> None:
     """Respond to the queries that this module sends from other nodes."""
 
-    def serve_pod(_sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_pod(_sender: Hello, _payload: None, done: Done[PodSummary]) -> None:
         read(Consistency.STALE, lambda _view, _error: done(describe(node), None))
 
-    def serve_value(_sender: Hello, key: bytes, done: Done[Any]) -> None:
+    def serve_value(_sender: Hello, key: bytes, done: Done[bytes]) -> None:
         read(
             Consistency.STALE,
             lambda _view, error: done(None if error else value_of(node, key), error),
@@ -62,11 +73,11 @@ def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]],
     node.serve(VALUE, serve_value)
 
 
-def describe(node: NodeContext) -> list[Any]:
+def describe(node: NodeContext) -> PodSummary:
     """Return this node's response to ``pod``: its role, term, applied index and number of keys."""
     raft = node.raft
     role = "read-replica" if raft.id in raft.membership.read_replicas else raft.role.value
-    return [role, raft.term, node.store.applied_index, node.store.count()]
+    return PodSummary(role, raft.term, node.store.applied_index, node.store.count())
 
 
 def query(
@@ -98,7 +109,9 @@ def query(
         servers = {server.node_id: server for server in reported}
         compare_if_complete()
 
-    def on_status(address: str, value: _Response, error: KvnodeError | None) -> None:
+    def on_status(
+        address: str, value: _Response[PodSummary | None], error: KvnodeError | None
+    ) -> None:
         row = _row(address, value, error)
         node_id = NodeId(row.node_id)
         if not row.reachable and address in members:  # it cannot report its name
@@ -122,28 +135,28 @@ def query(
 
 
 def _request(
-    node: NodeContext, address: str, method: PeerMethod, payload: Any, then: Callable[..., None]
+    node: NodeContext,
+    address: str,
+    method: PeerMethod[Request, Response],
+    payload: Request,
+    then: Callable[[str, _Response[Response], KvnodeError | None], None],
 ) -> None:
     """Query an address. ``then`` receives the address, the response and the error."""
     done = partial(then, address)
-    node.transport.request_address(address, method.name, payload, QUERY_TIMEOUT_S, done)
+    call_address(node.transport, address, method, payload, QUERY_TIMEOUT_S, done)
 
 
 def _query_leader(node: NodeContext, done: Callable[[Iterable[ServerHealth]], None]) -> None:
     """Get the leader's view of the members over Raft's connection. It is empty if no leader responds."""
 
-    def on_response(value: Any, _error: KvnodeError | None) -> None:
-        servers: Iterable[ServerHealth] = ()
-        if value is not None:
-            with suppress(RemoteProtocolError):
-                servers = decode_health(value).servers
-        done(servers)
+    def on_response(health: ClusterHealth | None, _error: KvnodeError | None) -> None:
+        done(() if health is None else health.servers)
 
     leader = node.raft.leader_id
     if leader is None or node.is_leader:
         done(())
     else:
-        node.transport.request(leader, HEALTH.name, None, QUERY_TIMEOUT_S, on_response)
+        node.peers.call(leader, HEALTH, None, QUERY_TIMEOUT_S, on_response)
 
 
 def _with_contact(
@@ -205,20 +218,18 @@ def _counted_finding(fields: Any) -> tuple[Finding, int]:
     return finding, int(count)
 
 
-def _row(address: str, value: _Response, error: KvnodeError | None) -> PodStatus:
+def _row(address: str, value: _Response[PodSummary | None], error: KvnodeError | None) -> PodStatus:
     if value is None:
         return UNREACHABLE._replace(address=address, error=str(error))
-    hello, response = value
-    try:
-        role, term, applied, keys = response
-        return PodStatus(
-            address=address, reachable=True, error="", name=hello.name, node_id=hello.node_id,
-            cluster_id=hello.cluster_id, role=str(role), term=int(term),
-            applied_index=int(applied), lag=0, keys=int(keys), digest_index=0, digest="",
-            version=version_of(hello.version), level=hello.level,
-        )  # fmt: skip
-    except (TypeError, ValueError):
+    hello, summary = value
+    if summary is None:
         return UNREACHABLE._replace(address=address, error="malformed response")
+    return PodStatus(
+        address=address, reachable=True, error="", name=hello.name, node_id=hello.node_id,
+        cluster_id=hello.cluster_id, role=summary.role, term=summary.term,
+        applied_index=summary.applied_index, lag=0, keys=summary.keys, digest_index=0, digest="",
+        version=version_of(hello.version), level=hello.level,
+    )  # fmt: skip
 
 
 def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus]]) -> None:
@@ -253,13 +264,12 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
             complete = [_with_report(row, reports.get(row.address)) for row in unique]
             done([_finish(row, digests, common, newest) for row in complete], None)
 
-    def on_report(address: str, value: _Response, _error: KvnodeError | None) -> None:
+    def on_report(address: str, value: _Response[object], _error: KvnodeError | None) -> None:
         reports[address] = value[1] if value is not None else None
         finish_if_complete()
 
-    def on_digest(address: str, value: _Response, _error: KvnodeError | None) -> None:
-        digest = value[1] if value is not None else ""
-        digests[address] = digest if isinstance(digest, str) else ""
+    def on_digest(address: str, value: _Response[str], _error: KvnodeError | None) -> None:
+        digests[address] = value[1] if value is not None else ""
         finish_if_complete()
 
     for row in reporting:
@@ -297,11 +307,11 @@ def query_values(
         # Skip nodes of other clusters, which would reject the request.
         pods = [pod for pod in rows if not pod.reachable or pod.cluster_id == node.cluster_id]
 
-        def on_response(address: str, value: _Response, error: KvnodeError | None) -> None:
+        def on_response(
+            address: str, value: _Response[bytes | None], error: KvnodeError | None
+        ) -> None:
             stored = value[1] if value is not None else None
-            found[address] = PodValue(
-                address, stored if isinstance(stored, bytes) else None, str(error) if error else ""
-            )
+            found[address] = PodValue(address, stored, str(error) if error else "")
             if len(found) == len(pods):
                 done([found[pod.address] for pod in pods], None)
 

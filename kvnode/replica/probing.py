@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kvnode.catalog.assignment import is_confirmable
 from kvnode.feature_levels import as_written
@@ -41,11 +41,15 @@ def reference_to(check: Check) -> CheckReference:
     return CheckReference(check.node, check.check_id, blake2b(definition, digest_size=8).digest())
 
 
-PROBE: Final = PeerMethod("probe", Audience.MEMBERS, CheckReference, Feature.CONFIRMED_PROBES)
-IS_FAILING: Final = PeerMethod(
-    "is_failing", Audience.MEMBERS, CheckReference, Feature.CONFIRMED_PROBES
+PROBE: Final = PeerMethod(
+    "probe", Audience.MEMBERS, CheckReference, object, feature=Feature.CONFIRMED_PROBES
 )
-IS_PROBING: Final = PeerMethod("is_probing", Audience.MEMBERS, int, Feature.CONFIRMED_PROBES)
+IS_FAILING: Final = PeerMethod(
+    "is_failing", Audience.MEMBERS, CheckReference, bool, feature=Feature.CONFIRMED_PROBES
+)
+IS_PROBING: Final = PeerMethod(
+    "is_probing", Audience.MEMBERS, int, bool, feature=Feature.CONFIRMED_PROBES
+)
 
 
 class LocalChecks(Protocol):
@@ -73,12 +77,9 @@ class Witnesses(NamedTuple):
 class Probing:
     """Connects this node's checks with its peers."""
 
-    def __init__(
-        self, node: NodeContext, isolation: Isolation, hello_of: Callable[[NodeId], Hello | None]
-    ) -> None:
+    def __init__(self, node: NodeContext, isolation: Isolation) -> None:
         self._node = node
         self._isolation = isolation
-        self._hello_of = hello_of
         self._checks: LocalChecks | None = None
         node.serve(PROBE, self.serve_probe)
         node.serve(IS_FAILING, self.serve_is_failing)
@@ -98,7 +99,7 @@ class Probing:
         """Whether this node runs its share. Its runner and the leader both decide by this."""
         return not self._isolation.is_isolated
 
-    def serve_is_probing(self, _sender: Hello, index: int, done: Done[Any]) -> None:
+    def serve_is_probing(self, _sender: Hello, index: int, done: Done[bool]) -> None:
         """Handle ``is_probing``: report whether this node runs its share of the checks up to a log index."""
         done(self.can_probe and self._node.store.applied_index >= index, None)
 
@@ -106,7 +107,7 @@ class Probing:
         """Whether this node runs the check, and its latest probe has failed."""
         return self._checks is not None and self._checks.is_failing(check)
 
-    def serve_is_failing(self, _sender: Hello, reference: CheckReference, done: Done[Any]) -> None:
+    def serve_is_failing(self, _sender: Hello, reference: CheckReference, done: Done[bool]) -> None:
         """Handle ``is_failing``, which the leader sends before it deregisters a service."""
         check = self._find(reference)
         done(check is not None and self.is_failing(check), None)
@@ -116,7 +117,7 @@ class Probing:
         node = self._node
         membership = node.raft.membership
         others = membership.voters - {node.raft.id}
-        capable = {peer for peer in others if PROBE.is_known_to(self._hello_of(peer))}
+        capable = {peer for peer in others if node.peers.supports(peer, PROBE)}
         names = read_probers(node.store.engine.get)
         probers = {member.node_id for member in membership.members if member.name in names}
         connected = node.transport.connected()
@@ -127,11 +128,13 @@ class Probing:
         is_required = bool(capable) and (capable == others or bool(capable & probers))
         return Witnesses(peers[:WITNESSES_MAX], is_required)
 
-    def request_probe(self, peer: NodeId, check: Check, timeout_s: float, done: Done[Any]) -> None:
+    def request_probe(
+        self, peer: NodeId, check: Check, timeout_s: float, done: Done[object]
+    ) -> None:
         """Request one probe from a peer. The response is None if it lacks the check or runs no checks."""
-        self._node.transport.request(peer, PROBE.name, tuple(reference_to(check)), timeout_s, done)
+        self._node.peers.call(peer, PROBE, reference_to(check), timeout_s, done)
 
-    def serve_probe(self, _sender: Hello, reference: CheckReference, done: Done[Any]) -> None:
+    def serve_probe(self, _sender: Hello, reference: CheckReference, done: Done[object]) -> None:
         """Handle ``probe``: run one of the cluster's checks once."""
         check = self._find(reference)
         if self._checks is None or check is None or not is_confirmable(check):

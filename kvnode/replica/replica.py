@@ -29,9 +29,10 @@ from kvnode.replica import pods
 from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.facade import Status
 from kvnode.replica.lifecycle import Lifecycle
-from kvnode.replica.membership.operation.addresses import current_address
+from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
 from kvnode.replica.status import describe
@@ -93,6 +94,7 @@ class Replica:
         """
         self.identity, self.transport, self.scheduler = identity, transport, scheduler
         recovery = recover(recovered, journal, engines, snapshots)
+        book = AddressBook()
         node = self.node = NodeContext(
             settings=settings,
             identity=identity,
@@ -105,6 +107,7 @@ class Replica:
             worker=worker,
             volume=volume,
             transport=transport,
+            peers=PeerClient(transport, scheduler, book.hello_of),
             scheduler=scheduler,
             rng=rng,
             on_fatal=on_fatal,
@@ -118,21 +121,19 @@ class Replica:
             node,
             lease_clock or scheduler.time,
             apply_soon=lambda: self.storage.applier.apply_soon(),
-            hello_of=lambda peer: self.members.book.hello_of(peer),
             is_verified=lambda peer: self.storage.forks.is_verified(peer),
         )
         self.members: Members = Members(
             node,
             self.requests,
+            book,
             discover=discover,
             tried=tried,
             scale=scale,
             wall_clock=lambda: self.wall_clock.time(),
             is_receiving_snapshot=lambda peer: self.storage.sender.is_sending_to(peer),
         )
-        self.wall_clock: WallClock = WallClock(
-            node, wall_clock or scheduler.time, self.members.book.hello_of
-        )
+        self.wall_clock: WallClock = WallClock(node, wall_clock or scheduler.time)
         earlier = (node, self.watchers, self.requests, self.members)
         self.storage: Storage = Storage(
             *earlier,

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.net.cluster_ids import is_related, is_same_or_successor, is_successor
-from kvnode.ports import Hello, IdentityRecord
+from kvnode.ports import Done, Hello, IdentityRecord
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.membership.joining.bootstrap import WHO
+from kvnode.replica.methods import PeerMethod, Request, Response
+from kvnode.replica.peer_client import call_address
+from kvnode.replica.requests.intake import LEAD
 from kvnode.transport.handshake import PROTOCOL, RefusedFrame
 from kvnode.transport.reports import Reports
 from kvnode.transport.tcp import TcpTransport
@@ -77,13 +79,20 @@ async def _query(address: str) -> tuple[str, bool]:
         Hello(PROTOCOL, "", NodeId(str(uuid.uuid4())), "recover", 1, "", "", 0)
     )
     transport.reports = rejection = _Rejection(transport.loop.time)
-    request = partial(transport.request_address, address)
+
+    async def call(method: PeerMethod[Request, Response], request: Request) -> Hello:
+        def start(done: Done[tuple[Hello, Response]]) -> None:
+            call_address(transport, address, method, request, QUERY_TIMEOUT_S, done)
+
+        hello, _ = await wait_for(start)
+        return hello
+
     cluster_id = ""
     try:
         async with asyncio.timeout(QUERY_TIMEOUT_S):
-            hello, _ = await wait_for(partial(request, WHO.name, None, QUERY_TIMEOUT_S))
+            hello = await call(WHO, None)
             cluster_id = hello.cluster_id
-            await wait_for(partial(request, "lead", None, QUERY_TIMEOUT_S))
+            await call(LEAD, None)
     except (KvnodeError, TimeoutError):
         return cluster_id or rejection.cluster_id, False
     finally:

@@ -24,6 +24,7 @@ from kvnode.disk.files import OsFileSystem
 from kvnode.disk.quarantine import check_quarantine_is_free, known_cluster
 from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.ports import Hello
+from kvnode.replica.requests.intake import LEAD
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -63,11 +64,11 @@ async def _find_leader(config: Config, cluster_id: str) -> Hello | str:
     """Query every discovered address for its leadership."""
     addresses = await discovered_addresses(config)
     async with visitor_transport(config) as transport:
-        responses = await query_all(transport, addresses, "lead")
+        responses = await query_all(transport, addresses, LEAD, None)
     leaders = [
         (hello, term)
         for hello, term in responses
-        if type(term) is int and hello.cluster_id and hello.name != config.node_name
+        if hello.cluster_id and hello.name != config.node_name
         if cluster_id in ("", hello.cluster_id)
     ]
     if not addresses:

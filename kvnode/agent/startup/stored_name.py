@@ -25,7 +25,7 @@ from kvnode.errors import CorruptLog, DirectoryInUse, DiskFailed, MustStop
 from kvnode.ports import IdentityRecord
 from kvnode.raft.types import EntryKind, Membership
 from kvnode.replica.membership.joining.bootstrap import WHO
-from kvnode.replica.membership.joining.namesake import NAMESAKE, Namesake
+from kvnode.replica.membership.joining.namesake import NAMESAKE
 
 
 def stored_record(config: Config) -> IdentityRecord | None:
@@ -48,13 +48,11 @@ async def check_not_running_elsewhere(config: Config, record: IdentityRecord) ->
         return
     addresses = [*_stored_addresses(config, record), *await discovered_addresses(config)]
     async with visitor_transport(config) as transport:
-        hellos = [hello for hello, _ in await query_all(transport, addresses, WHO.name)]
+        hellos = [hello for hello, _ in await query_all(transport, addresses, WHO, None)]
         peers = [hello.address for hello in hellos if NAMESAKE.is_known_to(hello)]
-        reports = [
-            Namesake.parse(row) for _, row in await query_all(transport, peers, NAMESAKE.name)
-        ]
-        moved = [each.address for each in reports if each and each.address not in ("", *addresses)]
-        hellos += [hello for hello, _ in await query_all(transport, moved, WHO.name)]
+        reports = [row for _, row in await query_all(transport, peers, NAMESAKE, None)]
+        moved = [each.address for each in reports if each.address not in ("", *addresses)]
+        hellos += [hello for hello, _ in await query_all(transport, moved, WHO, None)]
     for hello in hellos:
         if (hello.cluster_id, hello.name) == (record.cluster_id, record.name):
             raise DirectoryInUse(

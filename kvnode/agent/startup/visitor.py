@@ -6,16 +6,17 @@ import asyncio
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.agent.settings import discovery, peer_address, resolver
 from kvnode.agent.tasks.security import Security
 from kvnode.config import Config
 from kvnode.errors import KvnodeError
-from kvnode.ports import Hello
+from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
+from kvnode.replica.methods import PeerMethod, Request, Response
+from kvnode.replica.peer_client import call_address
 from kvnode.transport.handshake import PROTOCOL
 from kvnode.transport.tcp import TcpTransport
 
@@ -56,15 +57,20 @@ async def discovered_addresses(config: Config) -> list[str]:
 
 
 async def query_all(
-    transport: TcpTransport, addresses: list[str], method: str
-) -> list[tuple[Hello, Any]]:
-    """Call a method without a payload at all addresses concurrently, and return the successful responses."""
+    transport: TcpTransport,
+    addresses: list[str],
+    method: PeerMethod[Request, Response],
+    request: Request,
+) -> list[tuple[Hello, Response]]:
+    """Call a method at all addresses concurrently, and return the successful responses."""
 
-    async def query(address: str) -> tuple[Hello, Any] | None:
-        request = partial(transport.request_address, address, method, None, QUERY_TIMEOUT_S)
+    async def query(address: str) -> tuple[Hello, Response] | None:
+        def start(done: Done[tuple[Hello, Response]]) -> None:
+            call_address(transport, address, method, request, QUERY_TIMEOUT_S, done)
+
         try:
             async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
-                return await wait_for(request)
+                return await wait_for(start)
         except (KvnodeError, TimeoutError):
             return None
 

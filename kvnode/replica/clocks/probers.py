@@ -18,7 +18,6 @@ from kvnode.errors import KvnodeError
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
 from kvnode.replica.clocks.leader_clock import LeaderClock
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.node import NodeContext
 from kvnode.replica.probing import IS_FAILING, IS_PROBING, Probing, reference_to
 from kvnode.store.commands.cluster_node import read_probers
@@ -53,12 +52,9 @@ class _State:
 class ProberMonitor:
     """Observes the members while this node is the leader."""
 
-    def __init__(
-        self, node: NodeContext, clock: LeaderClock, book: AddressBook, probing: Probing
-    ) -> None:
+    def __init__(self, node: NodeContext, clock: LeaderClock, probing: Probing) -> None:
         self._node = node
         self._clock = clock
-        self._book = book
         self._probing = probing
         self._states: dict[NodeId, _State] = {}
         self._round_at = -inf
@@ -88,14 +84,14 @@ class ProberMonitor:
         self._states = {peer: self._states.get(peer) or _State() for peer in peers}
         for peer in peers:
             may_have_share = has_shares and peer in raft.membership.voters
-            if may_have_share and IS_PROBING.is_known_to(self._book.hello_of(peer)):
+            if may_have_share and node.peers.supports(peer, IS_PROBING):
                 done = partial(self._observe, peer, index)
-                node.transport.request(peer, IS_PROBING.name, index, ROUND_S, done)
+                node.peers.call(peer, IS_PROBING, index, ROUND_S, done)
             else:
                 self._observe(peer, index, None, None)
 
     def _observe(
-        self, peer: NodeId, index: int, is_probing: object, _error: KvnodeError | None
+        self, peer: NodeId, index: int, is_probing: bool | None, _error: KvnodeError | None
     ) -> None:
         raft = self._node.raft
         now = self._clock.now
@@ -133,11 +129,11 @@ class ProberMonitor:
             done(False)
         elif member.node_id == node.raft.id:
             done(self._probing.is_failing(check))
-        elif IS_FAILING.is_known_to(self._book.hello_of(member.node_id)):
-            node.transport.request(
+        elif node.peers.supports(member.node_id, IS_FAILING):
+            node.peers.call(
                 member.node_id,
-                IS_FAILING.name,
-                tuple(reference_to(check)),
+                IS_FAILING,
+                reference_to(check),
                 ROUND_S,
                 lambda is_failing, _error: done(is_failing is True and not node.stopped),
             )

@@ -82,9 +82,15 @@ class _Confirmed(NamedTuple):
 
 
 _IDS: Final = array_of(SessionId, 1, RENEWALS_PER_REQUEST_MAX)
-RENEW: Final = PeerMethod("renew", Audience.MEMBERS, _IDS)
+_RESULTS: Final = array_of(object, 0)
+"""One result for each ID. ``_parse`` checks each one, so that an invalid one fails only its renewal."""
+RENEW: Final = PeerMethod("renew", Audience.MEMBERS, _IDS, _RESULTS)
 RENEW_IN_TERM: Final = PeerMethod(
-    "renew_in_term", Audience.MEMBERS, tuple_of(Term, _IDS), feature=Feature.REQUESTS_IN_TERM
+    "renew_in_term",
+    Audience.MEMBERS,
+    tuple_of(Term, _IDS),
+    _RESULTS,
+    feature=Feature.REQUESTS_IN_TERM,
 )
 
 
@@ -168,19 +174,23 @@ class Renewals:
             if node.is_leader:
                 self._renew_confirmed(leader, None, ids, done)
             elif (term := self._confirmations.term_for(leader)) is None:
-                node.transport.request(leader, RENEW.name, ids, timeout_s, done)
+                node.peers.call(leader, RENEW, ids, timeout_s, done)
             else:
-                node.transport.request(leader, RENEW_IN_TERM.name, (term, ids), timeout_s, done)
+                node.peers.call(leader, RENEW_IN_TERM, (term, ids), timeout_s, done)
 
-    def serve_renew(self, sender: Hello, ids: tuple[str, ...], done: Done[Any]) -> None:
+    def serve_renew(self, sender: Hello, ids: Sequence[str], done: Done[Sequence[object]]) -> None:
         """Serve renewals that a peer has forwarded without its term."""
         self._serve(sender.node_id, None, list(ids), done)
 
-    def serve_renew_in_term(self, sender: Hello, batch: tuple[Any, ...], done: Done[Any]) -> None:
+    def serve_renew_in_term(
+        self, sender: Hello, batch: tuple[Term, Sequence[str]], done: Done[Sequence[object]]
+    ) -> None:
         """Serve renewals that a peer has forwarded with its term."""
         self._serve(sender.node_id, batch[0], list(batch[1]), done)
 
-    def _serve(self, peer: NodeId, term: Term | None, ids: list[str], done: Done[Any]) -> None:
+    def _serve(
+        self, peer: NodeId, term: Term | None, ids: list[str], done: Done[Sequence[object]]
+    ) -> None:
         """Serve a peer's renewals, which are never forwarded again (RC-59)."""
         if not self._node.is_leader:
             done(None, NotLeader(self._node.raft.leader_id))
@@ -262,10 +272,12 @@ class Renewals:
             )
         return found
 
-    def _on_response(self, batch: list[_Renewal], found: Any, error: KvnodeError | None) -> None:
+    def _on_response(
+        self, batch: list[_Renewal], found: Sequence[object] | None, error: KvnodeError | None
+    ) -> None:
         self._requests -= 1
         self._sent -= len(batch)
-        if not isinstance(found, (list, tuple)) or len(found) != len(batch):
+        if found is None or len(found) != len(batch):
             found = [RETRY_LATER] * len(batch)  # retrying is safe whatever the outcome was
         to_retry: list[_Renewal] = []
         for renewal, item in zip(batch, found, strict=True):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import KvnodeError
 from kvnode.features import Feature
@@ -28,7 +28,7 @@ _READINGS_AGE_MAX_S: Final = 3 * INTERVAL_S
 _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
 
-TIME: Final = PeerMethod("time", Audience.MEMBERS, feature=Feature.CLOCK_COMPARISON)
+TIME: Final = PeerMethod("time", Audience.MEMBERS, None, float, feature=Feature.CLOCK_COMPARISON)
 
 
 class WallClock:
@@ -42,11 +42,9 @@ class WallClock:
         self,
         node: NodeContext,
         local: Callable[[], float],
-        hello_of: Callable[[NodeId], Hello | None],
     ) -> None:
         self.local = local
         self._node = node
-        self._hello_of = hello_of
         self._readings: list[float] = []
         """The times that other members reported in the last round, in ascending order."""
         self._read_at = -math.inf
@@ -123,18 +121,18 @@ class WallClock:
         node, pending = self._node, len(peers)
         readings: list[float] = []
 
-        def on_response(value: Any, _error: KvnodeError | None) -> None:
+        def on_response(value: float | None, _error: KvnodeError | None) -> None:
             nonlocal pending
             pending -= 1
             is_prompt = node.scheduler.time() - now <= ROUND_TRIP_MAX_S
-            if is_prompt and type(value) is float and 0 <= value < _TIME_MAX:
+            if is_prompt and value is not None and 0 <= value < _TIME_MAX:
                 readings.append(value)
             if not pending and readings:
                 self._readings, self._read_at = sorted(readings), now
                 self._log_change()
 
         for peer in peers:
-            node.transport.request(peer, TIME.name, None, ROUND_TRIP_MAX_S, on_response)
+            node.peers.call(peer, TIME, None, ROUND_TRIP_MAX_S, on_response)
 
     def _peers(self) -> list[NodeId]:
         """Return the connected voters that report their time, plus other members if there are too few."""
@@ -142,9 +140,7 @@ class WallClock:
         peers = [
             peer
             for peer in membership.nodes()
-            if connected.get(peer)
-            and (hello := self._hello_of(peer)) is not None
-            and hello.level >= TIME.level
+            if connected.get(peer) and self._node.peers.supports(peer, TIME)
         ]
         voters = [peer for peer in peers if peer in membership.voters]
         others = [peer for peer in peers if peer not in membership.voters]
@@ -157,6 +153,6 @@ class WallClock:
             event = "clock_skewed" if is_skewed else "clock_synchronized"
             self._node.trace(event, {"seconds": round(self.skew_s, 1)})
 
-    def serve_time(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_time(self, _sender: Hello, _payload: None, done: Done[float]) -> None:
         """Respond with the uncorrected local time, so that every reading is independent."""
         done(float(self.local()), None)

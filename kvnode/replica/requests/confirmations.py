@@ -7,18 +7,22 @@ the leader responds without a read round. Leaders of older versions get the requ
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import KvnodeError
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, LogId, NodeId, Term
-from kvnode.replica.methods import Audience, PeerMethod
+from kvnode.replica.methods import Audience, PeerMethod, tuple_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
 
 READ_INDEX_IN_TERM: Final = PeerMethod(
-    "read_index_in_term", Audience.MEMBERS, Term, feature=Feature.REQUESTS_IN_TERM
+    "read_index_in_term",
+    Audience.MEMBERS,
+    Term,
+    tuple_of(Index, Term),
+    feature=Feature.REQUESTS_IN_TERM,
 )
 
 
@@ -29,7 +33,6 @@ class Confirmations:
         self,
         node: NodeContext,
         start_round: Callable[[Done[Index]], None],
-        hello_of: Callable[[NodeId], Hello | None],
         is_verified: Callable[[NodeId], bool],
     ) -> None:
         """Register the peer method.
@@ -37,12 +40,10 @@ class Confirmations:
         Args:
             node: This node.
             start_round: Calls back with the commit index once a read round has confirmed this leader.
-            hello_of: Returns a peer's latest handshake.
             is_verified: Whether a peer is known to continue this node's history (RC-77).
         """
         self._node = node
         self._start_round = start_round
-        self._hello_of = hello_of
         self._is_verified = is_verified
         node.serve(READ_INDEX_IN_TERM, self.serve_read_index)
 
@@ -51,35 +52,38 @@ class Confirmations:
 
         Another history may reuse this node's term, so an unverified leader gets none.
         """
-        if READ_INDEX_IN_TERM.is_known_to(self._hello_of(leader)) and self._is_verified(leader):
+        if self._node.peers.supports(leader, READ_INDEX_IN_TERM) and self._is_verified(leader):
             return self._node.raft.term
         return None
 
-    def request_read_index(self, leader: NodeId, done: Done[Any]) -> None:
-        """Request a read index for the reads that have arrived so far. The caller validates the index."""
+    def request_read_index(self, leader: NodeId, done: Done[Index]) -> None:
+        """Request a read index for the reads that have arrived so far."""
         node, term = self._node, self.term_for(leader)
         timeout_s = node.settings.read_index_timeout_s
         if term is None:
-            node.transport.request(leader, READ_INDEX.name, None, timeout_s, done)
+            node.peers.call(leader, READ_INDEX, None, timeout_s, done)
             return
 
-        def on_response(entry: Any, error: KvnodeError | None) -> None:
-            if not isinstance(entry, (list, tuple)) or list(map(type, entry)) != [int, int]:
+        def on_response(entry: tuple[Index, Term] | None, error: KvnodeError | None) -> None:
+            if entry is None:
                 done(None, error)
                 return
             node.raft.report_committed(LogId(entry[0], entry[1]))
             done(entry[0], None)
 
-        node.transport.request(leader, READ_INDEX_IN_TERM.name, term, timeout_s, on_response)
+        node.peers.call(leader, READ_INDEX_IN_TERM, term, timeout_s, on_response)
 
-    def serve_read_index(self, sender: Hello, term: Term, done: Done[Any]) -> None:
+    def serve_read_index(self, sender: Hello, term: Term, done: Done[tuple[Index, Term]]) -> None:
         """Respond with a read index and the term of its entry.
 
         The follower can then commit that entry without waiting for a heartbeat.
         """
 
         def confirmed(index: Index | None, error: KvnodeError | None) -> None:
-            done(None if index is None else (index, self._node.raft.log.term_at(index) or 0), error)
+            done(
+                None if index is None else (index, self._node.raft.log.term_at(index) or Term(0)),
+                error,
+            )
 
         self.confirm(sender.node_id, term, confirmed)
 

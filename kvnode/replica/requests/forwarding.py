@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import repeat
 from typing import Any, Final
 
 from kvnode.errors import (
@@ -28,7 +27,7 @@ from kvnode.errors import (
     Timeout,
 )
 from kvnode.features import Feature
-from kvnode.ports import Done, Hello, Transport
+from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import (
     MAY_BE_NEW,
@@ -38,7 +37,8 @@ from kvnode.replica.codec import (
     encoding_result,
     is_long,
 )
-from kvnode.replica.methods import Audience, PeerMethod, array_of
+from kvnode.replica.methods import Audience, PeerMethod, array_of, decoded_by, unchecked
+from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.requests.intake import Intake
 from kvnode.replica.requests.large_commands import may_be_large
 from kvnode.replica.requests.pending import SENT, PendingRequests, ReadRequest, WriteRequest
@@ -99,7 +99,27 @@ class _Window:
         return self.writes < WRITE_REQUESTS_MAX and self.weight < UNSENT_BYTES_MAX
 
 
-WRITE: Final = PeerMethod("write", Audience.MEMBERS, array_of(object, 1, WRITES_PER_REQUEST_MAX))
+_WriteResponse = Sequence[Any]
+"""The outcome of one write: ``("ok", result)`` or ``(code, message, took_effect)``."""
+_MALFORMED: Final = "the leader's response is malformed"
+
+
+def _parse_responses(responses: object) -> Sequence[_WriteResponse]:
+    if (
+        isinstance(responses, (list, tuple))
+        and all(isinstance(a, (list, tuple)) and len(a) in (2, 3) for a in responses)
+        and all(isinstance(a[0], str) and (len(a) == 3 or a[0] == "ok") for a in responses)
+    ):
+        return responses
+    raise RemoteProtocolError(_MALFORMED)
+
+
+WRITE: Final = PeerMethod(
+    "write",
+    Audience.MEMBERS,
+    array_of(unchecked(bytes), 1, WRITES_PER_REQUEST_MAX),
+    decoded_by(_parse_responses),
+)
 
 
 class Forwarder:
@@ -109,8 +129,8 @@ class Forwarder:
         self,
         settings: ReplicaSettings,
         pending: PendingRequests,
-        transport: Transport,
-        request_read_index: Callable[[NodeId, Done[Any]], None],
+        peers: PeerClient,
+        request_read_index: Callable[[NodeId, Done[Index]], None],
         on_progress: Callable[[], None],
         check_level: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: (
             None
@@ -130,7 +150,7 @@ class Forwarder:
         """
         self._settings = settings
         self._pending = pending
-        self._transport = transport
+        self._peers = peers
         self._request_read_index = request_read_index
         self._on_progress = on_progress
         self._check_level = check_level
@@ -228,13 +248,16 @@ class Forwarder:
         window.weight += weight
         window.batches.append(batch)
 
-        def on_response(responses: Any, error: KvnodeError | None) -> None:
+        def on_response(
+            responses: Sequence[_WriteResponse] | None, error: KvnodeError | None
+        ) -> None:
             window.writes -= 1
             window.long_writes -= long
             window.weight -= weight
-            if error is None and not _is_response_list(responses, len(batch)):
-                error = RemoteProtocolError("the leader's response is malformed")
-            pairs = list(zip(batch, responses if error is None else repeat(None), strict=False))
+            if responses is not None and len(responses) != len(batch):
+                responses = None
+                error = RemoteProtocolError(_MALFORMED)
+            pairs = list(zip(batch, responses or [()] * len(batch), strict=True))
             if batch in window.batches:
                 window.batches.remove(batch)
             else:  # the retryable writes went to the next leader, so accept only successes for them
@@ -255,9 +278,9 @@ class Forwarder:
 
         payload = [request.data for request in batch]
         timeout = self._settings.request_timeout_s + wait_s
-        self._transport.request(leader, WRITE.name, payload, timeout, on_response)
+        self._peers.call(leader, WRITE, payload, timeout, on_response)
 
-    def _settle(self, request: WriteRequest, response: Any) -> bool:
+    def _settle(self, request: WriteRequest, response: _WriteResponse) -> bool:
         """Complete one write. Return False if it should be requeued instead."""
         code, *rest = response
         if code == "ok":
@@ -307,14 +330,14 @@ class Forwarder:
     def _send_reads(self, window: _Window, leader: NodeId, reads: list[ReadRequest]) -> None:
         window.reads.append(reads)
 
-        def on_response(index: Any, error: KvnodeError | None) -> None:
+        def on_response(index: Index | None, _error: KvnodeError | None) -> None:
             if reads not in window.reads:
                 return  # The reads were requeued for the next leader.
             window.reads.remove(reads)
-            if error is not None or type(index) is not int or index < 0:
+            if index is None or index < 0:
                 self._pending.put_back(reads)
                 return
-            self._pending.await_store(Index(index), reads)
+            self._pending.await_store(index, reads)
             self._on_progress()
 
         self._request_read_index(leader, on_response)
@@ -326,23 +349,11 @@ def _weight(request: WriteRequest) -> int:
     return len(request.data) + (result_bytes(inner) if result_bytes else 0)
 
 
-def _is_response_list(responses: Any, count: int) -> bool:
-    return (
-        isinstance(responses, (list, tuple))
-        and len(responses) == count
-        and all(isinstance(a, (list, tuple)) and len(a) in (2, 3) for a in responses)
-        and all(isinstance(a[0], str) and (len(a) == 3 or a[0] == "ok") for a in responses)
-    )
-
-
-# -- the leader's end -----------------------------------------------------------------------------
-
-
 def serve_writes(
     intake: Intake,
     command_bytes_max: int,
     sender: Hello,
-    payload: tuple[Any, ...],
+    payload: Sequence[bytes],
     done: Done[Any],
 ) -> None:
     """Propose a follower's batch, and respond once every write in it has an outcome.

@@ -14,7 +14,7 @@ from kvnode.errors import (
     ValueTooLarge,
 )
 from kvnode.ports import Done, Hello
-from kvnode.raft.types import Index
+from kvnode.raft.types import Index, Term
 from kvnode.replica.codec import encode
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
 from kvnode.replica.last_contact import LeaderContact
@@ -31,8 +31,8 @@ from kvnode.store.results import Result
 _DEFAULT: Final = Consistency.DEFAULT
 _STALE: Final = Consistency.STALE
 
-READ_INDEX: Final = PeerMethod("read_index", Audience.MEMBERS)
-LEAD: Final = PeerMethod("lead", Audience.NEWCOMERS)
+READ_INDEX: Final = PeerMethod("read_index", Audience.MEMBERS, None, Index)
+LEAD: Final = PeerMethod("lead", Audience.NEWCOMERS, None, Term)
 
 
 class Intake:
@@ -141,7 +141,7 @@ class Intake:
             return ReadView(False, max(age_ms, contact.stalled_ms))
         return ReadView(node.raft.leader_id is not None, age_ms)
 
-    def serve_read_index(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_read_index(self, _sender: Hello, _payload: None, done: Done[Index]) -> None:
         """Respond to a request for a read index that has no term; see ``confirmations``."""
 
         def confirmed(index: Index | None, error: KvnodeError | None) -> None:
@@ -157,7 +157,7 @@ class Intake:
         deadline = node.scheduler.time() + node.stall_timeout_s
         self._admit(ReadRequest(done, deadline, local_only=True))
 
-    def serve_lead(self, sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_lead(self, sender: Hello, _payload: None, done: Done[Term]) -> None:
         """Respond with the current term once a quorum has confirmed that this node is the leader."""
         self.serve_read_index(
             sender,

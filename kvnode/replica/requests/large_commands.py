@@ -13,18 +13,16 @@ read until it is. If anything goes wrong, the command is proposed like any other
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from kvnode.errors import KvnodeError, NotLeader
-from kvnode.ports import Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.copy_space import CopySpace
 from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
-from kvnode.replica.requests.precomputer import PREPARE, PREPARE_COMMAND, Precomputer
+from kvnode.replica.requests.precomputer import PREPARE, PREPARE_COMMAND, Announcement, Precomputer
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.precompute import extents_of
@@ -58,13 +56,10 @@ class LargeCommands:
         node: NodeContext,
         pending: PendingRequests,
         precomputer: Precomputer,
-        hello_of: Callable[[NodeId], Hello | None],
     ) -> None:
-        """``hello_of`` returns a peer's latest handshake, which gives its feature level."""
         self._node = node
         self._pending = pending
         self._precomputer = precomputer
-        self._hello_of = hello_of
         self._waiting: deque[WriteRequest] = deque()
         self._at = Index(0)
         """The index reserved for the first queued delete, or 0 if none is reserved yet."""
@@ -205,12 +200,12 @@ class LargeCommands:
             method, data = PREPARE, command.prefix
         raft = node.raft
         for peer in sorted(raft.reachable() - {raft.id}):
-            if method.is_known_to(self._hello_of(peer)):
+            if node.peers.supports(peer, method):
                 if peer in raft.membership.voters:
                     self._preparing.add(peer)
                 done = partial(self._on_peer_response, self._preparing, peer)
                 wait_s = node.settings.deletion_wait_s
-                node.transport.request(peer, method.name, (data, at, raft.term), wait_s, done)
+                node.peers.call(peer, method, Announcement(data, at, raft.term), wait_s, done)
 
     def _on_peer_response(
         self, preparing: set[NodeId], peer: NodeId, _value: None, _error: KvnodeError | None

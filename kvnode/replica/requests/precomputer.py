@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.features import Feature
@@ -32,10 +32,10 @@ class Announcement(NamedTuple):
 
 
 PREPARE: Final = PeerMethod(
-    "prepare", Audience.MEMBERS, Announcement, feature=Feature.PRECOMPUTATION
+    "prepare", Audience.MEMBERS, Announcement, None, feature=Feature.PRECOMPUTATION
 )
 PREPARE_COMMAND: Final = PeerMethod(
-    "prepare_command", Audience.MEMBERS, Announcement, feature=Feature.PRECOMPUTATION
+    "prepare_command", Audience.MEMBERS, Announcement, None, feature=Feature.PRECOMPUTATION
 )
 
 
@@ -50,7 +50,7 @@ class Precomputer:
         self._term = Term(0)
         """The term of the latest request. A new leader invalidates the reserved index."""
         self._at_worker: PrecomputedEntry | None = None
-        self._waiting_request: tuple[Index, Done[Any]] | None = None
+        self._waiting_request: tuple[Index, Done[None]] | None = None
         """The index that the leader asked for, and the callback to invoke once it is precomputed."""
         node.serve(PREPARE, self.serve_prepare)
         node.serve(PREPARE_COMMAND, self.serve_prepare_command)
@@ -61,7 +61,7 @@ class Precomputer:
         self._term = self._node.raft.term
         self._node.wake()
 
-    def serve_prepare(self, sender: Hello, announced: Announcement, done: Done[Any]) -> None:
+    def serve_prepare(self, sender: Hello, announced: Announcement, done: Done[None]) -> None:
         """Precompute a tree delete that the leader announces, and respond when done."""
         if self._is_from_leader(sender, announced):
             self._precompute_for_leader(KvDeleteTree(announced.data), announced.at, done)
@@ -69,7 +69,7 @@ class Precomputer:
             done(None, None)
 
     def serve_prepare_command(
-        self, sender: Hello, announced: Announcement, done: Done[Any]
+        self, sender: Hello, announced: Announcement, done: Done[None]
     ) -> None:
         """Precompute any other large command that the leader announces, and respond when done."""
         if self._is_from_leader(sender, announced):
@@ -83,7 +83,7 @@ class Precomputer:
                 return
         done(None, None)
 
-    def _precompute_for_leader(self, command: Command, at: Index, done: Done[Any]) -> None:
+    def _precompute_for_leader(self, command: Command, at: Index, done: Done[None]) -> None:
         self._respond_to_leader()
         self.prepare(command, at)
         self._waiting_request = at, done

@@ -41,7 +41,7 @@ class PeerService:
             fail(RemoteProtocolError(f"unknown method {name!r}"))
         elif (denial := self._denial(sender, method.audience)) is not None:
             fail(denial)
-        elif (parsed := method.parse(payload)) is MALFORMED:
+        elif (parsed := method.parse_request(payload)) is MALFORMED:
             fail(RemoteProtocolError(f"malformed {name} request"))
         else:
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.ports import Done, Hello
@@ -24,8 +24,8 @@ class _MajorityDigest(NamedTuple):
     digest: str
 
 
-DIGEST: Final = PeerMethod("digest", Audience.NEWCOMERS, int | None)
-DIVERGED: Final = PeerMethod("diverged", Audience.MEMBERS, _MajorityDigest | None)
+DIGEST: Final = PeerMethod("digest", Audience.NEWCOMERS, int | None, str)
+DIVERGED: Final = PeerMethod("diverged", Audience.MEMBERS, _MajorityDigest | None, bool)
 
 
 class DigestChecker:
@@ -63,18 +63,16 @@ class DigestChecker:
         others = [member for member in membership.nodes() if member != node.raft.id]
         self._open = len(others)
 
-        def on_response(member: NodeId, value: Any, error: KvnodeError | None) -> None:
+        def on_response(member: NodeId, value: str | None, _error: KvnodeError | None) -> None:
             self._open -= 1
-            if error is None and isinstance(value, str) and value:
+            if value:
                 digests[member] = value
             if not self._open and not node.stopped and node.is_leader:
                 self._compare(index, digests, membership.voters)
 
         timeout = node.settings.compare_interval_s
         for member in others:
-            node.transport.request(
-                member, DIGEST.name, index, timeout, partial(on_response, member)
-            )
+            node.peers.call(member, DIGEST, index, timeout, partial(on_response, member))
 
     def _compare(self, index: int, digests: dict[NodeId, str], voters: frozenset[NodeId]) -> None:
         node = self._node
@@ -95,18 +93,22 @@ class DigestChecker:
             node.trace("digest_mismatch", {"index": index, "member": member})
             if member != node.raft.id:
                 timeout = node.settings.compare_interval_s
-                node.transport.request(
-                    member, DIVERGED.name, [index, digest], timeout, lambda _value, _error: None
+                node.peers.call(
+                    member,
+                    DIVERGED,
+                    _MajorityDigest(index, digest),
+                    timeout,
+                    lambda _value, _error: None,
                 )
         if node.raft.id in wrong:
             self._stop(index)
 
-    def serve_digest(self, _sender: Hello, index: int | None, done: Done[Any]) -> None:
+    def serve_digest(self, _sender: Hello, index: int | None, done: Done[str]) -> None:
         """Respond with this node's digest at an index, or an empty string if it is not available."""
         done(self._node.store.digest_at(-1 if index is None else index) or "", None)
 
     def serve_diverged(
-        self, sender: Hello, majority: _MajorityDigest | None, done: Done[Any]
+        self, sender: Hello, majority: _MajorityDigest | None, done: Done[bool]
     ) -> None:
         """Stop this node if its digest differs from the majority digest that the leader reports."""
         node = self._node

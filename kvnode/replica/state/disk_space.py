@@ -8,7 +8,6 @@ from functools import partial
 from typing import Final
 
 from kvnode.errors import KvnodeError
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
@@ -37,7 +36,6 @@ class DiskSpace:
         lag: LagMonitor,
         housekeeper: Housekeeper,
         history: HistoryTrimmer,
-        book: AddressBook,
         *,
         on_measured: Callable[[], None],
         is_borrowing: Callable[[], bool],
@@ -56,7 +54,7 @@ class DiskSpace:
         self._housekeeper = housekeeper
         self._on_measured = on_measured
         self._history = history
-        self._reporter = ShortageReporter(node, book)
+        self._reporter = ShortageReporter(node)
         self.short_members = ShortMembers(node)
         self._is_blocked = False
         """Whether this node has no space for more data, or is still loading a snapshot because of that."""
@@ -164,13 +162,13 @@ class DiskSpace:
             self._is_querying = True
             timeout_s = node.settings.read_index_timeout_s
             done = partial(self._on_read_index, node.raft.term)
-            node.transport.request(node.raft.leader_id, READ_INDEX.name, None, timeout_s, done)
+            node.peers.call(node.raft.leader_id, READ_INDEX, None, timeout_s, done)
         return self._confirmed
 
-    def _on_read_index(self, term: int, index: object, _error: KvnodeError | None) -> None:
+    def _on_read_index(self, term: int, index: int | None, _error: KvnodeError | None) -> None:
         """A leader returns a read index only after it has committed an entry of its own term."""
         self._is_querying = False
-        if type(index) is int:
+        if index is not None:
             self._confirmed = Position(self._node.cluster_id, term, index)
 
     def _expired_until(self) -> float:

@@ -11,10 +11,9 @@ quorum lacks the entry, this node is in the minority and stops.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 from zlib import crc32
 
 from kvnode.errors import KvnodeError, StateDiverged
@@ -23,7 +22,7 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.log import RaftLog
 from kvnode.raft.messages import AppendEntries, Heartbeat, Message
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.methods import Audience, PeerMethod, array_of
+from kvnode.replica.methods import Audience, PeerMethod, Request, Response, array_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
 
@@ -97,7 +96,7 @@ class _Check:
 
 
 HAS_ENTRY: Final = PeerMethod(
-    "has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), feature=Feature.FORK_CHECK
+    "has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), bool | None, feature=Feature.FORK_CHECK
 )
 
 
@@ -171,30 +170,31 @@ class ForkCheck:
                 continue
             check.retry_at = now + RETRY_S
             if HAS_ENTRY.is_known_to(check.hello):
-                self._request(check, HAS_ENTRY.name, [tuple(e) for e in (check.entry, *check.tail)])
+                self._request(check, HAS_ENTRY, [check.entry, *check.tail], self._on_verdict)
             else:
                 self._on_verdict(check, None)
 
-    def _request(self, check: _Check, method: str, payload: Any) -> None:
-        node = self._node
-        check.is_open = True
-        timeout = node.settings.read_index_timeout_s
-        done = partial(self._on_response, check, method)
-        node.transport.request(check.hello.node_id, method, payload, timeout, done)
-
-    def _on_response(
-        self, check: _Check, method: str, value: Any, error: KvnodeError | None
+    def _request(
+        self,
+        check: _Check,
+        method: PeerMethod[Request, Response],
+        payload: Request,
+        then: Callable[[_Check, Response | None], None],
     ) -> None:
-        check.is_open = False
-        is_current = self._unverified.get(check.hello.node_id) is check
-        if error is not None or not is_current or self._node.stopped:
-            return
-        if method == HAS_ENTRY.name:
-            self._on_verdict(check, value)
-        elif type(value) is int:
-            self._on_read_index(check, value)
+        """Call a method on the peer, and pass the response to ``then`` unless the check is obsolete."""
+        node = self._node
+        peer = check.hello.node_id
 
-    def _on_verdict(self, check: _Check, verdict: Any) -> None:
+        def on_response(response: Response | None, error: KvnodeError | None) -> None:
+            check.is_open = False
+            is_current = self._unverified.get(peer) is check
+            if error is None and is_current and not node.stopped:
+                then(check, response)
+
+        check.is_open = True
+        node.peers.call(peer, method, payload, node.settings.read_index_timeout_s, on_response)
+
+    def _on_verdict(self, check: _Check, verdict: bool | None) -> None:
         node, peer = self._node, check.hello.node_id
         if verdict is False and peer not in self.forked:
             self.forked.add(peer)
@@ -202,9 +202,11 @@ class ForkCheck:
         if verdict is True and peer not in self.forked:
             self._accept(peer)
         elif node.raft.leader_id in (peer, None):
-            self._request(check, READ_INDEX.name, None)  # succeeds only on a leader with a quorum
+            # This succeeds only on a leader with a quorum.
+            self._request(check, READ_INDEX, None, self._on_read_index)
 
-    def _on_read_index(self, check: _Check, index: int) -> None:
+    def _on_read_index(self, check: _Check, index: Index | None) -> None:
+        assert index is not None, "a successful response has an index"
         hello, committed = check.hello, check.entry.position
         if index < committed or hello.node_id in self.forked:
             self.stop(
@@ -218,7 +220,7 @@ class ForkCheck:
         self._node.wake()
 
     def serve_has_entry(
-        self, _sender: Hello, entries: tuple[Fingerprint, ...], done: Done[Any]
+        self, _sender: Hello, entries: Sequence[Fingerprint], done: Done[bool]
     ) -> None:
         """Handle ``has_entry``, whose payload is a committed entry's fingerprint and a ``sample_tail``."""
         log = self._node.raft.log

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError
 from kvnode.features import Feature
@@ -19,10 +18,10 @@ from kvnode.replica.state.restoring import Restorer
 
 _RELAY_S_MAX: Final = 300.0
 RESTORE_PREPARED: Final = PeerMethod(
-    "restore_prepared", Audience.MEMBERS, feature=Feature.PRECOMPUTATION
+    "restore_prepared", Audience.MEMBERS, None, str | None, feature=Feature.PRECOMPUTATION
 )
 RESTORE_FITS: Final = PeerMethod(
-    "restore_fits", Audience.MEMBERS, int, feature=Feature.RELAYED_RESTORE_CHECK
+    "restore_fits", Audience.MEMBERS, int, None, feature=Feature.RELAYED_RESTORE_CHECK
 )
 
 
@@ -35,13 +34,11 @@ class RestoreReadiness:
         intake: Intake,
         restorer: Restorer,
         housekeeper: Housekeeper,
-        hello_of: Callable[[NodeId], Hello | None],
     ) -> None:
         self._node = node
         self._intake = intake
         self._restorer = restorer
         self._housekeeper = housekeeper
-        self._hello_of = hello_of
         node.serve(RESTORE_PREPARED, lambda _sender, _payload, done: self._await_own(done))
         node.serve(RESTORE_FITS, self._serve_fits)
 
@@ -52,17 +49,17 @@ class RestoreReadiness:
         peers = [
             peer
             for peer in sorted(set(membership.nodes()) - {raft.id})
-            if RESTORE_PREPARED.is_known_to(self._hello_of(peer))
+            if node.peers.supports(peer, RESTORE_PREPARED)
         ]
         missing = {raft.id, *peers}
 
         def on_response(
-            member: NodeId, full: object = None, error: KvnodeError | None = None
+            member: NodeId, full: str | None = None, error: KvnodeError | None = None
         ) -> None:
             if member not in missing:
                 return
             missing.remove(member)
-            if isinstance(full, str):
+            if full is not None:
                 # The final entry would stop that node, which can neither apply it nor skip it.
                 error = DiskNearlyFull(f"{full} has no disk space for the restored state")
             if isinstance(error, DiskNearlyFull):
@@ -78,13 +75,11 @@ class RestoreReadiness:
         for peer in peers:
             respond = partial(on_response, peer)
             if relays and peer == raft.leader_id:
-                node.transport.request(
-                    peer, RESTORE_FITS.name, round(1000 * wait_s), wait_s, respond
-                )
+                node.peers.call(peer, RESTORE_FITS, round(1000 * wait_s), wait_s, respond)
             else:
-                node.transport.request(peer, RESTORE_PREPARED.name, None, wait_s, respond)
+                node.peers.call(peer, RESTORE_PREPARED, None, wait_s, respond)
 
-    def _await_own(self, done: Done[Any]) -> None:
+    def _await_own(self, done: Done[str]) -> None:
         """Call ``done`` once this node has applied and prepared every acknowledged piece."""
 
         def applied(_view: object, _error: object) -> None:
@@ -94,6 +89,6 @@ class RestoreReadiness:
 
         self._intake.read(Consistency.CONSISTENT, applied)
 
-    def _serve_fits(self, _sender: Hello, wait_ms: int, done: Done[Any]) -> None:
+    def _serve_fits(self, _sender: Hello, wait_ms: int, done: Done[None]) -> None:
         """Query the members on behalf of a read replica."""
         self.await_members(min(wait_ms / 1000, _RELAY_S_MAX), done)

@@ -13,7 +13,7 @@ import errno
 import os
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import CorruptLog, KvnodeError
 from kvnode.ports import Done
@@ -125,7 +125,7 @@ class Scrubber:
         voters = frozenset(server.node_id for server in health.servers if server.voter)
         intact: set[NodeId] = set()
 
-        def on_response(voter: NodeId, can_lead: Any, _error: KvnodeError | None) -> None:
+        def on_response(voter: NodeId, can_lead: bool | None, _error: KvnodeError | None) -> None:
             if can_lead is True:
                 intact.add(voter)
             if has_majority(voters, frozenset(intact)):
@@ -134,7 +134,7 @@ class Scrubber:
         for server in health.servers:
             if server.voter and server.healthy and server.node_id != node.raft.id:
                 done = partial(on_response, server.node_id)
-                node.transport.request(server.node_id, HAS_SPACE.name, None, REPAIR_POLL_S, done)
+                node.peers.call(server.node_id, HAS_SPACE, None, REPAIR_POLL_S, done)
 
     def _stop_for_repair(self) -> None:
         node = self._node

@@ -10,14 +10,13 @@ pauses.
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
@@ -26,16 +25,15 @@ VALID_S: Final = 3.0
 """A report and its response expire after this long."""
 
 REPORT_SHORTAGE: Final = PeerMethod(
-    "report_shortage", Audience.MEMBERS_OF_LEADER, bool, feature=Feature.SHORTAGE_REPORTS
+    "report_shortage", Audience.MEMBERS_OF_LEADER, bool, bool, feature=Feature.SHORTAGE_REPORTS
 )
 
 
 class ShortageReporter:
     """The follower's end: repeats the report while the shortage lasts, and withdraws it afterwards."""
 
-    def __init__(self, node: NodeContext, book: AddressBook) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._book = book
         self._is_reported = False
         self._due_at = 0.0
         self._term = 0
@@ -58,7 +56,7 @@ class ShortageReporter:
         if leader is None or not (is_short or self._is_reported):
             return
         now = node.scheduler.time()
-        if node.is_leader or not REPORT_SHORTAGE.is_known_to(self._book.hello_of(leader)):
+        if node.is_leader or not node.peers.supports(leader, REPORT_SHORTAGE):
             self._is_excused = False
             return
         if node.raft.term != self._term:
@@ -70,11 +68,9 @@ class ShortageReporter:
         if is_short != self._is_reported or now >= self._due_at:
             self._is_reported = is_short
             self._due_at = now + INTERVAL_S
-            node.transport.request(
-                leader, REPORT_SHORTAGE.name, is_short, VALID_S, self._on_response
-            )
+            node.peers.call(leader, REPORT_SHORTAGE, is_short, VALID_S, self._on_response)
 
-    def _on_response(self, is_excused: object, error: KvnodeError | None) -> None:
+    def _on_response(self, is_excused: bool | None, error: KvnodeError | None) -> None:
         if error is None:
             self._is_excused = is_excused is True
             self._expires_at = self._node.scheduler.time() + VALID_S
@@ -104,7 +100,7 @@ class ShortMembers:
         """Return whether a member has reported a shortage."""
         return member in self._reports
 
-    def serve_report(self, sender: Hello, is_short: bool, done: Done[Any]) -> None:
+    def serve_report(self, sender: Hello, is_short: bool, done: Done[bool]) -> None:
         """Record or withdraw a report, and respond whether the sender may pause."""
         raft = self._node.raft
         previous = self._reports.pop(sender.node_id, None)

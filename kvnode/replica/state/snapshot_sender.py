@@ -12,7 +12,7 @@ reclaiming space, so those of non-voters end, and start over later, when writes 
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, MustStop, PeerUnreachable
 from kvnode.ports import Done, Hello
@@ -20,7 +20,7 @@ from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
 from kvnode.replica.long_reads import LongReads
 from kvnode.replica.node import NodeContext
-from kvnode.replica.state.snapshot_space import OFFER_SNAPSHOT, REQUEST_SNAPSHOT, Awaited
+from kvnode.replica.state.snapshot_space import OFFER_SNAPSHOT, REQUEST_SNAPSHOT, Awaited, Offer
 from kvnode.space.volume import Volume
 from kvnode.store.snapshot import Dump
 
@@ -110,7 +110,7 @@ class SnapshotSender:
         }
         return min((index for index, _ in self._holds.values()), default=None)
 
-    def serve_request(self, sender: Hello, awaited: Awaited, done: Done[Any]) -> None:
+    def serve_request(self, sender: Hello, awaited: Awaited, done: Done[None]) -> None:
         """Handle the request of a follower that has discarded its state, and so cannot use entries."""
         node = self._node
         if awaited.term == node.raft.term:
@@ -153,8 +153,8 @@ class SnapshotSender:
             else:
                 self._stream(follower, term, error)
 
-        offer = [term, *self._position(), node.store.engine.size_bytes()]
-        node.transport.request(follower, OFFER_SNAPSHOT.name, offer, _OFFER_TIMEOUT_S, on_response)
+        offer = Offer(term, *self._position(), node.store.engine.size_bytes())
+        node.peers.call(follower, OFFER_SNAPSHOT, offer, _OFFER_TIMEOUT_S, on_response)
 
     def _position(self) -> LogId:
         applied = Index(self._node.store.applied_index)

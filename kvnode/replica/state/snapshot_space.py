@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded
 from kvnode.features import Feature
@@ -41,7 +41,7 @@ class Offer(NamedTuple):
 
 
 OFFER_SNAPSHOT: Final = PeerMethod(
-    "offer_snapshot", Audience.MEMBERS, Offer, feature=Feature.SNAPSHOT_OFFERS
+    "offer_snapshot", Audience.MEMBERS, Offer, None, feature=Feature.SNAPSHOT_OFFERS
 )
 
 
@@ -54,7 +54,7 @@ class Awaited(NamedTuple):
 
 
 REQUEST_SNAPSHOT: Final = PeerMethod(
-    "request_snapshot", Audience.MEMBERS, Awaited, feature=Feature.SNAPSHOT_OFFERS
+    "request_snapshot", Audience.MEMBERS, Awaited, None, feature=Feature.SNAPSHOT_OFFERS
 )
 
 
@@ -114,7 +114,7 @@ class SnapshotSpace:
             return False
         return last.index > self._node.raft.log.commit_index
 
-    def serve_offer(self, _sender: Hello, offer: Offer, done: Done[Any]) -> None:
+    def serve_offer(self, _sender: Hello, offer: Offer, done: Done[None]) -> None:
         """Respond once there is space for the snapshot."""
         node = self._node
         term, last, size = offer.term, LogId(offer.last_index, offer.last_term), offer.size
@@ -127,7 +127,7 @@ class SnapshotSpace:
         decide = partial(self._decide, last, size, partial(self._respond, term, done))
         node.worker.submit(node.volume.free_bytes, decide)
 
-    def _respond(self, term: int, done: Done[Any], error: KvnodeError | None) -> None:
+    def _respond(self, term: int, done: Done[None], error: KvnodeError | None) -> None:
         self._node.life.handle(Event.END_LOAD)
         self._node.wake()
         if error is None:
@@ -211,7 +211,7 @@ class SnapshotSpace:
             self._request(leader, LogId(Index(node.raft.log.commit_index + 1), Term(0)))
 
     def _request(self, leader: NodeId, last: LogId) -> None:
-        payload = [self._node.raft.term, *last]
-        self._node.transport.request(
-            leader, REQUEST_SNAPSHOT.name, payload, _REQUEST_TIMEOUT_S, lambda _value, _error: None
+        payload = Awaited(self._node.raft.term, last.index, last.term)
+        self._node.peers.call(
+            leader, REQUEST_SNAPSHOT, payload, _REQUEST_TIMEOUT_S, lambda _value, _error: None
         )

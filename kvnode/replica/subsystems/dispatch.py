@@ -52,12 +52,12 @@ class Dispatch:
         self.precomputer = Precomputer(
             node, lambda: storage.applier.is_busy or not node.life.may_apply
         )
-        self.deletions = LargeCommands(node, pending, self.precomputer, members.book.hello_of)
+        self.deletions = LargeCommands(node, pending, self.precomputer)
         run_sliced = WorkQueue(0.0, node.scheduler).begin
         forwarder = Forwarder(
             node.settings,
             pending,
-            node.transport,
+            node.peers,
             requests.confirmations.request_read_index,
             node.wake,
             level_error,

@@ -52,6 +52,7 @@ class Members:
         self,
         node: NodeContext,
         requests: Requests,
+        book: AddressBook,
         *,
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
@@ -60,7 +61,7 @@ class Members:
         is_receiving_snapshot: Callable[[NodeId], bool],
     ) -> None:
         self._node = node
-        book = self.book = AddressBook()
+        self.book = book
         self.peers = PeerFinder(node, book, discover)
         self.manual_joins = ManualJoins(node)
         self.formation = Formation(
@@ -74,10 +75,10 @@ class Members:
             write_first=self._bootstrap,
         )
         self.rollback = RollbackDetector(node)
-        self.yield_decision = YieldDecision(node, book)
+        self.yield_decision = YieldDecision(node)
         self.outage = OutageReport(node, requests.contact)
         leadership = self.leadership = Leadership(node)
-        self.unfit_leader = UnfitLeaderMonitor(node, book, leadership)
+        self.unfit_leader = UnfitLeaderMonitor(node, leadership)
         self.commits = CommitWaiters(node)
         manager = self.manager = MembershipManager(node, leadership, self.commits)
         self.scaling = Scaling(node, manager, scale)
@@ -91,7 +92,7 @@ class Members:
             node, leadership, manager, self.scaling, self.quorum_check, self.removal
         )
         self.upgrade = Upgrade(node, book, leadership, requests.intake.write)
-        self.admission = Admission(node, book, leadership, manager, self.upgrade)
+        self.admission = Admission(node, leadership, manager, self.upgrade)
         node.serve(NAMESAKE, partial(serve_namesake, node, book))
         self.cluster_search = SecondClusterSearch(
             node, book, self.lag, self.yield_decision, Invitations(node, wall_clock), discover

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica import pods
 from kvnode.replica.last_contact import LeaderContact
@@ -26,7 +25,6 @@ class Requests:
         lease_clock: Callable[[], float],
         *,
         apply_soon: Callable[[], None],
-        hello_of: Callable[[NodeId], Hello | None],
         is_verified: Callable[[NodeId], bool],
     ) -> None:
         self._node = node
@@ -40,7 +38,7 @@ class Requests:
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)
         self.intake = Intake(node, self.pending, self.contact, apply_soon, self.lease)
-        self.confirmations = Confirmations(node, self.intake.confirm_leader, hello_of, is_verified)
+        self.confirmations = Confirmations(node, self.intake.confirm_leader, is_verified)
         node.serve(WRITE, partial(serve_writes, self.intake, settings.command_bytes_max))
         pods.serve_peers(node, self.intake.read)
 

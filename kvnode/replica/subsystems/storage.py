@@ -85,9 +85,7 @@ class Storage:
             node, requests.intake, wall_clock.has_passed, members.unfit_leader.may_find_successor
         )
         self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender, flusher)
-        self.restore_readiness = RestoreReadiness(
-            node, requests.intake, restorer, self.housekeeper, members.book.hello_of
-        )
+        self.restore_readiness = RestoreReadiness(node, requests.intake, restorer, self.housekeeper)
         self.disk_space = DiskSpace(
             node,
             self.sender,
@@ -95,7 +93,6 @@ class Storage:
             members.lag,
             self.housekeeper,
             self.history,
-            members.book,
             on_measured=members.unfit_leader.note_space,
             is_borrowing=self._is_borrowing_space,
             wall_clock=wall_clock.local,

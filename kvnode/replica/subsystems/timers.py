@@ -46,8 +46,8 @@ class Timers:
             renew=self.sessions.timers.renew,
             confirmations=requests.confirmations,
         )
-        self.probing = Probing(node, watchers.isolation, members.book.hello_of)
-        self.probers = ProberMonitor(node, clock, members.book, self.probing)
+        self.probing = Probing(node, watchers.isolation)
+        self.probers = ProberMonitor(node, clock, self.probing)
         self.check_timers = CheckTimers(
             node.store,
             clock,

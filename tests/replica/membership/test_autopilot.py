@@ -15,9 +15,10 @@ from kvnode.errors import (
 )
 from kvnode.replica.facade import ClusterHealth, ServerHealth
 from kvnode.replica.membership.joining.manual_joins import MANUAL_JOINS_MAX
-from kvnode.replica.membership.operation.autopilot import decode_health, encode_health
+from kvnode.replica.membership.operation.autopilot import decode_health
 from kvnode.store.commands.cluster import AutopilotSet
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.network import over_the_wire
 
 pytestmark = pytest.mark.slow
 
@@ -235,7 +236,7 @@ def test_health_report_round_trips() -> None:
     cluster, leader = start()
     cluster.run(1.0)
     report = leader.replica.members.autopilot.evaluate()
-    assert decode_health(encode_health(report)) == report
+    assert decode_health(over_the_wire(report)) == report
 
 
 GOOD: list[object] = ["id", "n", "a:1", True, True, True, 0, 1, 1, True, 5]

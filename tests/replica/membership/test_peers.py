@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 
+from kvnode.errors import RemoteProtocolError
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.joining.peers import PeerFinder, _learn_addresses
+from kvnode.replica.membership.joining.peers import WHERE, PeerFinder, _learn_addresses
 from kvnode.replica.node import NodeContext
 from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 from tests.support.planted import fails_with
@@ -127,7 +130,8 @@ def test_malformed_where_response_changes_nothing(response: object) -> None:
     machine = cluster.led_by(0)
     book = machine.replica.members.book
     before = book.candidates(NodeId("n1"), machine.replica.raft.membership, "")
-    assert not _learn_addresses(book, [NodeId("n1")], response)
+    with suppress(RemoteProtocolError):
+        assert not _learn_addresses(book, [NodeId("n1")], WHERE.parse_response(response))
     assert book.candidates(NodeId("n1"), machine.replica.raft.membership, "") == before
 
 

@@ -24,12 +24,14 @@ from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
 from kvnode.replica.lifecycle import Event
+from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.requests.forwarding import (
     LONG_REQUESTS_MAX,
     READ_REQUESTS_MAX,
     WRITE_REQUESTS_MAX,
     Forwarder,
 )
+from kvnode.replica.requests.intake import READ_INDEX
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.commands.idempotency import Idempotent
@@ -61,11 +63,12 @@ class Setup:
         self.wire = Wire()
         self.progress = 0
         settings = ReplicaSettings(forward_batch_bytes_max=100)
+        peers = PeerClient(self.wire, None, lambda _peer: None)  # type: ignore[arg-type]
         self.forwarder = Forwarder(
             settings,
             self.pending,
-            self.wire,  # type: ignore[arg-type]
-            lambda leader, done: self.wire.request(leader, "read_index", None, 2.0, done),
+            peers,
+            lambda leader, done: peers.call(leader, READ_INDEX, None, 2.0, done),
             self._on_progress,
         )
 

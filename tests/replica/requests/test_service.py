@@ -93,7 +93,7 @@ def test_digest_is_returned_only_for_a_known_index(cluster: Cluster) -> None:
 
 def test_members_can_look_up_the_addresses_of_others(cluster: Cluster) -> None:
     response = submit(cluster, 0, "where", ["n2", "nobody"]).value
-    assert response == [["n2", 1, "n2:1"]]
+    assert response == [("n2", 1, "n2:1")]
     for payload in (None, "n2", [1], ["n"] * 65):
         assert isinstance(submit(cluster, 0, "where", payload).error, RemoteProtocolError)
 

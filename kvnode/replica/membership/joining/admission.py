@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError
 from kvnode.feature_levels import version_too_old_message
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Member, NodeId
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.leadership import Leadership
 from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.replica.membership.operation.upgrade import Upgrade
@@ -20,7 +19,7 @@ from kvnode.store.encoding.catalog import CLUSTER_NODE, fold
 _Text = Annotated[str, lambda text: 0 < len(text) <= 512]
 
 
-class _JoinRequest(NamedTuple):
+class JoinRequest(NamedTuple):
     """A node that requests to join. Only a forwarding follower appends the last two fields."""
 
     node_id: _Text
@@ -32,8 +31,19 @@ class _JoinRequest(NamedTuple):
     version: str = ""
 
 
-JOIN: Final = PeerMethod("join", Audience.NEWCOMERS, _JoinRequest)
-JOIN_HOP: Final = PeerMethod("join_hop", Audience.MEMBERS, _JoinRequest)
+def _encode(request: JoinRequest, receiver: Hello | None) -> tuple[object, ...]:
+    """Omit the optional fields that the receiver's version may not accept."""
+    if receiver is not None and receiver.level >= Feature.UPGRADES.level:
+        return request
+    return request[:4] if request.read_replica else request[:3]
+
+
+JOIN: Final = PeerMethod(
+    "join", Audience.NEWCOMERS, JoinRequest, NodeId | None, encode_request=_encode
+)
+JOIN_HOP: Final = PeerMethod(
+    "join_hop", Audience.MEMBERS, JoinRequest, NodeId | None, encode_request=_encode
+)
 
 
 class Admission:
@@ -42,20 +52,18 @@ class Admission:
     def __init__(
         self,
         node: NodeContext,
-        book: AddressBook,
         leadership: Leadership,
         manager: MembershipManager,
         upgrade: Upgrade,
     ) -> None:
         self._node = node
-        self._book = book
         self._leadership = leadership
         self._manager = manager
         self._upgrade = upgrade
         node.serve(JOIN, self.serve_join)
         node.serve(JOIN_HOP, lambda _follower, request, done: self._admit(request, done))
 
-    def serve_join(self, sender: Hello, request: _JoinRequest, done: Done[Any]) -> None:
+    def serve_join(self, sender: Hello, request: JoinRequest, done: Done[NodeId]) -> None:
         """Handle a join request sent by the joining node itself."""
         node = self._node
         if (request.node_id, request.name) != (sender.node_id, sender.name):
@@ -70,13 +78,9 @@ class Admission:
         elif node.is_leader:
             self._admit(request, done)
         else:
-            leader = self._book.hello_of(node.raft.leader_id or node.raft.id)
-            forwarded = list(request[: 4 if request.read_replica else 3])
-            if leader is not None and leader.level >= Feature.UPGRADES.level:
-                forwarded = list(request)
-            self._leadership.request(JOIN_HOP.name, forwarded, done)
+            self._leadership.request(JOIN_HOP, request, done)
 
-    def _admit(self, request: _JoinRequest, done: Done[Any]) -> None:
+    def _admit(self, request: JoinRequest, done: Done[NodeId]) -> None:
         level = self._upgrade.level_needed()
         if request.level < level:
             message = version_too_old_message(request.name, request.version, level)

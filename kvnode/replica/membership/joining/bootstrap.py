@@ -55,7 +55,7 @@ class WhoRequest(NamedTuple):
     wants_neighbors: bool
 
 
-WHO: Final = PeerMethod("who", Audience.NEWCOMERS, WhoRequest | None)
+WHO: Final = PeerMethod("who", Audience.NEWCOMERS, WhoRequest | None, object)
 
 
 class WhoResponse(NamedTuple):

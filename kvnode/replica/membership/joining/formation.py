@@ -20,11 +20,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
-from kvnode.raft.types import Entry, Member
+from kvnode.raft.types import Entry, Member, NodeId
 from kvnode.replica.lifecycle import Event
 from kvnode.replica.membership.joining.admission import JOIN
 from kvnode.replica.membership.joining.bootstrap import (
@@ -43,9 +43,10 @@ from kvnode.replica.membership.joining.peers import PeerFinder, join_request, ow
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 from kvnode.wire_limits import ADDRESSES_MAX
 
-PLEDGE: Final = PeerMethod("pledge", Audience.NEWCOMERS, str | None)
+PLEDGE: Final = PeerMethod("pledge", Audience.NEWCOMERS, str | None, bool)
 
 
 class Formation:
@@ -251,10 +252,12 @@ class Formation:
         rejected_by: list[str] = []
         level = self._node.transport.hello.level
 
-        def on_response(name: str, value: Any, error: KvnodeError | None) -> None:
+        def on_response(
+            name: str, value: tuple[Hello, bool] | None, error: KvnodeError | None
+        ) -> None:
             nonlocal missing, level
             missing -= 1
-            if error is not None or value is None or value[1] is not True:
+            if error is not None or value is None or not value[1]:
                 rejected_by.append(name)
             else:
                 level = min(level, value[0].level)
@@ -266,9 +269,10 @@ class Formation:
         if not others:
             self._create_cluster(pledge, level)
         for member in others:
-            self._node.transport.request_address(
+            call_address(
+                self._node.transport,
                 member.address,
-                PLEDGE.name,
+                PLEDGE,
                 pledge.encode(),
                 QUERY_TIMEOUT_S,
                 partial(on_response, member.name),
@@ -283,7 +287,7 @@ class Formation:
             entries = first_entries(pledge.members, level, self._wall_clock())
             self._write_first(entries, lambda: self._adopt(pledge.cluster_id))
 
-    def serve_pledge(self, sender: Hello, text: str | None, done: Done[Any]) -> None:
+    def serve_pledge(self, sender: Hello, text: str | None, done: Done[bool]) -> None:
         """Handle a request for this node's pledge. Responds with True only after the pledge is durable."""
         try:
             pledge = Pledge.decode(text) if text else None
@@ -319,7 +323,9 @@ class Formation:
         self._joining = True
         node.life.handle(Event.JOIN)
 
-        def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+        def on_response(
+            value: tuple[Hello, NodeId | None] | None, error: KvnodeError | None
+        ) -> None:
             self._joining = False
             if self._is_finished:
                 return
@@ -336,7 +342,7 @@ class Formation:
                 return
             payload = join_request(node, read_replica=read_replica)
             timeout = node.settings.leader_wait_s + QUERY_TIMEOUT_S
-            node.transport.request_address(hello.address, JOIN.name, payload, timeout, on_response)
+            call_address(node.transport, hello.address, JOIN, payload, timeout, on_response)
 
         choose_role(node, hello, request)
 

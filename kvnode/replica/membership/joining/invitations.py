@@ -17,6 +17,7 @@ from kvnode.raft.types import Index, NodeId
 from kvnode.replica.membership.joining.bootstrap import LEVEL_INDEX, WHO, WhoRequest, bootstrap_time
 from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 
 NEW_CLUSTER_S: Final = 60.0
 """For how long after its bootstrap a cluster invites every empty node that it lists."""
@@ -63,9 +64,9 @@ class Invitations:
             return  # pods find each other, and their addresses are quickly reused by other clusters
         has_members_name = node.raft.membership.by_name(hello.name) is not None
         if not hello.expect or has_members_name or self.is_cluster_new:
-            request = tuple(WhoRequest(is_caller=True, wants_neighbors=False))
-            node.transport.request_address(
-                address, WHO.name, request, QUERY_TIMEOUT_S, lambda _value, _error: None
+            request = WhoRequest(is_caller=True, wants_neighbors=False)
+            call_address(
+                node.transport, address, WHO, request, QUERY_TIMEOUT_S, lambda _value, _error: None
             )
             return
         key = (address, hello.node_id)

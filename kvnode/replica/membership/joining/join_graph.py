@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import is_ip, parse_address, peer_address_for_serf
@@ -24,6 +24,7 @@ from kvnode.replica.membership.joining.bootstrap import (
 from kvnode.replica.membership.joining.manual_joins import ADDRESS_CHARACTERS_MAX, QUERY_TIMEOUT_S
 from kvnode.replica.membership.joining.peers import own_pledge
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 from kvnode.wire_limits import ADDRESSES_MAX
 
 SETTLE_S: Final = 5.0
@@ -54,10 +55,10 @@ class JoinGraph:
         self._result: tuple[Hashable, float] = (None, 0.0)
         node.serve(WHO, self.serve_who)
 
-    def serve_who(self, sender: Hello, request: WhoRequest | None, done: Done[Any]) -> None:
+    def serve_who(self, sender: Hello, request: WhoRequest | None, done: Done[object]) -> None:
         """Handle ``who``: report whether this node is empty, its pledge, and on request its neighbors."""
         node, pledge = self._node, own_pledge(self._node)
-        response: list[Any] = [node.is_empty, pledge.cluster_id if pledge else ""]
+        response: list[object] = [node.is_empty, pledge.cluster_id if pledge else ""]
         if request is not None and node.is_empty:
             if request.is_caller and sender.node_id != node.raft.id:
                 self._add_caller(sender)
@@ -202,7 +203,7 @@ class JoinGraph:
         missing = len(addresses)
 
         def on_response(
-            address: str, value: tuple[Hello, Any] | None, error: KvnodeError | None
+            address: str, value: tuple[Hello, object] | None, error: KvnodeError | None
         ) -> None:
             nonlocal missing
             missing -= 1
@@ -217,8 +218,13 @@ class JoinGraph:
             then(found)
         for address in addresses:
             request = WhoRequest(address in listed, bool(node.settings.bootstrap_expect))
-            node.transport.request_address(
-                address, WHO.name, tuple(request), QUERY_TIMEOUT_S, partial(on_response, address)
+            call_address(
+                node.transport,
+                address,
+                WHO,
+                request,
+                QUERY_TIMEOUT_S,
+                partial(on_response, address),
             )
 
 

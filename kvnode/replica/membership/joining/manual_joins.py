@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.net.addresses import parse_address, peer_address_for_serf
@@ -11,13 +11,14 @@ from kvnode.ports import Done, Hello
 from kvnode.replica.membership.joining.bootstrap import WHO
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 
 ADDRESS_CHARACTERS_MAX: Final = 512
 MANUAL_JOINS_MAX: Final = 16
 """Only this many of the most recent addresses are kept."""
 QUERY_TIMEOUT_S: Final = 2.0
 
-INVITE: Final = PeerMethod("invite", Audience.NEWCOMERS)
+INVITE: Final = PeerMethod("invite", Audience.NEWCOMERS, None, bool)
 
 
 class ManualJoins:
@@ -36,7 +37,7 @@ class ManualJoins:
                 self.addresses.remove(address)
             self.addresses.append(address)
 
-    def serve_invite(self, sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_invite(self, sender: Hello, _payload: None, done: Done[bool]) -> None:
         """Handle ``invite``: look for a cluster at the sender's address too."""
         self.add(sender.address)
         done(True, None)
@@ -59,7 +60,7 @@ class ManualJoins:
     def _contact(self, address: str, fallback: str, done: Done[str]) -> None:
         transport = self._node.transport
 
-        def on_response(value: tuple[Hello, Any] | None, error: KvnodeError | None) -> None:
+        def on_response(value: tuple[Hello, object] | None, error: KvnodeError | None) -> None:
             if value is None and fallback:
                 self._contact(fallback, "", done)
                 return
@@ -70,9 +71,9 @@ class ManualJoins:
                 self.add(address)
             hello, _ = value
             if not hello.cluster_id:
-                transport.request_address(
-                    address, INVITE.name, None, QUERY_TIMEOUT_S, lambda _value, _error: None
+                call_address(
+                    transport, address, INVITE, None, QUERY_TIMEOUT_S, lambda _value, _error: None
                 )
             done(hello.name, None)
 
-        transport.request_address(address, WHO.name, None, QUERY_TIMEOUT_S, on_response)
+        call_address(transport, address, WHO, None, QUERY_TIMEOUT_S, on_response)

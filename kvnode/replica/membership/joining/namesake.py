@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, NotLeader
 from kvnode.features import Feature
@@ -12,28 +12,23 @@ from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-
-NAMESAKE: Final = PeerMethod("namesake", Audience.NEWCOMERS, feature=Feature.NAMESAKE_QUERY)
+from kvnode.replica.peer_client import call_address
 
 
 class Namesake(NamedTuple):
     """The member that has the caller's name. The defaults mean that there is none."""
 
-    is_server: bool = False
-    address: str = ""
+    is_server: bool
+    address: str
 
-    @staticmethod
-    def parse(payload: Any) -> Namesake | None:
-        """Parse a response, or return None if it is malformed."""
-        match payload:
-            case (bool(is_server), str(address), *_):
-                return Namesake(is_server, address)
-            case _:
-                return None
+
+NAMESAKE: Final = PeerMethod(
+    "namesake", Audience.NEWCOMERS, None, Namesake, feature=Feature.NAMESAKE_QUERY
+)
 
 
 def serve_namesake(
-    node: NodeContext, book: AddressBook, sender: Hello, _payload: None, done: Done[Any]
+    node: NodeContext, book: AddressBook, sender: Hello, _payload: None, done: Done[Namesake]
 ) -> None:
     """Describe the member that has the sender's name, according to this node's log."""
     membership = node.raft.membership
@@ -45,7 +40,7 @@ def serve_namesake(
         for each in membership.members
         if each.name == sender.name
     ]
-    done(list(max(namesakes, default=Namesake())), None)
+    done(max(namesakes, default=Namesake(is_server=False, address="")), None)
 
 
 def choose_role(node: NodeContext, member: Hello, then: Callable[[bool | None], None]) -> None:
@@ -64,15 +59,14 @@ def choose_role(node: NodeContext, member: Hello, then: Callable[[bool | None], 
         )
         then(is_agent)
 
-    def on_response(value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
-        namesake = Namesake.parse(value[1]) if value is not None else None
+    def on_response(value: tuple[Hello, Namesake] | None, _error: KvnodeError | None) -> None:
+        namesake = value[1] if value is not None else None
         if namesake is None or node.stopped:
             then(None)
         else:
             decide(not namesake.is_server)
 
     if NAMESAKE.is_known_to(member):
-        request = node.transport.request_address
-        request(member.address, NAMESAKE.name, None, QUERY_TIMEOUT_S, on_response)
+        call_address(node.transport, member.address, NAMESAKE, None, QUERY_TIMEOUT_S, on_response)
     else:
         decide(is_agent=False)

@@ -2,23 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
-from kvnode.replica.membership.joining.admission import JOIN
+from kvnode.replica.membership.joining.admission import JOIN, JoinRequest
 from kvnode.replica.membership.joining.bootstrap import Pledge
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod, array_of
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 
 WHERE_MAX = 64
 """Maximum number of nodes in one ``where`` request."""
 WHERE_TIMEOUT_S = 1.0
 
-WHERE: Final = PeerMethod("where", Audience.MEMBERS, array_of(str, 0, WHERE_MAX))
+
+class _Location(NamedTuple):
+    node_id: NodeId
+    boot: int
+    address: str
+
+
+WHERE: Final = PeerMethod(
+    "where", Audience.MEMBERS, array_of(NodeId, 0, WHERE_MAX), array_of(_Location | None, 0)
+)
 
 
 class PeerFinder:
@@ -82,9 +92,7 @@ class PeerFinder:
         address = node.rng.choice(addresses)
         payload = join_request(node, read_replica=node.settings.read_replica)
         timeout = node.settings.leader_wait_s
-        node.transport.request_address(
-            address, JOIN.name, payload, timeout, lambda _value, _error: None
-        )
+        call_address(node.transport, address, JOIN, payload, timeout, lambda _value, _error: None)
 
     def _pause(self) -> float:
         return self._node.settings.discovery_interval_s * (1 + 2 * self._node.rng.random())
@@ -95,18 +103,22 @@ class PeerFinder:
         if not missing or not connected:
             return
 
-        def on_response(value: Any, error: KvnodeError | None) -> None:
-            if error is None and not node.stopped and _learn_addresses(self._book, missing, value):
+        def on_response(
+            rows: Sequence[_Location | None] | None, _error: KvnodeError | None
+        ) -> None:
+            if rows and not node.stopped and _learn_addresses(self._book, missing, rows):
                 self.refresh()
 
-        payload = [str(peer) for peer in missing[:WHERE_MAX]]
+        payload = missing[:WHERE_MAX]
         target = node.rng.choice(connected)
-        node.transport.request(target, WHERE.name, payload, WHERE_TIMEOUT_S, on_response)
+        node.peers.call(target, WHERE, payload, WHERE_TIMEOUT_S, on_response)
 
-    def serve_where(self, _sender: Hello, nodes: tuple[NodeId, ...], done: Done[Any]) -> None:
+    def serve_where(
+        self, _sender: Hello, nodes: Sequence[NodeId], done: Done[Sequence[_Location]]
+    ) -> None:
         """Respond with the ID, boot number and address of each requested node that is known."""
         hellos = filter(None, map(self._book.hello_of, nodes))
-        done([[hello.node_id, hello.boot, hello.address] for hello in hellos], None)
+        done([_Location(hello.node_id, hello.boot, hello.address) for hello in hellos], None)
 
     def refresh(self) -> None:
         """Pass the current peers and their candidate addresses to the transport."""
@@ -148,21 +160,18 @@ def own_pledge(node: NodeContext) -> Pledge | None:
     return Pledge.decode(text) if text else None
 
 
-def join_request(node: NodeContext, *, read_replica: bool) -> list[Any]:
+def join_request(node: NodeContext, *, read_replica: bool) -> JoinRequest:
     """Return the payload of this node's join request; see ``admission``."""
-    member: list[Any] = list(node.own_member())
-    return [*member, True] if read_replica else member
+    member = node.own_member()
+    return JoinRequest(member.node_id, member.name, member.address, read_replica)
 
 
-def _learn_addresses(book: AddressBook, queried: list[NodeId], response: Any) -> bool:
+def _learn_addresses(
+    book: AddressBook, queried: list[NodeId], rows: Sequence[_Location | None]
+) -> bool:
     """Record the valid, requested rows of a ``where`` response, and return whether any was new."""
     changed = False
-    for row in response if isinstance(response, (list, tuple)) else ():
-        match row:
-            case [str(node), int(boot), str(address)] if (
-                node in queried and 0 < len(address) <= 512
-            ):
-                changed |= book.learn_address(NodeId(node), boot, address)
-            case _:
-                continue
+    for row in rows:
+        if row is not None and row.node_id in queried and 0 < len(row.address) <= 512:
+            changed |= book.learn_address(row.node_id, row.boot, row.address)
     return changed

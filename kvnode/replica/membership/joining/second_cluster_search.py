@@ -8,7 +8,7 @@ side. A node that is the only voter completes a round before it serves, because 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.features import Feature
@@ -21,8 +21,9 @@ from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.lag import LagMonitor
-from kvnode.replica.methods import POD, Audience, PeerMethod
+from kvnode.replica.methods import POD, Audience, PeerMethod, Request, Response
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
 from kvnode.replica.requests.use import is_tentative, is_used
 
 QUERY_TIMEOUT_S: Final = 2.0
@@ -55,7 +56,7 @@ class _Caller(NamedTuple):
 
 
 STANDING: Final = PeerMethod(
-    "standing", Audience.OTHER_CLUSTERS, Standing, feature=Feature.STANDINGS
+    "standing", Audience.OTHER_CLUSTERS, Standing, Standing | None, feature=Feature.STANDINGS
 )
 
 
@@ -164,7 +165,7 @@ class SecondClusterSearch:
         self._queried_at = {at: self._queried_at.get(at, float("-inf")) for at in addresses}
         for address in sorted(addresses, key=self._queried_at.__getitem__)[:QUERIES_MAX]:
             self._queried_at[address] = self._round_at
-            self._query(address, POD.name, None, self._on_pod)
+            self._query(address, POD, None, self._on_pod)
         self._finish_step()
 
     def _unexplained_addresses(self) -> list[str]:
@@ -183,9 +184,13 @@ class SecondClusterSearch:
         return [address for address in addresses if address not in explained]
 
     def _query(
-        self, address: str, method: str, payload: Any, then: Callable[[str, Hello, Any], None]
+        self,
+        address: str,
+        method: PeerMethod[Request, Response],
+        payload: Request,
+        then: Callable[[str, Hello, Response], None],
     ) -> None:
-        def on_response(value: tuple[Hello, Any] | None, _error: KvnodeError | None) -> None:
+        def on_response(value: tuple[Hello, Response] | None, _error: KvnodeError | None) -> None:
             if value is None:
                 self._rivals.pop(address, None)
             elif not self._node.stopped:
@@ -193,14 +198,14 @@ class SecondClusterSearch:
             self._finish_step()
 
         self._open += 1
-        self._node.transport.request_address(address, method, payload, QUERY_TIMEOUT_S, on_response)
+        call_address(self._node.transport, address, method, payload, QUERY_TIMEOUT_S, on_response)
 
     def _finish_step(self) -> None:
         self._open -= 1
         if not self._open:
             self._end_startup()
 
-    def _on_pod(self, address: str, hello: Hello, _status: Any) -> None:
+    def _on_pod(self, address: str, hello: Hello, _status: object) -> None:
         node = self._node
         self._owners.pop(address, None)
         known = self._rivals.pop(address, None)
@@ -219,7 +224,7 @@ class SecondClusterSearch:
             self._log_found(hello)
             if self._election_from is not None and not node.is_read_replica:
                 self._election_from = node.scheduler.time()  # a partition may just have healed
-        self._query(address, STANDING.name, tuple(self._standing(hello)), self._on_standing)
+        self._query(address, STANDING, self._standing(hello), self._on_standing)
 
     @property
     def _relies_on_voters(self) -> bool:
@@ -230,11 +235,11 @@ class SecondClusterSearch:
     def _is_listed(self, address: str, hello: Hello) -> bool:
         return address in self._seeds and not _is_misdirected(address, hello.address)
 
-    def _on_standing(self, address: str, peer: Hello, response: object) -> None:
-        if isinstance(theirs := STANDING.parse(response), Standing):
+    def _on_standing(self, address: str, peer: Hello, theirs: Standing | None) -> None:
+        if theirs is not None:
             self._compare(address, peer, theirs)
 
-    def serve_standing(self, sender: Hello, theirs: Standing, done: Done[Any]) -> None:
+    def serve_standing(self, sender: Hello, theirs: Standing, done: Done[Standing]) -> None:
         """Handle ``standing``: compare the sender's cluster with this one, and describe this one."""
         if not self._compare(sender.address, sender, theirs):
             done(None, RemoteProtocolError("malformed standing"))
@@ -250,7 +255,7 @@ class SecondClusterSearch:
             lists_peer=ours.lists_peer or sender.address in self._seeds,
             has_peer_as_member=ours.has_peer_as_member or self._is_member(sender.address, sender),
         )
-        done(tuple(ours), None)
+        done(ours, None)
 
     def _report_caller(self, caller: Hello) -> None:
         if not self.problem:

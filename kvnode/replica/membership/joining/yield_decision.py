@@ -9,28 +9,26 @@ conflict and serve stale reads. A read replica quarantines its data and joins th
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 from kvnode.errors import ClusterReplaced
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Done, Hello
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
 _ClusterId = Annotated[str, lambda text: len(text) <= 512]
 SUPERSEDED: Final = PeerMethod(
-    "superseded", Audience.MEMBERS, _ClusterId | None, feature=Feature.STANDINGS
+    "superseded", Audience.MEMBERS, _ClusterId | None, bool, feature=Feature.STANDINGS
 )
 
 
 class YieldDecision:
     """Records and enforces that this node's cluster has yielded to another one."""
 
-    def __init__(self, node: NodeContext, book: AddressBook) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._book = book
         self.problem = ""
         """A message for the operator once this node has yielded; otherwise empty."""
         node.serve(SUPERSEDED, self.serve_superseded)
@@ -73,11 +71,11 @@ class YieldDecision:
         """Members that miss the message lack a quorum, or elect a leader that decides again."""
         node = self._node
         for member in node.raft.membership.nodes():
-            if SUPERSEDED.is_known_to(self._book.hello_of(member)):
+            if node.peers.supports(member, SUPERSEDED):
                 timeout = node.settings.leader_wait_s
-                node.transport.request(member, SUPERSEDED.name, winner, timeout, lambda *_: None)
+                node.peers.call(member, SUPERSEDED, winner, timeout, lambda *_: None)
 
-    def serve_superseded(self, sender: Hello, winner: str | None, done: Done[Any]) -> None:
+    def serve_superseded(self, sender: Hello, winner: str | None, done: Done[bool]) -> None:
         """Handle ``superseded``: follow the decision of the current leader."""
         node = self._node
         is_from_leader = sender.node_id == node.raft.leader_id

@@ -37,13 +37,11 @@ from kvnode.replica.membership.operation.parameters import (
     has_autopilot_settings,
 )
 from kvnode.replica.membership.operation.scaling import Scaling
-from kvnode.replica.methods import Audience, PeerMethod
+from kvnode.replica.methods import Audience, PeerMethod, decoded_by
 from kvnode.replica.node import NodeContext
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import AutopilotConfiguration, AutopilotSet
 from kvnode.store.results import Result
-
-HEALTH: Final = PeerMethod("health", Audience.MEMBERS_OF_LEADER)
 
 
 class Autopilot:
@@ -152,22 +150,12 @@ class Autopilot:
         """Get the cluster's health from the leader. Works on any node."""
         if self._node.is_leader:
             self._node.scheduler.call_soon(done, self.evaluate(), None)
-            return
+        else:
+            self._leadership.request(HEALTH, None, done)
 
-        def on_response(value: Any, error: KvnodeError | None) -> None:
-            if error is not None:
-                done(None, error)
-                return
-            try:
-                done(decode_health(value), None)
-            except RemoteProtocolError as failure:
-                done(None, failure)
-
-        self._leadership.request(HEALTH.name, None, on_response)
-
-    def serve_health(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_health(self, _sender: Hello, _payload: None, done: Done[ClusterHealth]) -> None:
         """Handle a member's request for the cluster's health."""
-        done(encode_health(self.evaluate()), None)
+        done(self.evaluate(), None)
 
     def evaluate(self) -> ClusterHealth:
         """Leader: return the health of all members, including this node."""
@@ -206,14 +194,8 @@ class Autopilot:
         )
 
 
-def encode_health(health: ClusterHealth) -> list[Any]:
-    """Encode the cluster's health as plain data for a peer response."""
-    servers = [list(server) for server in health.servers]
-    return [health.healthy, health.failure_tolerance, servers]
-
-
 def decode_health(value: Any) -> ClusterHealth:
-    """Decode the output of ``encode_health``.
+    """Decode the leader's response to ``health``.
 
     Raises:
         RemoteProtocolError: The value is malformed.
@@ -228,3 +210,6 @@ def decode_health(value: Any) -> ClusterHealth:
 
 
 _FIELD_TYPES = (str, str, str, bool, bool, bool, int, int, int, bool, int)
+
+
+HEALTH: Final = PeerMethod("health", Audience.MEMBERS_OF_LEADER, None, decoded_by(decode_health))

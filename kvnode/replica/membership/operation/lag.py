@@ -11,7 +11,7 @@ committed entry, so a quorum is never stuck, however busy the cluster is.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
@@ -121,12 +121,11 @@ class LagMonitor:
         leader = node.raft.leader_id
         if leader is not None and node.cluster_id:
             timeout_s = node.settings.read_index_timeout_s
-            node.transport.request(leader, READ_INDEX.name, None, timeout_s, self._on_read_index)
+            node.peers.call(leader, READ_INDEX, None, timeout_s, self._on_read_index)
 
-    def _on_read_index(self, index: Any, _error: KvnodeError | None) -> None:
+    def _on_read_index(self, commit_index: int | None, _error: KvnodeError | None) -> None:
         node = self._node
         if not node.stopped and not node.is_leader:
-            commit_index = index if type(index) is int else None
             log = node.raft.log
             # The commit index alone would also advance over entries that are not synced yet.
             if self._own.check(min(log.commit_index, log.stable_index), commit_index):

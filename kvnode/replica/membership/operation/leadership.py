@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId, Term
-from kvnode.replica.methods import Audience, PeerMethod
+from kvnode.replica.methods import Audience, PeerMethod, Request, Response
 from kvnode.replica.node import NodeContext
 
-TRANSFER: Final = PeerMethod("transfer", Audience.MEMBERS, str | None)
+TRANSFER: Final = PeerMethod("transfer", Audience.MEMBERS, NodeId | None, NodeId | None)
 
 
 class Leadership:
@@ -20,23 +20,25 @@ class Leadership:
         self._node = node
         node.serve(TRANSFER, self.serve_transfer)
 
-    def request(self, method: str, payload: Any, done: Done[Any]) -> None:
+    def request(
+        self, method: PeerMethod[Request, Response], payload: Request, done: Done[Response]
+    ) -> None:
         """Send a request from a follower to the leader. Fails with ``NoLeader`` if none is known."""
         node = self._node
         leader = node.raft.leader_id
         if leader is None or leader == node.raft.id:
             node.scheduler.call_soon(done, None, NoLeader(node.no_leader_message))
             return
-        node.transport.request(leader, method, payload, node.stall_timeout_s, done)
+        node.peers.call(leader, method, payload, node.stall_timeout_s, done)
 
-    def transfer(self, target: NodeId | None, done: Done[Any]) -> None:
+    def transfer(self, target: NodeId | None, done: Done[NodeId]) -> None:
         """Transfer leadership. On a follower, the request is forwarded to the leader."""
         if self._node.is_leader:
             self.transfer_here(target, done)
         else:
-            self.request(TRANSFER.name, target or "", done)
+            self.request(TRANSFER, target or NodeId(""), done)
 
-    def transfer_here(self, target: NodeId | None, done: Done[Any]) -> None:
+    def transfer_here(self, target: NodeId | None, done: Done[NodeId]) -> None:
         """Leader: transfer leadership, and call ``done`` with the new leader's id once it is known.
 
         Without a ``target``, the most up-to-date reachable voter is chosen.
@@ -61,11 +63,11 @@ class Leadership:
         self._await_successor(raft.term, deadline, done)
         node.wake()
 
-    def serve_transfer(self, _sender: Hello, target: NodeId | None, done: Done[Any]) -> None:
+    def serve_transfer(self, _sender: Hello, target: NodeId | None, done: Done[NodeId]) -> None:
         """Handle a member's transfer request. An empty target means the best voter."""
         self.transfer_here(target or None, done)
 
-    def _await_successor(self, term: Term, deadline: float, done: Done[Any]) -> None:
+    def _await_successor(self, term: Term, deadline: float, done: Done[NodeId]) -> None:
         node, raft = self._node, self._node.raft
         if raft.term > term and raft.leader_id is not None:
             done(raft.leader_id, None)

@@ -30,8 +30,8 @@ class _TemporaryRemoval(NamedTuple):
     readmit_s: int
 
 
-REMOVE: Final = PeerMethod("remove", Audience.MEMBERS, str | _TemporaryRemoval)
-FORCE_LEAVE: Final = PeerMethod("force_leave", Audience.MEMBERS_OF_LEADER, str)
+REMOVE: Final = PeerMethod("remove", Audience.MEMBERS, str | _TemporaryRemoval, NodeId | None)
+FORCE_LEAVE: Final = PeerMethod("force_leave", Audience.MEMBERS_OF_LEADER, str, bool | None)
 
 
 class MembershipManager:
@@ -144,7 +144,7 @@ class MembershipManager:
 
     # -- requests -----------------------------------------------------------------------------------
 
-    def admit(self, member: Member, done: Done[Any], *, read_replica: bool = False) -> None:
+    def admit(self, member: Member, done: Done[NodeId], *, read_replica: bool = False) -> None:
         """Add a node as a learner or read replica, and call ``done`` when the change is committed.
 
         The result is the leader's id. Errors: ``NotLeader``, and ``MembershipRefused``, which can be
@@ -178,35 +178,35 @@ class MembershipManager:
         event = "read_replica_added" if read_replica else "learner_added"
         self._change(event, member.node_id, wanted, done)
 
-    def remove(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
+    def remove(self, node_id: NodeId, done: Done[NodeId], *, readmit_s: float = 0) -> None:
         """Remove a member, through the leader; see ``ReplicaFacade.remove_member``.
 
         A leader that removes itself transfers leadership first.
         """
         node = self._node
-        payload = [node_id, round(readmit_s)] if readmit_s else node_id
+        payload = _TemporaryRemoval(node_id, round(readmit_s)) if readmit_s else node_id
 
         def on_transferred(_successor: NodeId | None, error: KvnodeError | None) -> None:
             if error is not None:
                 done(None, error)
             else:
-                self._leadership.request(REMOVE.name, payload, done)
+                self._leadership.request(REMOVE, payload, done)
 
         if not node.is_leader:
-            self._leadership.request(REMOVE.name, payload, done)
+            self._leadership.request(REMOVE, payload, done)
         elif node_id == node.raft.id and len(node.raft.membership.voters) > 1:
             self._leadership.transfer_here(None, on_transferred)
         else:
             self.remove_here(node_id, done, readmit_s=readmit_s)
 
     def serve_remove(
-        self, _sender: Hello, request: str | _TemporaryRemoval, done: Done[Any]
+        self, _sender: Hello, request: str | _TemporaryRemoval, done: Done[NodeId]
     ) -> None:
         """Handle a member's request to remove the node with this ID."""
         node_id, readmit_s = (NodeId(request), 0) if isinstance(request, str) else request
         self.remove_here(node_id, done, readmit_s=readmit_s)
 
-    def remove_here(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
+    def remove_here(self, node_id: NodeId, done: Done[NodeId], *, readmit_s: float = 0) -> None:
         """Leader: remove a member, and call ``done`` on commit, or immediately if it was already
         removed.
 
@@ -225,7 +225,7 @@ class MembershipManager:
             self._remove_when_safe(node_id, ban_s, raft.ticks, raft.log.commit_index, done)
 
     def _remove_when_safe(
-        self, node_id: NodeId, ban_s: int, queried_at: int, committed: int, done: Done[Any]
+        self, node_id: NodeId, ban_s: int, queried_at: int, committed: int, done: Done[NodeId]
     ) -> None:
         """Remove a member once a majority of the remaining voters has responded since tick
         ``queried_at``, and has the log up to ``committed`` (RC-80).
@@ -259,13 +259,13 @@ class MembershipManager:
             )
 
     def remove_lost(
-        self, event: str, node_id: NodeId, about: dict[str, Any], done: Done[Any]
+        self, event: str, node_id: NodeId, about: dict[str, Any], done: Done[NodeId]
     ) -> None:
         """Leader: remove a dead member on its own initiative, and log ``event`` or why the removal
         failed.
         """
 
-        def removed(value: Any, error: KvnodeError | None) -> None:
+        def removed(value: NodeId | None, error: KvnodeError | None) -> None:
             if error is None:
                 self._node.trace(event, {"member": node_id, **about})
             else:
@@ -274,7 +274,7 @@ class MembershipManager:
 
         self.remove_here(node_id, removed)
 
-    def force_leave(self, name: str, done: Done[Any]) -> None:
+    def force_leave(self, name: str, done: Done[bool]) -> None:
         """Remove the unreachable members with this name or id, through the leader.
 
         A live member stays, as in Consul, where it would refute the leave. The result is whether any
@@ -282,7 +282,7 @@ class MembershipManager:
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
-            self._leadership.request(FORCE_LEAVE.name, name, done)
+            self._leadership.request(FORCE_LEAVE, name, done)
             return
         found = [m.node_id for m in raft.membership.members if name in (m.name, m.node_id)]
         unreachable = [node_id for node_id in found if not raft.is_reachable(node_id)]
@@ -291,10 +291,10 @@ class MembershipManager:
         else:
             node.scheduler.call_soon(done, bool(found), None)
 
-    def _remove_all(self, node_ids: list[NodeId], done: Done[Any]) -> None:
+    def _remove_all(self, node_ids: list[NodeId], done: Done[bool]) -> None:
         first, *rest = node_ids
 
-        def removed(_value: Any, error: KvnodeError | None) -> None:
+        def removed(_value: NodeId | None, error: KvnodeError | None) -> None:
             if error is not None:
                 done(None, error)
             elif rest:
@@ -304,7 +304,7 @@ class MembershipManager:
 
         self.remove_here(first, removed)
 
-    def _change(self, event: str, node_id: NodeId, wanted: Membership, done: Done[Any]) -> None:
+    def _change(self, event: str, node_id: NodeId, wanted: Membership, done: Done[NodeId]) -> None:
         """Propose a change, and call ``done`` with this leader's id once it is committed."""
         try:
             position = self._propose(event, node_id, wanted)

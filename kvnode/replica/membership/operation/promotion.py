@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import NodeId
-from kvnode.replica.methods import POD
+from kvnode.replica.methods import POD, PodSummary
 from kvnode.replica.node import NodeContext
 
 _QUERY_TIMEOUT_S: Final = 2.0
@@ -52,7 +52,7 @@ class LearnerProgress:
             if not candidate.has_applied and not candidate.is_queried:
                 candidate.is_queried = True
                 on_status = partial(_on_status, candidate)
-                self._node.transport.request(learner, POD.name, None, _QUERY_TIMEOUT_S, on_status)
+                self._node.peers.call(learner, POD, None, _QUERY_TIMEOUT_S, on_status)
 
     def promotable(self, now: float, stable_s: float) -> list[NodeId]:
         """Return the learners that have applied the log, and have kept up for ``stable_s``."""
@@ -69,10 +69,9 @@ class LearnerProgress:
         return near and raft.is_reachable(learner)
 
 
-def _on_status(candidate: _Candidate, status: Any, _error: KvnodeError | None) -> None:
+def _on_status(
+    candidate: _Candidate, status: PodSummary | None, _error: KvnodeError | None
+) -> None:
     candidate.is_queried = False
-    match status:
-        case [_, _, int(applied_index), *_]:
-            candidate.has_applied = applied_index >= candidate.goal_index
-        case _:
-            pass  # the next poll repeats the query
+    if status is not None:  # otherwise the next poll repeats the query
+        candidate.has_applied = status.applied_index >= candidate.goal_index

@@ -13,13 +13,12 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvnode.errors import KvnodeError, Overloaded
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.leadership import Leadership
 from kvnode.replica.membership.operation.slow_disk import SlowDiskDetector
 from kvnode.replica.methods import Audience, PeerMethod
@@ -42,18 +41,17 @@ COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
 this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
-HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, feature=Feature.SPACE_QUERY)
+HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, None, bool, feature=Feature.SPACE_QUERY)
 ACCEPTS_ENTRIES: Final = PeerMethod(
-    "accepts_entries", Audience.MEMBERS, feature=Feature.SHORTAGE_REPORTS
+    "accepts_entries", Audience.MEMBERS, None, bool, feature=Feature.SHORTAGE_REPORTS
 )
 
 
 class UnfitLeaderMonitor:
     """Checks at every sweep whether another voter should lead."""
 
-    def __init__(self, node: NodeContext, book: AddressBook, leadership: Leadership) -> None:
+    def __init__(self, node: NodeContext, leadership: Leadership) -> None:
         self._node = node
-        self._book = book
         self._leadership = leadership
         self.slow_disk = SlowDiskDetector(node)
         self._poll_at: float | None = None
@@ -88,10 +86,12 @@ class UnfitLeaderMonitor:
         others = node.raft.membership.voters - {node.raft.id} - self._declined
         return bool(self._supporting(HAS_SPACE, others))
 
-    def _supporting(self, method: PeerMethod, voters: frozenset[NodeId]) -> list[NodeId]:
+    def _supporting(
+        self, method: PeerMethod[None, bool], voters: frozenset[NodeId]
+    ) -> list[NodeId]:
         """Return those of the voters that are reachable and have a method."""
         reachable = sorted(voters & self._node.raft.reachable())
-        return [voter for voter in reachable if method.is_known_to(self._book.hello_of(voter))]
+        return [voter for voter in reachable if self._node.peers.supports(voter, method)]
 
     def _candidates(self) -> frozenset[NodeId]:
         """Return the voters that should lead instead of this node, provided that they have free space."""
@@ -139,22 +139,24 @@ class UnfitLeaderMonitor:
 
     def _query(
         self,
-        method: PeerMethod,
+        method: PeerMethod[None, bool],
         voters: frozenset[NodeId],
-        on_response: Callable[[NodeId, Any, KvnodeError | None], None],
+        on_response: Callable[[NodeId, bool | None, KvnodeError | None], None],
     ) -> None:
         for voter in self._supporting(method, voters):
             done = partial(on_response, voter)
-            self._node.transport.request(voter, method.name, None, POLL_INTERVAL_S, done)
+            self._node.peers.call(voter, method, None, POLL_INTERVAL_S, done)
 
-    def _on_has_space(self, voter: NodeId, has_space: Any, error: KvnodeError | None) -> None:
+    def _on_has_space(
+        self, voter: NodeId, has_space: bool | None, error: KvnodeError | None
+    ) -> None:
         if has_space is True:
             self._declined.discard(voter)
         elif error is None:
             self._declined.add(voter)
         self._on_response(voter, has_space, error)
 
-    def _on_response(self, voter: NodeId, is_fit: Any, _error: KvnodeError | None) -> None:
+    def _on_response(self, voter: NodeId, is_fit: bool | None, _error: KvnodeError | None) -> None:
         """Transfer leadership to the first candidate that is fit and has all committed entries."""
         node, raft = self._node, self._node.raft
         if (
@@ -175,7 +177,7 @@ class UnfitLeaderMonitor:
             self._cooldown_s = min(2 * self._cooldown_s, COOLDOWN_MAX_S)
         self._leadership.transfer_here(voter, lambda _leader, _error: None)
 
-    def serve_has_space(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_has_space(self, _sender: Hello, _payload: None, done: Done[bool]) -> None:
         """Handle ``has_space``: report whether this node is intact and would accept writes that add data."""
         node = self._node
         now = node.scheduler.time()
@@ -192,7 +194,7 @@ class UnfitLeaderMonitor:
         else:
             done(False, None)
 
-    def serve_accepts_entries(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_accepts_entries(self, _sender: Hello, _payload: None, done: Done[bool]) -> None:
         """Handle ``accepts_entries``: report whether this node is intact and could commit deletes."""
         node = self._node
         if node.corruption or node.scheduler.time() - self._full_at < RECOVERY_S:
@@ -200,7 +202,7 @@ class UnfitLeaderMonitor:
         else:
             self._measure(node.volume.thresholds.resume_entries, done)
 
-    def _measure(self, needed: int, done: Done[Any]) -> None:
+    def _measure(self, needed: int, done: Done[bool]) -> None:
         """Respond whether ``needed`` bytes are free now. Equal volumes fill together, between two checks."""
         if self._is_measuring:
             done(None, Overloaded("the free space is being measured"))

@@ -13,9 +13,9 @@ members support (``formation``).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
-from kvnode.errors import KvnodeError, LevelTooLow, NoLeader, RemoteProtocolError
+from kvnode.errors import KvnodeError, LevelTooLow, NoLeader
 from kvnode.feature_levels import LEVEL, level_of, release_of, version_of
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
@@ -29,7 +29,9 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.results import Result
 
-UPGRADE: Final = PeerMethod("upgrade", Audience.MEMBERS_OF_LEADER, feature=Feature.UPGRADES)
+UPGRADE: Final = PeerMethod(
+    "upgrade", Audience.MEMBERS_OF_LEADER, None, UpgradeStatus, feature=Feature.UPGRADES
+)
 
 
 class Upgrade:
@@ -220,21 +222,12 @@ class Upgrade:
         leader = node.raft.leader_id
         if node.is_leader or leader is None or self._level_of(leader) < UPGRADE.level:
             node.scheduler.call_soon(done, self.describe(), None)
-            return
+        else:
+            self._leadership.request(UPGRADE, None, done)
 
-        def on_response(value: Any, error: KvnodeError | None) -> None:
-            match value:
-                case (int(level), int(next_level), str(waiting_for), int(remaining_s)):
-                    done(UpgradeStatus(level, next_level, waiting_for, remaining_s), None)
-                case _:
-                    malformed = RemoteProtocolError("malformed upgrade status from the leader")
-                    done(None, error or malformed)
-
-        self._leadership.request(UPGRADE.name, None, on_response)
-
-    def serve_upgrade(self, _sender: Hello, _payload: None, done: Done[Any]) -> None:
+    def serve_upgrade(self, _sender: Hello, _payload: None, done: Done[UpgradeStatus]) -> None:
         """Handle a member's request for the upgrade status."""
-        done(list(self.describe()), None)
+        done(self.describe(), None)
 
     def describe(self) -> UpgradeStatus:
         """Return the upgrade status as this node sees it."""
