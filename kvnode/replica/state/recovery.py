@@ -6,35 +6,13 @@ complete on disk when the node stopped is installed, because its file is the com
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from kvnode.errors import CorruptLog
 from kvnode.ports import Journal, LogBase, Recovered, SnapshotStore
-from kvnode.raft.types import Entry, HardState, SnapshotMeta
-from kvnode.replica.lifecycle import Data
+from kvnode.raft.types import Entry, HardState
+from kvnode.replica.node_inputs import Recovery
 from kvnode.replica.state.incoming_snapshot import DISCARDED, LOADED, load_snapshot
 from kvnode.store.engine import EngineFactory
 from kvnode.store.store import Store
-
-
-class Recovery(NamedTuple):
-    """The consistent state from which a node starts."""
-
-    hard_state: HardState
-    base: LogBase
-    entries: list[Entry]
-    store: Store
-    pending_snapshot: bool
-    """Whether a complete snapshot file must be deleted once all queued journal writes are durable."""
-    awaited: SnapshotMeta | None = None
-    """The snapshot for which the state was discarded, if the store is still empty (RC-79)."""
-
-    @property
-    def data(self) -> Data:
-        """The state in which the node's life cycle begins."""
-        if self.awaited is not None:
-            return Data.DISCARDED
-        return Data.LOADING if self.pending_snapshot else Data.INTACT
 
 
 def recover(
