@@ -54,7 +54,7 @@ class Feature(Enum):
     UNREACHABLE_CHECK = 2, "`node_unreachable_s`"
     """An older leader would never remove the check ``_node_unreachable``."""
     READ_ONLY_POLICY = 2, "`builtin/global-read-only`"
-    """Earlier releases ignore a link to it."""
+    """Before 0.3.0, a token with this policy gets no permission from it."""
     LOGIN_EXTENSIONS = 2, "`BindType: policy`; `BoundAudiences` in a Kubernetes auth method"
     """Earlier releases fail a login that uses either."""
     SCOPED_IDEMPOTENCY = 2, "idempotency keys per caller"

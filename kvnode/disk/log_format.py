@@ -80,7 +80,7 @@ class SegmentHeader(NamedTuple):
     """The first sector of a segment."""
 
     sequence: int
-    """The segment's number. Numbers start at 1, have no gaps and are never reused."""
+    """The segment's number. Numbers start at 1, are consecutive and are never reused."""
     first_index: Index
     """The next log index at the time the segment was created. Informational only."""
     size: int

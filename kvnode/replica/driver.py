@@ -56,7 +56,7 @@ class Driver:
         pending: PendingRequests,
         dispatcher: Dispatcher,
         forwarder: Forwarder,
-        deletions: LargeCommands,
+        large_commands: LargeCommands,
         wave: Wave,
         applier: Applier,
         precomputer: Precomputer,
@@ -75,7 +75,7 @@ class Driver:
         self._pending = pending
         self._dispatcher = dispatcher
         self._forwarder = forwarder
-        self._deletions = deletions
+        self._large_commands = large_commands
         self._wave = wave
         self._applier = applier
         self._precomputer = precomputer
@@ -113,7 +113,7 @@ class Driver:
             raft.has_ready(apply=False)
             or self._may_apply
             or (raft.role, raft.term, raft.leader_id) != self._known
-            or self._deletions.count  # every cycle checks whether one is due
+            or self._large_commands.count  # every cycle checks whether one is due
         ):
             self._node.wake()
 

@@ -231,7 +231,7 @@ class RocksEngine:
         """The position of the sweep that ``settle`` is running, if any."""
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
-        self._gaps = DeletedRanges()
+        self._deleted_ranges = DeletedRanges()
         self._recent = RowCache(spare_bytes(config.recent_keys_bytes))
         self._db: Any = _CLOSED
         self._bursts = Bursts(path, self._buffer_bytes)
@@ -285,9 +285,9 @@ class RocksEngine:
             stop = INTERNAL_PREFIX
         if self.has_patches and may_be_patched(start, stop):
             return self._scan_with_patches(start, stop, reverse=reverse)
-        batches = self._gaps.batches
+        batches = self._deleted_ranges.batches
         if not reverse:
-            start = self._gaps.skip(start)
+            start = self._deleted_ranges.skip(start)
         if start >= stop:
             return _empty()
         try:
@@ -300,8 +300,8 @@ class RocksEngine:
             seek(iterator, start, stop, reverse=reverse)
             if not reverse:
                 took_s = perf_counter() - began
-                iterator.status()  # an unreadable block must not be recorded as a gap
-                self._gaps.found(
+                iterator.status()  # an unreadable block must not be recorded as deleted
+                self._deleted_ranges.record(
                     start, iterator.key() if iterator.valid() else stop, took_s, batches
                 )
         except Exception as error:
@@ -383,7 +383,7 @@ class RocksEngine:
             self._sweep = b""
 
     def _update_caches(self, batch: Collection[Write]) -> None:
-        self._gaps.update(batch)
+        self._deleted_ranges.update(batch)
         self._recent.update(batch)
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
@@ -487,7 +487,7 @@ class RocksEngine:
                 raise
             self._can_link = False
             self._ingest(paths)
-        self._gaps.forget()
+        self._deleted_ranges.forget()
         self._recent.forget()
 
     @property

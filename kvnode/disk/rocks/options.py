@@ -42,7 +42,7 @@ def engine_options(config: Config, *, create: bool) -> Options:
     options.set_memtable_prefix_bloom_ratio(0.02)
     options.set_memtable_whole_key_filtering(True)
     options.set_max_total_wal_size(2 * buffer)
-    # Stop the replay at the first corrupt record, because continuing would leave a gap. The replica
+    # Stop the replay at the first corrupt record, because continuing would skip writes. The replica
     # checks whether the resulting state is older than the Raft log's base (RC-10).
     options.set_wal_recovery_mode(DBRecoveryMode.point_in_time())
     options.set_target_file_size_base(file_bytes(config))

@@ -13,7 +13,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 
 STEP_MAX_S: Final = 1.0
-"""The most that the clock advances in one step; a longer gap means that the process was paused. The
+"""The most that the clock advances in one step; a longer one means that the process was paused. The
 clock also stops once the store has made no progress for this long.
 """
 

@@ -12,7 +12,7 @@ FEW: Final = 3
 _GATHERING_CYCLES_MAX: Final = 4
 _DELAY_PARTS: Final = 2
 """The commit delay may end after each of this many parts. Clients send their reads in waves, so a shorter
-part would often mistake the gap between two waves for the end of the backlog.
+part would often mistake the pause between two waves for the end of the backlog.
 """
 
 

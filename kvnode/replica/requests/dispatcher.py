@@ -59,7 +59,7 @@ class Dispatcher:
         node: NodeContext,
         pending: PendingRequests,
         forwarder: Forwarder,
-        deletions: LargeCommands,
+        large_commands: LargeCommands,
         wave: Wave,
         space_gate: SpaceGate,
         *,
@@ -77,7 +77,7 @@ class Dispatcher:
             node: The node whose core receives the requests.
             pending: The request queues.
             forwarder: Sends requests to the leader.
-            deletions: Defers large deletes while they are precomputed.
+            large_commands: Defers large deletes while they are precomputed.
             wave: Delays reads and forwarding while clients are expected to send more requests.
             space_gate: Screens writes while disk space is short.
             check_level: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
@@ -91,7 +91,7 @@ class Dispatcher:
         self._node = node
         self._pending = pending
         self._forwarder = forwarder
-        self._deletions = deletions
+        self._large_commands = large_commands
         self._wave = wave
         self._space_gate = space_gate
         self._check_level = check_level
@@ -112,21 +112,21 @@ class Dispatcher:
     def flush(self) -> None:
         """Propose, confirm or forward the queued requests."""
         node, pending = self._node, self._pending
-        deletions = self._deletions
-        if not pending.has_queued and not deletions.count:
+        large_commands = self._large_commands
+        if not pending.has_queued and not large_commands.count:
             return
         raft, delay = node.raft, self._delay
         delay.count_reads()
         if node.is_leader and not raft.is_transferring:
-            if deletions.count:
-                self._propose_deletion()
+            if large_commands.count:
+                self._propose_large_command()
             if not self._writes_wait and not self._writes.should_wait(len(pending.writes)):
                 self._propose(pending.take_writes(self._capacity_for_long_writes()))
             if self._can_read and not self._reads.should_wait(len(pending.reads)):
                 self._confirm(pending.take_reads(IN_CORE))
             return
-        if deletions.count:
-            deletions.requeue()
+        if large_commands.count:
+            large_commands.requeue()
         leader = raft.leader_id if not node.is_leader else None
         pending.fail_local_only(lambda: NotLeader(leader))
         if self._wave.is_gathering and not pending.long_writes:
@@ -150,8 +150,8 @@ class Dispatcher:
         """
         node = self._node
         if self._pending.writes and node.is_leader and not node.raft.is_transferring:
-            if self._deletions.count:
-                self._propose_deletion()  # its reserved index may be next
+            if self._large_commands.count:
+                self._propose_large_command()  # its reserved index may be next
             self._propose(self._pending.take_writes())
 
     def _confirm(self, reads: list[ReadRequest]) -> None:
@@ -164,9 +164,9 @@ class Dispatcher:
         if has_lease:
             self._pending.await_store(raft.log.commit_index, [r for r in reads if r.by_lease])
 
-    def _propose_deletion(self) -> None:
+    def _propose_large_command(self) -> None:
         try:
-            due = self._deletions.take_due()
+            due = self._large_commands.take_due()
         except Overloaded:
             return  # retry in a later cycle
         self._propose(due)
@@ -294,7 +294,7 @@ class Dispatcher:
             if catalog_error is not None:
                 pending.finish(request, None, catalog_error)
                 continue
-            if self._deletions.defer(request):
+            if self._large_commands.defer(request):
                 continue
             checked = self._check_lock(command)
             if isinstance(checked, Result):

@@ -135,14 +135,14 @@ class Forwarder:
         check_level: Callable[[Command, NodeId], KvnodeError | None] = lambda _command, _leader: (
             None
         ),
-        is_large_deletion: Callable[[WriteRequest], bool] = lambda _request: False,
+        is_large_command: Callable[[WriteRequest], bool] = lambda _request: False,
         run_sliced: Callable[[Steps[None]], None] = finish,
     ) -> None:
         """Create a forwarder for the queues of ``pending``.
 
         ``request_read_index`` is that of ``Confirmations``.
         ``check_level`` returns an error if a ``MAY_BE_NEW`` command is too new for a leader.
-        ``is_large_deletion`` identifies writes that the leader may defer. ``run_sliced`` runs the sliced
+        ``is_large_command`` identifies writes that the leader may defer. ``run_sliced`` runs the sliced
         decoding of results. ``on_progress`` is called when the window has capacity again.
 
         Requeued requests do not trigger ``on_progress``. They wait for the next cycle, at most one
@@ -154,7 +154,7 @@ class Forwarder:
         self._request_read_index = request_read_index
         self._on_progress = on_progress
         self._check_level = check_level
-        self._is_large_deletion = is_large_deletion
+        self._is_large_command = is_large_command
         self._window = _Window(None)
         self._run_sliced = run_sliced
 
@@ -204,7 +204,7 @@ class Forwarder:
         """Take the next batch of writes from ``queue``. Large deletes are sent separately instead."""
         batch: list[WriteRequest] = []
         for request in self._take_writes(leader, queue):
-            if request.forward_alone or self._is_large_deletion(request):
+            if request.forward_alone or self._is_large_command(request):
                 # Use a separate request and window, so that it delays no other write.
                 wait_s = self._settings.deletion_wait_s
                 self._send_writes(_Window(leader), leader, [request], wait_s=wait_s)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from enum import Enum
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -73,14 +74,24 @@ def contradicts(log: RaftLog, other: Fingerprint) -> bool:
     return len({own.checksum, other.checksum} - {_COMPACTED}) > 1
 
 
-def has_entry(log: RaftLog, wanted: Fingerprint) -> bool | None:
-    """Return whether the log agrees with an entry that a peer has committed, or None if it may only lag."""
-    if wanted.position < log.base.index:
-        return wanted.term <= log.base.term
-    if log.term_at(Index(wanted.position)) == wanted.term:
-        return not contradicts(log, wanted)
+class Agreement(Enum):
+    """How a log relates to an entry that a peer has committed. The values are responses to ``has_entry``."""
+
+    AGREES = True
+    FORKED = False
+    MAY_LAG = None
+
+
+def compare_with_committed(log: RaftLog, entry: Fingerprint) -> Agreement:
+    """Compare the log with an entry that a peer has committed."""
+    if entry.position < log.base.index:
+        return Agreement.AGREES if entry.term <= log.base.term else Agreement.FORKED
+    if log.term_at(Index(entry.position)) == entry.term:
+        return Agreement.FORKED if contradicts(log, entry) else Agreement.AGREES
     committed_term = log.term_at(log.commit_index) or 0
-    return False if wanted.position <= log.commit_index or committed_term > wanted.term else None
+    if entry.position <= log.commit_index or committed_term > entry.term:
+        return Agreement.FORKED
+    return Agreement.MAY_LAG
 
 
 @dataclass(slots=True)
@@ -226,7 +237,7 @@ class ForkCheck:
         log = self._node.raft.log
         committed, *tail = entries[: TAIL_ENTRIES_MAX + 2]
         is_forked = any(contradicts(log, entry) for entry in tail)
-        done(False if is_forked else has_entry(log, committed), None)
+        done(False if is_forked else compare_with_committed(log, committed).value, None)
 
     def stop(self, evidence: str) -> None:
         """Stop this node for good, because the cluster follows another history. A read replica rejoins."""

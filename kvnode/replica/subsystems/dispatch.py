@@ -52,7 +52,7 @@ class Dispatch:
         self.precomputer = Precomputer(
             node, lambda: storage.applier.is_busy or not node.life.may_apply
         )
-        self.deletions = LargeCommands(node, pending, self.precomputer)
+        self.large_commands = LargeCommands(node, pending, self.precomputer)
         run_sliced = WorkQueue(0.0, node.scheduler).begin
         forwarder = Forwarder(
             node.settings,
@@ -61,7 +61,7 @@ class Dispatch:
             requests.confirmations.request_read_index,
             node.wake,
             level_error,
-            self.deletions.is_large,
+            self.large_commands.is_large,
             run_sliced,
         )
         wave = Wave(node)
@@ -70,7 +70,7 @@ class Dispatch:
             node,
             pending,
             forwarder,
-            self.deletions,
+            self.large_commands,
             wave,
             self._space_gate,
             check_level=level_error,
@@ -86,7 +86,7 @@ class Dispatch:
             pending=pending,
             dispatcher=self.dispatcher,
             forwarder=forwarder,
-            deletions=self.deletions,
+            large_commands=self.large_commands,
             wave=wave,
             applier=storage.applier,
             precomputer=self.precomputer,
@@ -146,7 +146,7 @@ class Dispatch:
 
     def sweep(self, now: float) -> None:
         """Measure the rate of the log, and react to a disk that hangs."""
-        self.deletions.measure(now)
+        self.large_commands.measure(now)
         stalled_s = self.driver.save_wait_s(now)
         self._members.lag.tick(SWEEP_TICKS, stalled_s)
         self._watch_disk(stalled_s)

@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine, deleted_ranges
-from kvnode.disk.rocks.deleted_ranges import GAPS_MAX, DeletedRanges
+from kvnode.disk.rocks.deleted_ranges import RANGES_MAX, DeletedRanges
 from kvnode.scheduling.steps import finish
 
 pytestmark = pytest.mark.slow
@@ -35,7 +35,7 @@ def test_queue_scan_starts_where_the_last_one_found_a_row(engine: RocksEngine) -
         engine.write([(key, None) for key in keys[at - 10 : at]] + [(b"kq/z%d" % at, b"")])
         with closing(engine.scan(b"kq/", b"kq0")) as rows:
             assert next(rows) == (keys[at], b"")
-        assert engine._gaps.skip(b"kq/") == keys[at]
+        assert engine._deleted_ranges.skip(b"kq/") == keys[at]
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -71,12 +71,12 @@ def test_gap_found_before_a_concurrent_write_is_discarded() -> None:
     known = DeletedRanges()
     batches = known.batches
     known.update([(b"k5", b"")])
-    known.found(b"k1", b"k9", 1.0, batches)
+    known.record(b"k1", b"k9", 1.0, batches)
     assert known.skip(b"k1") == b"k1"
 
 
 def test_only_the_newest_gaps_are_kept() -> None:
     known = DeletedRanges()
-    for number in range(GAPS_MAX + 1):
-        known.found(b"k%da" % number, b"k%dz" % number, 1.0, known.batches)
+    for number in range(RANGES_MAX + 1):
+        known.record(b"k%da" % number, b"k%dz" % number, 1.0, known.batches)
     assert (known.skip(b"k0b"), known.skip(b"k1b")) == (b"k0b", b"k1z")

@@ -118,7 +118,7 @@ def test_all_connected_servers_pledge() -> None:
     assert founders(cluster)[0].events("cluster_founded")[0]["voters"] == 6
 
 
-@fails_with(connected_members, "if doubt:", "if False:")
+@fails_with(connected_members, "if objection:", "if False:")
 def test_silent_join_address_of_any_node_prevents_the_bootstrap() -> None:
     cluster = join_graph({"a": "", "b": "a", "c": "ad", "d": ""})
     for machine in cluster.machines[:3]:
@@ -193,7 +193,7 @@ def stranger_lists(lists: dict[str, str], **settings: Any) -> Cluster:
     return cluster
 
 
-@fails_with(JoinGraph.inviter, "None if self._doubt else ", "")
+@fails_with(JoinGraph.inviter, "None if self._objection else ", "")
 def test_node_waits_for_its_own_addresses_although_a_stranger_lists_it() -> None:
     cluster = stranger_lists({"a": "bc", "b": "ac", "c": "ab"})
     assert reason_of_waiting(cluster) == "found 1 of 3 expected nodes"

@@ -66,15 +66,15 @@ def test_learner_that_falls_behind_restarts_its_stabilization_time() -> None:
     new = cluster.add("n3")
     new.start()
     manager: MembershipManager = leader.replica.members.manager
-    cluster.until(lambda: NodeId("n3") in manager._learners._candidates)
+    cluster.until(lambda: NodeId("n3") in manager._learners._states)
     new.journal.hold = True
     for number in range(10):
         leader.write(b"%d" % number)
     cluster.run(0.5)
-    assert NodeId("n3") not in manager._learners._candidates
+    assert NodeId("n3") not in manager._learners._states
     new.journal.hold = False
     new.journal.release()
-    cluster.until(lambda: NodeId("n3") in manager._learners._candidates)
+    cluster.until(lambda: NodeId("n3") in manager._learners._states)
     began = cluster.world.now
     cluster.until(lambda: not ids(leader)[1])
     assert cluster.world.now - began >= 1.9
@@ -172,7 +172,7 @@ def test_rejected_promotion_is_logged_once() -> None:
     cluster, leader = start(5)
     new = cluster.add("n5")
     new.start()
-    cluster.until(lambda: leader.replica.members.manager._learners._candidates)
+    cluster.until(lambda: leader.replica.members.manager._learners._states)
     for machine in cluster.machines[3:5]:
         machine.kill()
     replica = leader.replica
@@ -228,11 +228,11 @@ def test_deposed_leader_forgets_which_learners_have_caught_up() -> None:
     new = cluster.add("n3")
     new.start()
     manager = leader.replica.members.manager
-    cluster.until(lambda: manager._learners._candidates)
+    cluster.until(lambda: manager._learners._states)
     cluster.isolate(leader)
     cluster.until(lambda: not leader.replica.is_leader)
     cluster.run(0.5)
-    assert manager._learners._candidates == {}
+    assert manager._learners._states == {}
 
 
 def test_removal_on_a_partitioned_leader_does_not_succeed() -> None:

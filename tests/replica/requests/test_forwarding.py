@@ -127,7 +127,7 @@ def test_short_writes_are_sent_first_and_separately_from_long_ones(setup: Setup)
 
 def test_large_delete_is_sent_alone_and_outside_the_window(setup: Setup) -> None:
     """The leader may defer it for minutes."""
-    setup.forwarder._is_large_deletion = lambda request: request.data == b"delete"
+    setup.forwarder._is_large_command = lambda request: request.data == b"delete"
     for _ in range(WRITE_REQUESTS_MAX):
         setup.write(b"delete")
     setup.write(b"x")

@@ -257,7 +257,7 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
     """A busy log and many other keys put the reserved index far ahead."""
     monkeypatch.setattr(large_commands, "_S_PER_KEY", 100)
     cluster, leader = filled(level=0)
-    while leader.replica.dispatch.deletions._rate < 1:
+    while leader.replica.dispatch.large_commands._rate < 1:
         leader.write(b"other")
         cluster.run(0.01)
     last = leader.replica.raft.log.last_index

@@ -222,7 +222,7 @@ def test_power_loss_after_any_job_of_the_installation_is_recovered() -> None:
 
 
 @pytest.mark.parametrize("level", [2, 3])
-@fails_with(LearnerProgress.promotable, "candidate.has_applied and ", "")
+@fails_with(LearnerProgress.promotable, "state.has_applied and ", "")
 def test_learner_is_not_promoted_before_it_has_loaded_its_snapshot(level: int) -> None:
     cluster, leader, _ = behind(level=level)
     new = cluster.add("n9")

@@ -32,16 +32,16 @@ class Neighbors(NamedTuple):
     """Whether the node gives a pledge although it has no ``bootstrap_expect``."""
     listed: tuple[str, ...]
     callers: tuple[str, ...]
-    doubt: str
+    objection: str
     """Why the node may be connected to an existing cluster, as a predicate for a message, or empty."""
 
     @staticmethod
     def parse(payload: Any) -> Neighbors | None:
         """Parse the last field of a ``who`` response, or return None if it is malformed."""
         match payload:
-            case (bool(is_server), bool(may_pledge), [*listed], [*callers], str(doubt), *_):
+            case (bool(is_server), bool(may_pledge), [*listed], [*callers], str(objection), *_):
                 if all(isinstance(address, str) for address in (*listed, *callers)):
-                    return Neighbors(is_server, may_pledge, (*listed,), (*callers,), doubt)
+                    return Neighbors(is_server, may_pledge, (*listed,), (*callers,), objection)
                 return None
             case _:
                 return None
@@ -165,13 +165,13 @@ def initial_members(
 
 
 def connected_members(
-    own: Member, expect: int, responses: Sequence[WhoResponse], doubt: str
+    own: Member, expect: int, responses: Sequence[WhoResponse], objection: str
 ) -> tuple[Member, ...] | str:
-    """Like ``initial_members``, for the responses and the doubt that ``JoinGraph.explore`` reports.
+    """Like ``initial_members``, for the responses and the objection that ``JoinGraph.explore`` reports.
 
     All servers must pledge, even more than ``expect``. Otherwise the rest could bootstrap as well.
     """
-    responses = [each for each in responses if each.empty]  # the others are a doubt
+    responses = [each for each in responses if each.empty]  # the others cause an objection
     servers = _servers(own, expect, responses, _may_pledge)
     if isinstance(servers, str):
         excluded = {
@@ -185,8 +185,8 @@ def connected_members(
     first = _bootstrapper(own, expect, servers, responses)
     if first.node_id != own.node_id:
         return f"waiting for {first.name} to bootstrap"
-    if doubt:
-        return f"found {len(servers)} servers, but a cluster may already exist: {doubt}"
+    if objection:
+        return f"found {len(servers)} servers, but a cluster may already exist: {objection}"
     return tuple(sorted(servers))
 
 

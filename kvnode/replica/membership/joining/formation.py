@@ -204,7 +204,7 @@ class Formation:
         else:
             self._bootstrap(found)
 
-    def _decide_by_graph(self, queried: int, responses: list[WhoResponse], doubt: str) -> None:
+    def _decide_by_graph(self, queried: int, responses: list[WhoResponse], objection: str) -> None:
         """Join, bootstrap or wait, after this node's own addresses have led to neither (RC-85)."""
         if self._is_finished:
             return
@@ -222,7 +222,7 @@ class Formation:
             return
         found: tuple[Member, ...] | str
         if expect := settings.bootstrap_expect:
-            found = connected_members(self._node.own_member(), expect, responses, doubt)
+            found = connected_members(self._node.own_member(), expect, responses, objection)
         else:
             reason = settings.no_bootstrap_reason or "not configured to bootstrap one"
             found = f"no cluster found among {queried} addresses; {reason}"

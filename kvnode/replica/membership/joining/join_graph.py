@@ -49,7 +49,7 @@ class JoinGraph:
         self._tried = tried
         self._listed: tuple[str, ...] = ()
         """The advertised addresses of the listed nodes that responded in the last round."""
-        self._doubt = "has not tried its join addresses yet"
+        self._objection = "has not tried its join addresses yet"
         """Why this node's own addresses may lead to a cluster. Empty if they do not."""
         self._callers: dict[str, _Caller] = {}
         self._result: tuple[Hashable, float] = (None, 0.0)
@@ -87,13 +87,17 @@ class JoinGraph:
     def neighbors(self) -> Neighbors:
         """Describe this node's place in the graph."""
         self._expire_callers()
-        settings, doubt = self._node.settings, self._doubt
+        settings, objection = self._node.settings, self._objection
         members = [hello.name for hello, _ in self._callers.values() if hello.cluster_id]
-        if members and not doubt:
-            doubt = f"was contacted by {members[0]}, which has a cluster, since it started"
+        if members and not objection:
+            objection = f"was contacted by {members[0]}, which has a cluster, since it started"
         is_server = not settings.read_replica
         return Neighbors(
-            is_server, settings.pledges_without_expect, self._listed, tuple(self._callers), doubt
+            is_server,
+            settings.pledges_without_expect,
+            self._listed,
+            tuple(self._callers),
+            objection,
         )
 
     def query_listed(
@@ -115,11 +119,11 @@ class JoinGraph:
             silent = [at for at in listed if at not in found and not self._is_spare(at, listed)]
             members = [hello.name for hello in hellos if hello.cluster_id]
             if silent:
-                self._doubt = f"lists {silent[0]}, which does not respond"
+                self._objection = f"lists {silent[0]}, which does not respond"
             elif members:
-                self._doubt = f"lists {members[0]}, which has a cluster"
+                self._objection = f"lists {members[0]}, which has a cluster"
             else:
-                self._doubt = "" if is_complete else "gets no addresses from discovery"
+                self._objection = "" if is_complete else "gets no addresses from discovery"
             then(list(found.values()))
 
         self._query(list(dict.fromkeys((*listed, *pledged))), listed, finish)
@@ -159,7 +163,7 @@ class JoinGraph:
             addresses = dict.fromkeys(at for each in known for at in (*each.listed, *each.callers))
             missing = [address for address in addresses if address not in queried]
             if not missing or len(queried) > NEIGHBORS_MAX:
-                then(nodes[1:], _first_doubt(nodes))
+                then(nodes[1:], _first_objection(nodes))
                 return
             queried.update(wave := missing[:ADDRESSES_MAX])
             self._query(wave, (), lambda found: step(found.values()))
@@ -172,7 +176,8 @@ class JoinGraph:
         The caller may have reached this node at a reused address, so the node's own addresses come first.
         """
         callers = (each.hello for each in responses if self._has_invited(each.hello.address))
-        return None if self._doubt else next((hello for hello in callers if hello.cluster_id), None)
+        inviter = next((hello for hello in callers if hello.cluster_id), None)
+        return None if self._objection else inviter
 
     def _has_invited(self, address: str) -> bool:
         """Whether the node at an address has called in a way that lets this node join its cluster.
@@ -228,7 +233,7 @@ class JoinGraph:
             )
 
 
-def _first_doubt(nodes: Sequence[WhoResponse]) -> str:
+def _first_objection(nodes: Sequence[WhoResponse]) -> str:
     """Return why these nodes may not be the whole graph, or an empty string if they are."""
     reached = {each.hello.address for each in nodes}
     if len(reached) > NEIGHBORS_MAX:
@@ -238,8 +243,8 @@ def _first_doubt(nodes: Sequence[WhoResponse]) -> str:
             return f"{hello.name} holds data"
         if neighbors is None:
             return f"{hello.name} runs a version that does not report its join addresses"
-        if neighbors.doubt:
-            return f"{hello.name} {neighbors.doubt}"
+        if neighbors.objection:
+            return f"{hello.name} {neighbors.objection}"
         for address in neighbors.listed:
             if address not in reached:
                 return f"{hello.name} lists {address}, which this node cannot reach"

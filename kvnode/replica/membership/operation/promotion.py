@@ -19,7 +19,7 @@ _QUERY_TIMEOUT_S: Final = 2.0
 
 
 @dataclass
-class _Candidate:
+class _Learner:
     """A learner whose log has kept up continuously."""
 
     since: float
@@ -34,32 +34,32 @@ class LearnerProgress:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._candidates: dict[NodeId, _Candidate] = {}
+        self._states: dict[NodeId, _Learner] = {}
 
     def clear(self) -> None:
         """Forget all progress, because this node is not the leader."""
-        self._candidates.clear()
+        self._states.clear()
 
     def poll(self, now: float) -> None:
         """Check the learners' logs, and query the applied index of those that keep up."""
         raft = self._node.raft
-        self._candidates = {
-            learner: self._candidates.get(learner) or _Candidate(now, raft.log.commit_index)
+        self._states = {
+            learner: self._states.get(learner) or _Learner(now, raft.log.commit_index)
             for learner in sorted(raft.membership.learners - raft.membership.read_replicas)
             if self._keeps_up(learner)
         }
-        for learner, candidate in self._candidates.items():
-            if not candidate.has_applied and not candidate.is_queried:
-                candidate.is_queried = True
-                on_status = partial(_on_status, candidate)
+        for learner, state in self._states.items():
+            if not state.has_applied and not state.is_queried:
+                state.is_queried = True
+                on_status = partial(_on_status, state)
                 self._node.peers.call(learner, POD, None, _QUERY_TIMEOUT_S, on_status)
 
     def promotable(self, now: float, stable_s: float) -> list[NodeId]:
         """Return the learners that have applied the log, and have kept up for ``stable_s``."""
         return [
             learner
-            for learner, candidate in self._candidates.items()
-            if candidate.has_applied and now - candidate.since >= stable_s
+            for learner, state in self._states.items()
+            if state.has_applied and now - state.since >= stable_s
         ]
 
     def _keeps_up(self, learner: NodeId) -> bool:
@@ -69,9 +69,7 @@ class LearnerProgress:
         return near and raft.is_reachable(learner)
 
 
-def _on_status(
-    candidate: _Candidate, status: PodSummary | None, _error: KvnodeError | None
-) -> None:
-    candidate.is_queried = False
+def _on_status(state: _Learner, status: PodSummary | None, _error: KvnodeError | None) -> None:
+    state.is_queried = False
     if status is not None:  # otherwise the next poll repeats the query
-        candidate.has_applied = status.applied_index >= candidate.goal_index
+        state.has_applied = status.applied_index >= state.goal_index
