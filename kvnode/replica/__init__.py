@@ -13,7 +13,8 @@ during bootstrap.
 Modules:
 
 - ``facade``: the interface for callers. ``replica``: holds the ``subsystems``, which build the components.
-- ``node``: the context that all components share. ``driver``: the Raft loop.
+- ``node``: the context that all components share, built from the ``node_inputs``.
+- ``driver``: the Raft loop. ``request_flow``: its interface to requests. ``events``: its announcements.
 - ``lifecycle``: the states of the node, and their transitions. ``methods``: the declaration of peer methods.
 - ``peer_client``: calls the methods of peers.
 - ``listener``: events from the transport. ``codec``: the encoding of commands and results.
@@ -29,7 +30,7 @@ Modules:
 Invariants:
 
 - A ``Ready`` is saved before the messages that depend on it are sent, and an entry is applied only once it
-  is durable locally (``Driver._handle``, ``Driver._saved``).
+  is durable locally (``Driver._handle``, ``Driver._advance``).
 - Each request completes exactly once, and an error states whether it may have taken effect
   (``requests.pending``; RC-58).
 - A request is forwarded at most one hop (RC-59). A write is retried internally only if it was definitely not

@@ -5,6 +5,16 @@ since the previous cycle (proposals, reads, messages, disk completions) is waiti
 the pending requests. The cycle processes it together, so that it shares one log write, one frame per
 follower and one read round. There are no tasks: time, disk and network are the interfaces in
 ``kvnode.ports``.
+
+Each ``Ready`` takes four steps:
+
+1. *Save.* Its hard state and entries go to the journal, which completes the write later.
+2. *Send* the messages that do not depend on that write.
+3. *Apply* the committed entries, which are already durable here.
+4. *Advance* the core once the write is durable, and send the messages that had to wait for it.
+
+The driver knows only ``RequestFlow`` and ``StateMachine``. Other components learn of a new leader, a new
+membership or an accepted snapshot through ``NodeEvents``.
 """
 
 from __future__ import annotations
@@ -25,70 +35,19 @@ from kvnode.raft.types import (
     Role,
     Term,
 )
-from kvnode.replica.clocks.leader_clock import LeaderClock
-from kvnode.replica.clocks.renewals import Renewals
-from kvnode.replica.last_contact import LeaderContact
-from kvnode.replica.membership.joining.peers import PeerFinder
-from kvnode.replica.membership.joining.rollback import RollbackDetector
-from kvnode.replica.membership.operation.commits import CommitWaiters
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.dispatcher import Dispatcher
-from kvnode.replica.requests.forwarding import Forwarder
-from kvnode.replica.requests.large_commands import LargeCommands
-from kvnode.replica.requests.pending import PendingRequests
-from kvnode.replica.requests.precomputer import Precomputer
-from kvnode.replica.requests.waves import Wave
-from kvnode.replica.state.applier import Applier
-from kvnode.replica.state.restoring import Restorer
-from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
-from kvnode.replica.state.snapshot_sender import SnapshotSender
+from kvnode.replica.request_flow import RequestFlow
+from kvnode.replica.state.state_machine import StateMachine
 from kvnode.replica.statistics import RaftStatistics
-from kvnode.space.monitor import DiskSpaceMonitor
 
 
 class Driver:
     """Runs the cycles of one node, and tracks the saves and messages that are in progress."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        *,
-        pending: PendingRequests,
-        dispatcher: Dispatcher,
-        forwarder: Forwarder,
-        large_commands: LargeCommands,
-        wave: Wave,
-        applier: Applier,
-        precomputer: Precomputer,
-        restorer: Restorer,
-        sender: SnapshotSender,
-        receiver: SnapshotReceiver,
-        leader_clock: LeaderClock,
-        renewals: Renewals,
-        contact: LeaderContact,
-        commits: CommitWaiters,
-        peers: PeerFinder,
-        rollback: RollbackDetector,
-        space: DiskSpaceMonitor,
-    ) -> None:
+    def __init__(self, node: NodeContext, requests: RequestFlow, state: StateMachine) -> None:
         self._node = node
-        self._pending = pending
-        self._dispatcher = dispatcher
-        self._forwarder = forwarder
-        self._large_commands = large_commands
-        self._wave = wave
-        self._applier = applier
-        self._precomputer = precomputer
-        self._restorer = restorer
-        self._sender = sender
-        self._receiver = receiver
-        self._leader_clock = leader_clock
-        self._renewals = renewals
-        self._contact = contact
-        self._commits = commits
-        self._peers = peers
-        self._rollback = rollback
-        self._space = space
+        self._requests = requests
+        self._state = state
         self.statistics = RaftStatistics()
         self._outbox: dict[NodeId, list[Message]] = {}
         self._spread_due = False
@@ -113,31 +72,25 @@ class Driver:
             raft.has_ready(apply=False)
             or self._may_apply
             or (raft.role, raft.term, raft.leader_id) != self._known
-            or self._large_commands.count  # every cycle checks whether one is due
+            or self._requests.has_deferred
         ):
             self._node.wake()
 
     @property
     def _may_apply(self) -> bool:
         """Whether there are committed entries that should be applied now rather than deferred."""
-        return self._node.raft.has_committed and self._applier.wants_entries
+        return self._node.raft.has_committed and self._state.wants_entries
 
     def run_cycle(self) -> None:
         """Process all input that has arrived since the previous cycle."""
         if not self._node.begin_cycle():
             return
         try:
-            self._leader_clock.follow()
-            self._wave.before_dispatch(self._pending.count + self._renewals.count)
-            if not self._wave.is_gathering:
-                self._renewals.flush()
-            self._dispatcher.flush()
+            self._requests.submit()
             self._drain()
-            self._dispatcher.complete_reads()
-            self._renewals.complete_ready()
-            self._wave.after_responses(self._pending.count + self._renewals.count)
+            self._requests.complete()
             self._send_outbox()
-            self._notice_changes()
+            self._announce_changes()
             self._save()
         except MustStop as error:
             self._node.fail(error)
@@ -147,18 +100,42 @@ class Driver:
             # The rest of the cycle's saves, messages and entries would be lost, so the node must stop.
             raise InvariantBroken(f"unexpected error in the Raft loop: {error!r}") from error
 
+    def step_snapshot(self, message: InstallSnapshot) -> None:
+        """Pass a fully received, durable snapshot to the core, and act on its decision immediately."""
+        try:
+            if not self._node.life.is_suspended:
+                self._node.raft.step(message)
+        except MustStop as error:
+            self._node.fail(error)
+            return
+        self.run_cycle()
+
     def _drain(self) -> None:
-        self._applier.resume()
+        self._state.resume()
         while not self._node.stopped:
             apply = self._may_apply
             if not self._node.raft.has_ready(apply=apply):
                 break
             self._handle(self._node.raft.ready(apply=apply))
         if not self._node.stopped:
-            self._precomputer.resume()
+            self._state.precompute()
 
     def _handle(self, ready: Ready) -> None:
         """Save, send, apply and serve reads, as the contract of ``raft.rawnode`` requires."""
+        self._queue_save(ready)
+        for message in ready.messages:
+            self._post(message)
+        if ready.snapshot is not None:
+            for listener in self._node.events.snapshot_accepted:
+                listener(ready.snapshot)
+        if ready.committed:
+            # Replicate new entries without waiting for older ones to be applied.
+            self._send_outbox()
+            self._apply(ready.committed)
+        self._requests.resolve_reads(ready)
+
+    def _queue_save(self, ready: Ready) -> None:
+        """Queue new state for ``_save``. A snapshot resets the journal now, after the earlier saves."""
         if ready.snapshot is not None:
             self._save()
             if ready.hard_state is not None:
@@ -170,23 +147,6 @@ class Driver:
             self._unsaved.append(ready)
             if ready.entries and self._node.is_leader:
                 self.statistics.appended(ready.entries[-1].index, self._node.scheduler.time())
-        for message in ready.messages:
-            self._post(message)
-        if ready.snapshot is not None:
-            self._applier.abandon()
-            self._restorer.discard()
-            self._pending.skipped_to(ready.snapshot.last.index)
-            self._commits.skipped_to(ready.snapshot.last.index)
-            self._receiver.accepted(ready.snapshot)
-            self._peers.refresh()
-        if ready.committed:
-            # Replicate new entries without waiting for older ones to be applied.
-            self._send_outbox()
-            self._apply(ready.committed)
-        for index, reads in ready.reads:
-            self._dispatcher.reads_confirmed(index, reads)
-        if ready.failed_reads:
-            self._dispatcher.reads_failed(ready.failed_reads)
 
     def _save(self) -> None:
         """Pass the cycle's unsaved state to the journal, in order.
@@ -196,11 +156,11 @@ class Driver:
         """
         for ready in self._unsaved:
             self._saves.append(self._node.scheduler.time())
-            self._node.journal.save(ready.hard_state, ready.entries, partial(self._saved, ready))
+            self._node.journal.save(ready.hard_state, ready.entries, partial(self._advance, ready))
         self._unsaved.clear()
 
-    def _saved(self, ready: Ready, error: KvnodeError | None) -> None:
-        """Send the messages that had to wait until ``ready`` was durable."""
+    def _advance(self, ready: Ready, error: KvnodeError | None) -> None:
+        """Report to the core that ``ready`` is durable, and send the messages that waited for that."""
         if self._node.stopped:
             return
         if error is not None:
@@ -210,13 +170,13 @@ class Driver:
         for message in self._node.raft.advance(ready):
             self._post(message)
         self._send_outbox()  # the leader is waiting for the acknowledgement
-        self._space.note_logged(sum(len(entry.data) for entry in ready.entries))
+        self._state.note_saved(ready.entries)
         self.wake_if_needed()
 
     def _apply(self, committed: Sequence[Entry]) -> None:
         if self._node.is_leader:
             self.statistics.committed(committed[-1].index, self._node.scheduler.time())
-        self._applier.apply(committed)
+        self._state.apply(committed)
         if self._node.is_leader and not self._spread_due:
             self._spread_due = True
             self._node.scheduler.call_later(
@@ -231,7 +191,7 @@ class Driver:
 
     def _post(self, message: Message) -> None:
         if isinstance(message, InstallSnapshot):
-            self._sender.start(message)
+            self._state.send_snapshot(message)
         else:
             self._outbox.setdefault(message.to, []).append(message)
 
@@ -241,25 +201,22 @@ class Driver:
             for node, messages in outbox.items():
                 self._node.transport.send(node, messages)
 
-    def _notice_changes(self) -> None:
+    def _announce_changes(self) -> None:
         """Notify components if the cycle changed the leader, the term, the role or the membership."""
         raft = self._node.raft
         known = (raft.role, raft.term, raft.leader_id)
         if known != self._known:
             self._known = known
             has_leader = raft.leader_id is not None
-            self._contact.leader_known(has_leader)
             self.statistics.leadership_changed(
                 raft.term, has_leader=has_leader, is_leader=self._node.is_leader
             )
-            self._forwarder.follow(raft.leader_id)
-            if raft.leader_id is not None:
-                self._node.trace("leader_known", {"term": raft.term, "leader": raft.leader_id})
-            self._peers.refresh()
+            for on_leader in self._node.events.leader_changed:
+                on_leader(raft.leader_id)
         if raft.membership is not self._known_membership:
             # This includes a change undone by log truncation: only current peers receive replies.
             self._known_membership = raft.membership
-            self._peers.refresh()
-            self._rollback.members_changed()
-        if self._node.is_leader and not raft.is_transferring and self._dispatcher.can_dispatch:
+            for on_membership in self._node.events.membership_changed:
+                on_membership()
+        if self._node.is_leader and not raft.is_transferring and self._requests.can_submit:
             self._node.wake()  # the leader can now accept requests that are still queued

@@ -6,9 +6,8 @@ driver cycle with ``wake`` and stops the node with ``fail``. Only ``driver`` kno
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from kvnode.errors import (
     NO_LEADER,
@@ -19,21 +18,29 @@ from kvnode.errors import (
     Removed,
     cannot_serve,
 )
-from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
+from kvnode.ports import LogBase
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import ZERO, Entry, HardState, Index, Member, Membership, NodeId, Role
+from kvnode.replica.events import NodeEvents
 from kvnode.replica.lifecycle import Event, Lifecycle
 from kvnode.replica.methods import Handler, PeerMethod, Request, Response
+from kvnode.replica.node_inputs import Environment, Recovery
 from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import Job, Steps, run_slice
-from kvnode.space.volume import Volume
-from kvnode.store.store import Store
 
 _LEADER: Final = Role.LEADER
 """Checked for every request and every cycle. The constant saves compiled code two lookups."""
+
+
+class RequestQueue(Protocol):
+    """A component that holds the requests of clients until they complete."""
+
+    @property
+    def count(self) -> int:
+        """The number of pending requests."""
 
 
 class NodeContext:
@@ -41,50 +48,30 @@ class NodeContext:
 
     def __init__(
         self,
-        *,
         settings: ReplicaSettings,
-        identity: IdentityStore,
-        life: Lifecycle,
-        store: Store,
-        hard_state: HardState,
-        base: LogBase,
-        entries: Sequence[Entry],
-        journal: Journal,
-        worker: Worker,
-        volume: Volume,
-        transport: Transport,
+        environment: Environment,
+        recovery: Recovery,
         peers: PeerClient,
-        scheduler: Scheduler,
-        rng: random.Random,
-        on_fatal: Callable[[MustStop], None],
-        trace: Callable[[str, dict[str, Any]], None],
-        run_cycle: Callable[[], None],
-        has_requests: Callable[[], bool],
-        fail_requests: Callable[[], None],
     ) -> None:
-        """``on_fatal`` is called at most once, with the error that stopped the node."""
-        self._run_cycle = run_cycle
-        """Runs one driver cycle. Components request one with ``wake``."""
-        self.has_requests = has_requests
-        """Returns whether any request is pending."""
-        self.fail_requests = fail_requests
-        """Fails all pending requests because the node is stopping."""
         self.settings = settings
-        self.identity = identity
-        self.journal = journal
-        self.worker = worker
-        self.transport = transport
+        self.identity = environment.identity
+        self.journal = environment.journal
+        self.worker = environment.worker
+        self.volume = environment.volume
+        self.transport = environment.transport
+        self.scheduler = environment.scheduler
+        self.rng = environment.rng
+        self.trace = environment.trace
+        self._on_fatal = environment.on_fatal
         self.peers = peers
-        self.scheduler = scheduler
-        self.rng = rng
-        self.trace = trace
-        self._on_fatal = on_fatal
-        self.life = life
-        self.store = store
-        applied = base.last.index if store.is_discarded else Index(store.applied_index)
-        self.raft: RawNode = self._make_raft(hard_state, base, entries, applied)
+        self.events = NodeEvents()
+        self.request_queues: list[RequestQueue] = []
+        self.life = Lifecycle(recovery.data)
+        self.store = recovery.store
+        base = recovery.base
+        applied = base.last.index if self.store.is_discarded else Index(self.store.applied_index)
+        self.raft: RawNode = self._make_raft(recovery.hard_state, base, recovery.entries, applied)
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
-        self.volume = volume
         self.free_bytes = 0
         """The volume's free space. ``DiskSpace`` updates it, ``write_refusal`` and ``is_volume_full``."""
         self.write_refusal = ""
@@ -99,7 +86,7 @@ class NodeContext:
         """Returns the fields of ``PodStatus`` that the node reports about itself; see ``report_with``."""
         self.handlers: dict[str, Handler[Any, Any]] = {}
         self.is_cycle_due = False
-        self._budget = TimeBudget(budget_table.STORE_S, scheduler)
+        self._budget = TimeBudget(budget_table.STORE_S, self.scheduler)
 
     def restart_raft(self, hard_state: HardState, entries: Sequence[Entry]) -> None:
         """Replace the core of an empty node with one that has the first entries of a new cluster."""
@@ -154,7 +141,20 @@ class NodeContext:
         """Schedule a driver cycle, unless one is already scheduled."""
         if not self.is_cycle_due and not self.stopped:
             self.is_cycle_due = True
-            self.scheduler.call_soon(self._run_cycle)
+            self.scheduler.call_soon(self._announce_cycle)
+
+    def _announce_cycle(self) -> None:
+        for listener in self.events.cycle_due:
+            listener()
+
+    def has_requests(self) -> bool:
+        """Return whether any request is pending."""
+        return any(queue.count for queue in self.request_queues)
+
+    def fail_requests(self) -> None:
+        """Fail all pending requests because the node is stopping."""
+        for listener in self.events.service_ended:
+            listener()
 
     def begin_cycle(self) -> bool:
         """Let ``wake`` schedule another cycle. Return False if the node has stopped."""
@@ -163,11 +163,9 @@ class NodeContext:
 
     def note_space(self, free_bytes: int, write_refusal: str, *, is_full: bool) -> None:
         """Publish the latest measurement of the volume."""
-        self.free_bytes, self.write_refusal, self.is_volume_full = (
-            free_bytes,
-            write_refusal,
-            is_full,
-        )
+        self.free_bytes = free_bytes
+        self.write_refusal = write_refusal
+        self.is_volume_full = is_full
 
     def note_quorum_space(self, refusal: str) -> None:
         """Publish the conclusion from the followers' reports of a shortage."""

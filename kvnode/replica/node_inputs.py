@@ -2,12 +2,31 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Callable
+from random import Random
+from typing import Any, NamedTuple
 
-from kvnode.ports import LogBase
+from kvnode.errors import MustStop
+from kvnode.ports import IdentityStore, Journal, LogBase, Scheduler, Transport, Worker
 from kvnode.raft.types import Entry, HardState, SnapshotMeta
 from kvnode.replica.lifecycle import Data
+from kvnode.space.volume import Volume
 from kvnode.store.store import Store
+
+
+class Environment(NamedTuple):
+    """The disk, network, clock and log of a node. The agent supplies real ones, and the simulator its own."""
+
+    identity: IdentityStore
+    journal: Journal
+    worker: Worker
+    volume: Volume
+    transport: Transport
+    scheduler: Scheduler
+    rng: Random
+    on_fatal: Callable[[MustStop], None]
+    """Called at most once, with the error that stopped the node."""
+    trace: Callable[[str, dict[str, Any]], None]
 
 
 class Recovery(NamedTuple):

@@ -1,4 +1,4 @@
-"""Assembles a node from six subsystems, and runs their periodic work.
+"""Assembles a node from its subsystems, connects their events, and runs their periodic work.
 
 A ``Replica`` holds a ``NodeContext`` (the shared context) and the ``subsystems``. No component knows the
 ``Replica``: each one receives the node and its collaborators as constructor arguments.
@@ -26,17 +26,21 @@ from kvnode.ports import (
 )
 from kvnode.raft import RawNode
 from kvnode.replica import pods
-from kvnode.replica.clocks.wall_clock import WallClock
+from kvnode.replica.clocks.leader_clock import LeaderClock
+from kvnode.replica.clocks.sessions import SessionManager
+from kvnode.replica.events import NodeEvents
 from kvnode.replica.facade import Status
-from kvnode.replica.lifecycle import Lifecycle
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
+from kvnode.replica.node_inputs import Environment
 from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
 from kvnode.replica.status import describe
-from kvnode.replica.subsystems.dispatch import SWEEP_TICKS, Dispatch
+from kvnode.replica.subsystems.consensus import SWEEP_TICKS, Consensus
+from kvnode.replica.subsystems.dispatch import Dispatch
+from kvnode.replica.subsystems.foundation import Foundation
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.storage import Storage
@@ -92,73 +96,83 @@ class Replica:
         Raises:
             MustStop: The data on disk is inconsistent.
         """
-        self.identity, self.transport, self.scheduler = identity, transport, scheduler
+        self.identity = identity
+        self.transport = transport
+        self.scheduler = scheduler
         recovery = recover(recovered, journal, engines, snapshots)
+        environment = Environment(
+            identity, journal, worker, volume, transport, scheduler, rng, on_fatal, trace
+        )
         book = AddressBook()
-        node = self.node = NodeContext(
-            settings=settings,
-            identity=identity,
-            life=Lifecycle(recovery.data),
-            store=recovery.store,
-            hard_state=recovery.hard_state,
-            base=recovery.base,
-            entries=recovery.entries,
-            journal=journal,
-            worker=worker,
-            volume=volume,
-            transport=transport,
-            peers=PeerClient(transport, scheduler, book.hello_of),
-            scheduler=scheduler,
-            rng=rng,
-            on_fatal=on_fatal,
-            trace=trace,
-            run_cycle=lambda: self.dispatch.driver.run_cycle(),
-            has_requests=lambda: bool(self.requests.pending.count or self.timers.renewals.count),
-            fail_requests=self._fail_requests,
+        peers = PeerClient(transport, scheduler, book.hello_of)
+        node = self.node = NodeContext(settings, environment, recovery, peers)
+        watchers = self.watchers = Watchers(node)
+        foundation = Foundation(node, watchers, book, engines, wall_clock or scheduler.time)
+        requests = self.requests = Requests(node, foundation, lease_clock or scheduler.time)
+        members = self.members = Members(
+            node, foundation, requests, discover=discover, tried=tried, scale=scale
         )
-        self.watchers = Watchers(node)
-        self.requests: Requests = Requests(
+        storage = self.storage = Storage(
             node,
-            lease_clock or scheduler.time,
-            apply_soon=lambda: self.storage.applier.apply_soon(),
-            is_verified=lambda peer: self.storage.forks.is_verified(peer),
-        )
-        self.members: Members = Members(
-            node,
-            self.requests,
-            book,
-            discover=discover,
-            tried=tried,
-            scale=scale,
-            wall_clock=lambda: self.wall_clock.time(),
-            is_receiving_snapshot=lambda peer: self.storage.sender.is_sending_to(peer),
-        )
-        self.wall_clock: WallClock = WallClock(node, wall_clock or scheduler.time)
-        earlier = (node, self.watchers, self.requests, self.members)
-        self.storage: Storage = Storage(
-            *earlier,
+            watchers,
+            foundation,
+            requests,
+            members,
             engines=engines,
             snapshots=snapshots,
             flusher=flusher,
             awaited=recovery.awaited,
-            wall_clock=self.wall_clock,
-            before_membership=lambda: self.timers.sessions.members_changed(),
-            applied=self._applied,
-            step_snapshot=lambda message: self.dispatch.step_snapshot(message),
         )
-        self.long_reads = self.storage.long_reads
-        self.timers: Timers = Timers(
-            *earlier, lambda command, done: self.dispatch.dispatcher.propose_now(command, done)
+        # The dispatcher needs the sessions' lock-delays, and the other timers need the dispatcher.
+        clock = LeaderClock(node)
+        sessions = SessionManager(node, clock, partial(requests.intake.write, local_only=True))
+        dispatch = self.dispatch = Dispatch(
+            node, foundation, requests, members, storage, sessions.delays
         )
-        self.dispatch: Dispatch = Dispatch(*earlier, self.storage, self.timers, self.wall_clock)
+        timers = self.timers = Timers(
+            node, watchers, requests, members, clock, sessions, dispatch.dispatcher.propose_now
+        )
+        self.consensus = Consensus(node, watchers, requests, members, storage, timers, dispatch)
+        self.wall_clock = foundation.wall_clock
+        self.long_reads = foundation.long_reads
         self.removals = RecentRemovals(node.transport.hello.name, scheduler.time)
+        node.request_queues = [requests.pending, timers.renewals]
+        self._subscribe(node.events)
         self._connect(node)
         self._bind_facade(node)
         self._ticks = 0
 
+    def _subscribe(self, events: NodeEvents) -> None:
+        """Name the listeners of each event, in the order in which they run."""
+        events.cycle_due = [self.consensus.driver.run_cycle]
+        events.leader_changed = [
+            self.requests.leader_changed,
+            self.dispatch.leader_changed,
+            self.members.leader_changed,
+        ]
+        events.membership_changed = [self.members.membership_changed]
+        events.snapshot_received = [self.consensus.driver.step_snapshot]
+        # All work on the old state ends before the receiver begins to load the new one (RC-38).
+        events.snapshot_accepted = [
+            self.storage.abandon_work,
+            self.requests.skip_to,
+            self.members.skip_to,
+            self.storage.receiver.accepted,
+            self.members.snapshot_accepted,
+        ]
+        events.check_update_appended = [self.timers.check_timers.appended]
+        events.applying_membership = [self.timers.sessions.members_changed]
+        events.applied = [self._applied]
+        events.service_ended = [
+            self.requests.pending.fail_all,
+            self.timers.renewals.fail_all,
+            self.members.commits.fail_all,
+        ]
+
     def _connect(self, node: NodeContext) -> None:
         """Subscribe to the changes of the store and to the events of the transport."""
-        watchers, timers = self.watchers, self.timers
+        watchers = self.watchers
+        timers = self.timers
         node.store.listeners.update({
             KeyChange: watchers.keys.changed,
             TtlChange: timers.key_timers.changed,
@@ -169,29 +183,41 @@ class Replica:
             Deregistered: self.removals.deregistered,
             StagingChange: self.storage.restorer.staging_changed,
         })  # fmt: skip
-        node.transport.attach(self.dispatch.listener)
+        node.transport.attach(self.consensus.listener)
 
     def _bind_facade(self, node: NodeContext) -> None:
         """Bind ``ReplicaFacade`` directly to the components, which saves a call per request."""
-        watchers, intake, members = self.watchers, self.requests.intake, self.members
-        self.watches, self.isolation = watchers.keys, watchers.isolation
-        self.session_watches, self.catalog_watches = watchers.sessions, watchers.catalog
-        self.event_watches, self.query_watches = watchers.events, watchers.queries
-        self.write, self.write_internal = intake.write_for_client, intake.write
-        self.read, self.read_now = intake.read, intake.read_now
+        watchers = self.watchers
+        intake = self.requests.intake
+        members = self.members
+        self.watches = watchers.keys
+        self.isolation = watchers.isolation
+        self.session_watches = watchers.sessions
+        self.catalog_watches = watchers.catalog
+        self.event_watches = watchers.events
+        self.query_watches = watchers.queries
+        self.write = intake.write_for_client
+        self.write_internal = intake.write
+        self.read = intake.read
+        self.read_now = intake.read_now
         self.probing = self.timers.probing
         self.renew_session = self.timers.renewals.renew
         self.await_restore_prepared = self.storage.restore_readiness.await_members
         self.pods = partial(pods.query, node, members.book, intake.read)
         self.pod_values = partial(pods.query_values, node, self.pods)
         self.autopilot_configuration = partial(autopilot_configuration, node)
-        self.health, self.transfer_leadership = members.autopilot.query, members.leadership.transfer
-        self.remove_member, self.force_leave = members.manager.remove, members.manager.force_leave
-        self.join, self.leave = members.manual_joins.join, members.leave
+        self.health = members.autopilot.query
+        self.transfer_leadership = members.leadership.transfer
+        self.remove_member = members.manager.remove
+        self.force_leave = members.manager.force_leave
+        self.join = members.manual_joins.join
+        self.leave = members.leave
         self.request_upgrade_status = members.upgrade.query
         self.finalize_upgrade = members.upgrade.finalize
-        self.stop, self.halt = members.shutdown.begin, node.halt
-        self.wake, self.fail = node.wake, node.fail
+        self.stop = members.shutdown.begin
+        self.halt = node.halt
+        self.wake = node.wake
+        self.fail = node.fail
 
     # -- startup and periodic work ------------------------------------------------------------------
 
@@ -199,7 +225,7 @@ class Replica:
         """Start ticking, connect to peers, and bootstrap or join a cluster if necessary."""
         self.storage.start()
         self.members.start()
-        self.dispatch.start()
+        self.consensus.start()
         self.node.scheduler.call_later(self.node.settings.tick_s, self._tick)
         self.node.wake()
 
@@ -216,10 +242,11 @@ class Replica:
         if node.has_requests() or self._ticks % SWEEP_TICKS == 0:
             node.wake()  # requeued requests wait for this cycle
         else:
-            self.dispatch.driver.wake_if_needed()
+            self.consensus.driver.wake_if_needed()
 
     def _run_jobs(self, now: float) -> None:
-        self.dispatch.tick(now)
+        self.consensus.tick(now)
+        self.dispatch.tick()
         self.timers.tick()  # after the dispatch, so that a queued update precedes its check's expiry
         self.members.tick(now)
         self.requests.tick()
@@ -229,6 +256,7 @@ class Replica:
             self.timers.sweep(now)
             self.storage.sweep()
             self.dispatch.sweep(now)
+            self.consensus.sweep(now)
             self.members.sweep(now, may_step_down=self.storage.may_step_down)
         if self._ticks % (4 * SWEEP_TICKS) == 0 and self.node.cluster_id:
             self.storage.maintain(now)
@@ -248,11 +276,6 @@ class Replica:
             self.members.peers.refresh()
             self.timers.registrar.members_changed()
         self.members.commits.sweep(self.node.scheduler.time())
-
-    def _fail_requests(self) -> None:
-        self.requests.pending.fail_all()
-        self.timers.renewals.fail_all()
-        self.members.commits.fail_all()
 
     # -- the node's state, for the agent, the HTTP API and the simulator ---------------------------
 

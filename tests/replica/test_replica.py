@@ -188,9 +188,9 @@ def test_messages_posted_after_a_fatal_error_are_not_sent(cluster: Cluster) -> N
     stop: Any = lambda _message: replica.fail(InvariantBroken("found on the way"))  # noqa: E731
     replica.storage.sender.start = stop  # type: ignore[method-assign]
     meta = SnapshotMeta(raft.log.base, raft.membership)
-    replica.dispatch.driver._post(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
-    replica.dispatch.driver._post(Heartbeat(raft.id, NodeId("n1"), raft.term, Index(0), 0))
-    replica.dispatch.driver._send_outbox()
+    replica.consensus.driver._post(InstallSnapshot(raft.id, NodeId("n1"), raft.term, meta))
+    replica.consensus.driver._post(Heartbeat(raft.id, NodeId("n1"), raft.term, Index(0), 0))
+    replica.consensus.driver._send_outbox()
     assert messages == []
 
 
@@ -228,7 +228,7 @@ def test_exception_in_a_cycle_stops_the_node(
 
     monkeypatch.setattr(leader.replica.timers.leader_clock, "follow", broken)
     with pytest.raises(InvariantBroken, match="a bug"):
-        leader.replica.dispatch.driver.run_cycle()
+        leader.replica.consensus.driver.run_cycle()
 
 
 def test_node_stops_when_it_sees_two_leaders_in_one_term(cluster: Cluster) -> None:

@@ -99,7 +99,7 @@ class NodeCollector(Collector):
 
     def _raft(self) -> Iterator[Metric]:
         """Yield commit latency, leader changes, pending and rejected requests, scrubbing and clock skew."""
-        statistics = self.replica.dispatch.driver.statistics
+        statistics = self.replica.consensus.driver.statistics
         pending = self.replica.requests.pending
         yield histogram_family(
             "kvnode_raft_commit_duration_seconds",

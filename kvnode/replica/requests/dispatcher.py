@@ -68,7 +68,6 @@ class Dispatcher:
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
         wall_clock: Callable[[], float],
-        on_report: Callable[[Command, int], None],
         may_forward_to: Callable[[NodeId], bool],
     ) -> None:
         """Create a dispatcher.
@@ -85,7 +84,6 @@ class Dispatcher:
             is_overloaded: Whether the apply backlog is too large for further proposals.
             has_lease: Whether this leader currently holds a read lease.
             wall_clock: Returns the Unix time with which entries are stamped.
-            on_report: Called with each appended command that may update a health check, and its log index.
             may_forward_to: Whether a leader is known to continue this node's history (RC-77).
         """
         self._node = node
@@ -99,7 +97,6 @@ class Dispatcher:
         self._is_overloaded = is_overloaded
         self._has_lease = has_lease
         self._wall_clock = wall_clock
-        self._on_report = on_report
         self._may_forward_to = may_forward_to
         self._growth = GrowthGuard(node.store)
         self._writes = Arrivals(node)
@@ -261,7 +258,8 @@ class Dispatcher:
             pending.set_deadline(request, deadline)
             pending.proposed(Index(first + offset), last.term, request)
             if type(request.command) in _CHECK_UPDATES:
-                self._on_report(request.command, first + offset)
+                for listener in self._node.events.check_update_appended:
+                    listener(request.command, first + offset)
         self._delay.dispatched()
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:

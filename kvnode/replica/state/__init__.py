@@ -1,5 +1,6 @@
 """Maintains a node's store from the log, from snapshots and from restores.
 
+- ``state_machine``: the interface through which the Raft loop uses this package.
 - ``applier``: applies committed entries in slices, and swaps the engine at the end of a restore.
 - ``restoring``: schedules the work of a restore alongside the current store.
 - ``restored_state``: builds the engine of a restore and switches to it.

@@ -72,8 +72,6 @@ class Applier:
         restorer: Restorer,
         *,
         is_watched: Callable[[], bool],
-        before_membership: Callable[[], None],
-        applied: Callable[[bool], None],
     ) -> None:
         """Create an idle applier.
 
@@ -82,15 +80,11 @@ class Applier:
             pending: The requests that wait for entries.
             restorer: Builds the state of a restore.
             is_watched: Whether any watch is registered on the store.
-            before_membership: Called before applying a batch that contains a membership entry.
-            applied: Called after each batch, with whether it contained a membership entry.
         """
         self._node = node
         self._pending = pending
         self._restorer = restorer
         self._is_watched = is_watched
-        self._before_membership = before_membership
-        self._applied = applied
         self._work: Steps[None] | None = None
         """The remaining work for the entries that the core has handed over, or for one before a restart."""
         if not node.store.engine.is_settled:
@@ -131,6 +125,10 @@ class Applier:
         if log.applied_index < log.commit_index:
             self._due = log.commit_index
             self._node.wake()
+
+    def _announce_applied(self, membership_changed: bool) -> None:
+        for listener in self._node.events.applied:
+            listener(membership_changed)
 
     def apply(self, committed: Sequence[Entry]) -> None:
         """Apply entries in order and complete their requests, continuing in later cycles if necessary.
@@ -237,14 +235,15 @@ class Applier:
         pending, store = self._pending, self._node.store
         if membership_changed:
             # Do this first, so that sessions created in this batch are checked against the new members.
-            self._before_membership()
+            for listener in self._node.events.applying_membership:
+                listener()
         while batch:
             results = yield from store.applying(batch, BATCH_ROWS_MAX, self._stamps)
             if pending.has_proposed:
                 for entry, result in zip(committed, results, strict=False):
                     pending.applied(entry.index, entry.term, result)
             committed, batch = committed[len(results) :], batch[len(results) :]
-            self._applied(membership_changed)
+            self._announce_applied(membership_changed)
             if not store.engine.is_settled:
                 yield from store.settling()
 
@@ -291,7 +290,7 @@ class Applier:
         }
         node.trace("restore_applied", fields)
         self._pending.applied(entry.index, entry.term, result)
-        self._applied(False)
+        self._announce_applied(False)
 
     def replace_store(self, engine: Engine, index: Index) -> None:
         """Switch the store to ``engine``, which must hold the state as of log index ``index``.

@@ -40,7 +40,6 @@ class SnapshotReceiver:
         engines: EngineFactory,
         snapshots: SnapshotStore,
         *,
-        step: Callable[[InstallSnapshot], None],
         loaded: Callable[[], None],
     ) -> None:
         """Start with no stream in progress.
@@ -52,8 +51,6 @@ class SnapshotReceiver:
             space: Has responded to the offer.
             engines: Creates the engine for the new state.
             snapshots: Stores the received stream.
-            step: Passes the message for a complete snapshot to the core, which decides before it
-                returns.
             loaded: Called when the store has the new state.
         """
         self._node = node
@@ -62,7 +59,6 @@ class SnapshotReceiver:
         self._space = space
         self._engines = engines
         self._snapshots = snapshots
-        self._step = step
         self._store_loaded = loaded
         self._writer: IncomingSnapshot | None = None
         """The snapshot whose chunks are arriving."""
@@ -193,7 +189,8 @@ class SnapshotReceiver:
         assert meta is not None, "begun"
         self._accepted = done
         message = InstallSnapshot(sender.node_id, node.raft.id, self._term, meta)
-        self._step(message)
+        for listener in self._node.events.snapshot_received:
+            listener(message)
         if node.stopped:
             return
         if self._accepted is not None:

@@ -1,7 +1,8 @@
-"""The six parts of a ``Replica``. Each builds its components, and runs their periodic work.
+"""The parts of a ``Replica``. Each builds its components, and runs their periodic work.
 
-In the order in which they are built: ``watchers``, ``requests``, ``membership``, ``storage``, ``timers`` and
-``dispatch``. A subsystem receives the earlier ones. If it needs a later one, it receives a callback.
+In the order in which they are built: ``watchers``, ``foundation``, ``requests``, ``membership``,
+``storage``, ``dispatch``, ``timers`` and ``consensus``. A subsystem receives only earlier ones, and reaches a
+later one by announcing an event (``kvnode.replica.events``).
 
 Periodic work has three rates: ``tick`` on every tick, ``sweep`` on every fifth, and ``maintain`` about once a
 second. To add a component, create it in its subsystem, and call it from one of these.

@@ -1,60 +1,43 @@
-"""Runs the Raft loop, and connects it to the pending requests and to the transport."""
+"""Moves pending requests to the Raft core, or to the leader."""
 
 from __future__ import annotations
 
-from typing import Final
-
-from kvnode.errors import MustStop
-from kvnode.raft.messages import InstallSnapshot
-from kvnode.replica.clocks.wall_clock import WallClock
-from kvnode.replica.driver import Driver
-from kvnode.replica.isolation import LEADERLESS_MS
-from kvnode.replica.listener import TransportListener
+from kvnode.raft.types import NodeId
+from kvnode.replica.clocks.lock_delays import LockDelays
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.dispatcher import Dispatcher
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.precomputer import Precomputer
-from kvnode.replica.requests.service import PeerService
 from kvnode.replica.requests.space_gate import SpaceGate
 from kvnode.replica.requests.waves import Wave
+from kvnode.replica.subsystems.foundation import Foundation
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.storage import Storage
-from kvnode.replica.subsystems.timers import Timers
-from kvnode.replica.subsystems.watchers import Watchers
 from kvnode.scheduling.budget import WorkQueue
-
-SWEEP_TICKS: Final = 5
-"""Deadlines are checked at this interval in ticks, so a timeout may be reported up to one interval late."""
 
 
 class Dispatch:
-    """The driver, and the components that feed it."""
+    """The dispatcher, and the components that screen, delay and forward its requests."""
 
     def __init__(
         self,
         node: NodeContext,
-        watchers: Watchers,
+        foundation: Foundation,
         requests: Requests,
         members: Members,
         storage: Storage,
-        timers: Timers,
-        wall_clock: WallClock,
+        lock_delays: LockDelays,
     ) -> None:
-        self._node = node
-        self._isolation = watchers.isolation
-        self._contact = requests.contact
-        self._members = members
-        self._leader_clock = timers.leader_clock
-        self._ticked_at = 0.0
-        pending, level_error = requests.pending, members.upgrade.level_error
+        pending = requests.pending
+        level_error = members.upgrade.level_error
         self.precomputer = Precomputer(
             node, lambda: storage.applier.is_busy or not node.life.may_apply
         )
         self.large_commands = LargeCommands(node, pending, self.precomputer)
         run_sliced = WorkQueue(0.0, node.scheduler).begin
-        forwarder = Forwarder(
+        self._forwarder = Forwarder(
             node.settings,
             pending,
             node.peers,
@@ -64,124 +47,32 @@ class Dispatch:
             self.large_commands.is_large,
             run_sliced,
         )
-        wave = Wave(node)
+        self.wave = Wave(node)
         self._space_gate = SpaceGate(node, pending, members.unfit_leader.expects_successor)
         self.dispatcher = Dispatcher(
             node,
             pending,
-            forwarder,
+            self._forwarder,
             self.large_commands,
-            wave,
+            self.wave,
             self._space_gate,
             check_level=level_error,
-            check_lock=timers.sessions.delays.check,
+            check_lock=lock_delays.check,
             is_overloaded=storage.housekeeper.is_overloaded,
-            wall_clock=wall_clock.time,
+            wall_clock=foundation.wall_clock.time,
             has_lease=requests.lease.holds,
             may_forward_to=storage.forks.is_verified,
-            on_report=timers.check_timers.appended,
-        )
-        self.driver = Driver(
-            node,
-            pending=pending,
-            dispatcher=self.dispatcher,
-            forwarder=forwarder,
-            large_commands=self.large_commands,
-            wave=wave,
-            applier=storage.applier,
-            precomputer=self.precomputer,
-            restorer=storage.restorer,
-            sender=storage.sender,
-            receiver=storage.receiver,
-            leader_clock=timers.leader_clock,
-            renewals=timers.renewals,
-            contact=requests.contact,
-            commits=members.commits,
-            peers=members.peers,
-            rollback=members.rollback,
-            space=storage.disk_space.monitor,
-        )
-        self.service = PeerService(node)
-        self.listener = TransportListener(
-            node,
-            requests.contact,
-            self.service,
-            storage.receiver,
-            members.removal,
-            members.rollback,
-            storage.forks,
-            on_stepped=self.driver.wake_if_needed,
-            on_hello=(
-                members.peers.on_hello,
-                members.rollback.on_hello,
-                storage.forks.on_hello,
-                members.upgrade.on_hello,
-                members.formation.on_hello,
-            ),
         )
 
-    def step_snapshot(self, message: InstallSnapshot) -> None:
-        """Pass a fully received, durable snapshot to the core, and act on its decision immediately."""
-        try:
-            if not self._node.life.is_suspended:
-                self._node.raft.step(message)
-        except MustStop as error:
-            self._node.fail(error)
-            return
-        self.driver.run_cycle()
+    def leader_changed(self, leader: NodeId | None) -> None:
+        """Forward requests to the new leader."""
+        self._forwarder.follow(leader)
 
-    def start(self) -> None:
-        """Begin to measure the delay of ticks."""
-        self._ticked_at = self._node.scheduler.time()
-
-    def tick(self, now: float) -> None:
-        """Advance Raft's clock, and propose the writes that have waited for a batch."""
-        node = self._node
-        if not node.life.is_suspended and not self._members.cluster_search.delays_startup:
-            node.raft.tick()
-        self._watch_loop(now)
-        self._leader_clock.follow()
+    def tick(self) -> None:
+        """Propose the writes that have waited for disk space or for a batch."""
         self._space_gate.tick()
         self.dispatcher.propose_stragglers()
 
     def sweep(self, now: float) -> None:
-        """Measure the rate of the log, and react to a disk that hangs."""
+        """Measure the growth rate of the log."""
         self.large_commands.measure(now)
-        stalled_s = self.driver.save_wait_s(now)
-        self._members.lag.tick(SWEEP_TICKS, stalled_s)
-        self._watch_disk(stalled_s)
-        self._watch_isolation(stalled_s)
-
-    def _watch_loop(self, now: float) -> None:
-        """Log an event-loop stall that was long enough to cause a leader election (RC-69).
-
-        No other action is needed. Another node may be the leader by now, but every linearizable read
-        requires a new read round or a valid lease.
-        """
-        node = self._node
-        stalled = now - self._ticked_at - node.settings.tick_s
-        self._ticked_at = now
-        if stalled > node.settings.election_ticks * node.settings.tick_s / 2:
-            node.trace("loop_stalled", {"seconds": round(stalled, 3)})
-
-    def _watch_disk(self, stalled_s: float) -> None:
-        """Transfer leadership if the disk hangs, because this leader could complete no write (RC-69)."""
-        node = self._node
-        if (
-            stalled_s > node.settings.disk_stall_s
-            and node.is_leader
-            and not node.raft.is_transferring
-        ):
-            node.trace("disk_stalled", {"seconds": round(stalled_s, 3), "term": node.raft.term})
-            self._members.leadership.transfer_here(None, lambda _value, _error: None)
-
-    def _watch_isolation(self, stalled_s: float) -> None:
-        """Notify blocking queries, change feeds and stale reads when new entries stop reaching the
-        store.
-        """
-        hung_s = stalled_s if stalled_s > self._node.settings.disk_stall_s else 0.0
-        # A leader's data is never behind an acknowledged write.
-        behind_s = 0.0 if self._node.is_leader else max(hung_s, self._members.lag.own_stuck_s)
-        self._contact.stalled_for(behind_s)
-        is_behind = behind_s > 0 or not self._node.life.has_data
-        self._isolation.update(is_behind or self._contact.lost_ms() >= LEADERLESS_MS)

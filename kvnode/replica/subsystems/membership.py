@@ -14,6 +14,7 @@ from kvnode.raft.types import (
     Entry,
     HardState,
     NodeId,
+    SnapshotMeta,
 )
 from kvnode.replica.membership.joining.admission import Admission
 from kvnode.replica.membership.joining.bootstrap import FIRST_TERM
@@ -29,7 +30,6 @@ from kvnode.replica.membership.leaving.graceful_shutdown import GracefulShutdown
 from kvnode.replica.membership.leaving.leave_request import LeaveRequest
 from kvnode.replica.membership.leaving.own_removal import OwnRemoval
 from kvnode.replica.membership.leaving.quorum_check import QuorumCheck
-from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.autopilot import Autopilot
 from kvnode.replica.membership.operation.commits import CommitWaiters
 from kvnode.replica.membership.operation.lag import LagMonitor
@@ -40,6 +40,7 @@ from kvnode.replica.membership.operation.scaling import Scaling
 from kvnode.replica.membership.operation.unfit_leader import UnfitLeaderMonitor
 from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.replica.node import NodeContext
+from kvnode.replica.subsystems.foundation import Foundation
 from kvnode.replica.subsystems.requests import Requests
 
 FIRST_CAMPAIGN_TICKS: Final = 4
@@ -51,17 +52,16 @@ class Members:
     def __init__(
         self,
         node: NodeContext,
+        foundation: Foundation,
         requests: Requests,
-        book: AddressBook,
         *,
         discover: Callable[[Done[list[str]]], None],
         tried: Callable[[str, str], None],
         scale: ScaleSource | None,
-        wall_clock: Callable[[], float],
-        is_receiving_snapshot: Callable[[NodeId], bool],
     ) -> None:
         self._node = node
-        self.book = book
+        book = self.book = foundation.book
+        wall_clock = foundation.wall_clock.time
         self.peers = PeerFinder(node, book, discover)
         self.manual_joins = ManualJoins(node)
         self.formation = Formation(
@@ -85,7 +85,7 @@ class Members:
         self.autopilot = Autopilot(
             node, book, leadership, manager, self.scaling, requests.intake.write
         )
-        self.lag = LagMonitor(node, requests.intake.read, is_receiving_snapshot)
+        self.lag = LagMonitor(node, requests.intake.read, foundation.sender.is_sending_to)
         self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
         self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
         self.shutdown = GracefulShutdown(
@@ -110,6 +110,25 @@ class Members:
     def leave(self, done: Done[bool]) -> None:
         """Remove this node from the cluster; see ``LeaveRequest``. Stop the replica if that succeeds."""
         LeaveRequest(self._node, self.manager, self.quorum_check, self.removal, done).start()
+
+    def leader_changed(self, leader: NodeId | None) -> None:
+        """Log the new leader, and update the connections."""
+        if leader is not None:
+            self._node.trace("leader_known", {"term": self._node.raft.term, "leader": leader})
+        self.peers.refresh()
+
+    def membership_changed(self) -> None:
+        """Update the connections and the rollback detection for the log's latest membership."""
+        self.peers.refresh()
+        self.rollback.members_changed()
+
+    def skip_to(self, snapshot: SnapshotMeta) -> None:
+        """Stop waiting for the membership changes whose entries a snapshot has replaced."""
+        self.commits.skipped_to(snapshot.last.index)
+
+    def snapshot_accepted(self, _snapshot: SnapshotMeta) -> None:
+        """Connect to the snapshot's members."""
+        self.peers.refresh()
 
     def tick(self, now: float) -> None:
         """Look for a second cluster, and measure the disk."""

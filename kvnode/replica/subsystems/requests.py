@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from kvnode.raft.types import NodeId
+from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.replica import pods
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
@@ -13,34 +13,36 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.confirmations import Confirmations
 from kvnode.replica.requests.forwarding import WRITE, serve_writes
 from kvnode.replica.requests.intake import Intake
-from kvnode.replica.requests.pending import PendingRequests
+from kvnode.replica.subsystems.foundation import Foundation
 
 
 class Requests:
     """The entry point for requests, and the requests that are pending."""
 
     def __init__(
-        self,
-        node: NodeContext,
-        lease_clock: Callable[[], float],
-        *,
-        apply_soon: Callable[[], None],
-        is_verified: Callable[[NodeId], bool],
+        self, node: NodeContext, foundation: Foundation, lease_clock: Callable[[], float]
     ) -> None:
         self._node = node
         settings = node.settings
-        self.pending = PendingRequests(
-            settings.waiting_requests_max,
-            settings.waiting_bytes_max,
-            long_bytes=settings.long_write_bytes,
-            callback_failed=lambda error: node.trace("completion_failed", {"error": repr(error)}),
-        )
+        self.pending = foundation.pending
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)
-        self.intake = Intake(node, self.pending, self.contact, apply_soon, self.lease)
-        self.confirmations = Confirmations(node, self.intake.confirm_leader, is_verified)
+        self.intake = Intake(
+            node, self.pending, self.contact, foundation.applier.apply_soon, self.lease
+        )
+        self.confirmations = Confirmations(
+            node, self.intake.confirm_leader, foundation.forks.is_verified
+        )
         node.serve(WRITE, partial(serve_writes, self.intake, settings.command_bytes_max))
         pods.serve_peers(node, self.intake.read)
+
+    def leader_changed(self, leader: NodeId | None) -> None:
+        """Start or stop measuring the time without a leader."""
+        self.contact.leader_known(leader is not None)
+
+    def skip_to(self, snapshot: SnapshotMeta) -> None:
+        """Stop waiting for the writes whose entries a snapshot has replaced."""
+        self.pending.skipped_to(snapshot.last.index)
 
     def tick(self) -> None:
         """Renew the lease."""

@@ -2,31 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from kvnode.ports import (
     SnapshotStore,
     Worker,
 )
-from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import (
     SnapshotMeta,
 )
-from kvnode.replica.clocks.wall_clock import WallClock
-from kvnode.replica.long_reads import LongReads
 from kvnode.replica.node import NodeContext
-from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.replica.state.disk_space import DiskSpace
-from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.history import HistoryTrimmer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.restore_readiness import RestoreReadiness
-from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
-from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
+from kvnode.replica.subsystems.foundation import Foundation
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.watchers import Watchers
@@ -40,6 +32,7 @@ class Storage:
         self,
         node: NodeContext,
         watchers: Watchers,
+        foundation: Foundation,
         requests: Requests,
         members: Members,
         *,
@@ -47,39 +40,21 @@ class Storage:
         snapshots: SnapshotStore,
         flusher: Worker,
         awaited: SnapshotMeta | None,
-        wall_clock: WallClock,
-        before_membership: Callable[[], None],
-        applied: Callable[[bool], None],
-        step_snapshot: Callable[[InstallSnapshot], None],
     ) -> None:
-        """The callbacks are those of ``Applier`` and ``SnapshotReceiver``."""
         self._node = node
-        restorer = self.restorer = Restorer(node, engines)
-        applier = self.applier = Applier(
-            node,
-            requests.pending,
-            restorer,
-            is_watched=watchers.is_watched,
-            before_membership=before_membership,
-            applied=applied,
-        )
+        wall_clock = foundation.wall_clock
+        restorer = self.restorer = foundation.restorer
+        applier = self.applier = foundation.applier
         self.digest_checker = DigestChecker(node)
-        self.forks = ForkCheck(node)
+        self.forks = foundation.forks
         self.scrubber = Scrubber(node, members.autopilot.query)
-        self.long_reads = LongReads(node)
-        self.sender = SnapshotSender(node, self.long_reads)
+        self.long_reads = foundation.long_reads
+        self.sender = foundation.sender
         space = self.snapshot_space = SnapshotSpace(
             node, applier, restorer, engines, snapshots, awaited, members.upgrade.mark
         )
         self.receiver = SnapshotReceiver(
-            node,
-            applier,
-            restorer,
-            space,
-            engines,
-            snapshots,
-            step=step_snapshot,
-            loaded=watchers.wake,
+            node, applier, restorer, space, engines, snapshots, loaded=watchers.wake
         )
         self.history = HistoryTrimmer(
             node, requests.intake, wall_clock.has_passed, members.unfit_leader.may_find_successor
@@ -119,6 +94,11 @@ class Storage:
             return True
         receivers = filter(self.sender.is_sending_to, self._node.raft.membership.voters)
         return all(voter in self.disk_space.short_members for voter in receivers)
+
+    def abandon_work(self, _snapshot: SnapshotMeta) -> None:
+        """Stop applying entries and preparing a restore, because a snapshot replaces their result."""
+        self.applier.abandon()
+        self.restorer.discard()
 
     def tick(self) -> None:
         """Verify new peers, apply deferred entries, and trim the history."""

@@ -33,12 +33,14 @@ class Timers:
         watchers: Watchers,
         requests: Requests,
         members: Members,
+        clock: LeaderClock,
+        sessions: SessionManager,
         propose_now: Callable[[Command, Done[Result]], None],
     ) -> None:
         """``propose_now`` is that of ``Dispatcher``."""
-        clock = self.leader_clock = LeaderClock(node)
+        self.leader_clock = clock
         propose_here = partial(requests.intake.write, local_only=True)
-        self.sessions = SessionManager(node, clock, propose_here)
+        self.sessions = sessions
         self.key_timers = KeyTimers(node.store, clock, propose_here)
         self.renewals = Renewals(
             node,

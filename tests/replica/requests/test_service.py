@@ -40,7 +40,7 @@ def submit(cluster: Cluster, number: int, method: str, payload: Any, **sender: A
     machine = cluster.machines[number]
     completion = Completion()
     hello: Hello = cluster.machines[1].transport.hello._replace(**sender)
-    machine.replica.dispatch.service.handle(
+    machine.replica.consensus.service.handle(
         hello,
         method,
         payload,

@@ -411,7 +411,9 @@ def test_the_hard_state_is_saved_before_the_log_is_reset(receiving: Receiving) -
     term = Term(r.term + 3)
     meta = SnapshotMeta(LogId(Index(50), Term(r.term + 2)), r.meta.membership)
     r.node.journal.hold = True
-    r.node.replica.dispatch.step_snapshot(InstallSnapshot(NodeId("n1"), NodeId("n2"), term, meta))
+    r.node.replica.consensus.driver.step_snapshot(
+        InstallSnapshot(NodeId("n1"), NodeId("n2"), term, meta)
+    )
     assert [type(operation) for operation, _ in r.node.journal.held[:2]] == [Save, Reset]
     r.node.journal.release(2)  # the machine checks the terms, as a restart would
     assert r.node.stored_log().hard_state == HardState(term, None)
@@ -431,7 +433,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     term = Term(raft.term + 1)
     meta = SnapshotMeta(LogId(Index(50), term), raft.membership)
     n0.replica.node.life.handle(Event.BEGIN_LOAD)
-    n0.replica.dispatch.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
+    n0.replica.consensus.driver.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
     assert completion.effect == "unknown"
     assert committed.effect == "unknown"
 

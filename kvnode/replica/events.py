@@ -1,0 +1,37 @@
+"""The events that a node's components announce without knowing who listens.
+
+Listeners run synchronously, in the order of their list. ``Replica._subscribe`` fills all lists, so the order
+of effects can be read in one place.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvnode.raft.messages import InstallSnapshot
+from kvnode.raft.types import NodeId, SnapshotMeta
+from kvnode.store.commands.base import Command
+
+
+class NodeEvents:
+    """The listeners of each event."""
+
+    def __init__(self) -> None:
+        self.cycle_due: list[Callable[[], None]] = []
+        """The event loop has reached the cycle that ``NodeContext.wake`` scheduled."""
+        self.leader_changed: list[Callable[[NodeId | None], None]] = []
+        """A cycle has changed the leader, the term or this node's role. The argument is the leader."""
+        self.membership_changed: list[Callable[[], None]] = []
+        """The log's latest membership has changed, also by truncation. It may be uncommitted."""
+        self.snapshot_received: list[Callable[[InstallSnapshot], None]] = []
+        """A snapshot is complete and durable. The core accepts or ignores it during this event."""
+        self.snapshot_accepted: list[Callable[[SnapshotMeta], None]] = []
+        """The core has replaced its log with a snapshot. The store still has the old state."""
+        self.check_update_appended: list[Callable[[Command, int], None]] = []
+        """This leader has appended a command that may update a health check, at the given log index."""
+        self.applying_membership: list[Callable[[], None]] = []
+        """A batch that contains a membership entry is about to be applied."""
+        self.applied: list[Callable[[bool], None]] = []
+        """A batch has been applied. The argument is whether it contained a membership entry."""
+        self.service_ended: list[Callable[[], None]] = []
+        """The node has stopped or was removed, so pending requests must fail. This may happen twice."""
