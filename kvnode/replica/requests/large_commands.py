@@ -1,13 +1,33 @@
-"""Schedules large deletes on the leader, so that they can be precomputed before they reach the log.
+"""Schedules large commands on the leader, so that they can be precomputed before they reach the log.
 
 This covers deleting, copying or moving a large tree, also in a transaction, and removing a session or
 catalog node that owns many rows.
 
 A node can precompute such a command while it applies other entries, provided that it knows the
 command's log index (``kvnode.store.precompute``). The leader therefore reserves an index beyond the end
-of the log. Other writes continue and fill the gap. Once every voter is ready, the rest of the gap is
-filled with empty entries. The leader waits for the voters because one that is not ready could serve no
-read until it is. If anything goes wrong, the command is proposed like any other write.
+of the log. Other writes continue, and use up the indexes before it. The leader fills the rest with empty
+entries, the *padding*. It first waits for the voters, because one that is not ready could serve no read
+until it is.
+
+Invariant: the reservation affects only speed. A command that lands on another index is applied without its
+precomputation, with the same result. Other writes are therefore never held back to protect a reservation,
+and the leader may give it up at any time.
+
+``take_due`` runs before the other writes of each cycle, and handles the first queued command:
+
+1. It has no index yet. Reserve one, but only after the previous command was applied or truncated, because a
+   store holds one precomputation at a time. A copy must also fit on the volume.
+2. A voter is still precomputing. Wait, unless the queued writes could take the reserved index, or the
+   command has used half of its remaining time. It needs the other half to be committed and applied.
+3. The index has been reached or passed, nothing was precomputed for it, or the padding would cost more than
+   it saves. Propose the command now, without padding.
+4. The index is far away. Append one batch of padding, and let it be applied before the next, because other
+   writes queue behind it. A command that has used half of its time does not wait between batches.
+5. The index is near. Append the remaining padding and the command together, before a write can take it.
+
+Example: the log ends at 1000, and a large delete reserves 1601 (case 1). While the voters precompute it,
+clients append 200 entries (case 2). That leaves 400 free indexes, so the leader pads 256 of them (case 4).
+Clients append 20 more entries. The leader pads the last 124, and proposes the delete at 1601 (case 5).
 """
 
 from __future__ import annotations
@@ -37,8 +57,8 @@ _RATE_MIN: Final = 100
 moment. For a million keys this costs 6,000 empty entries, far less work than the delete.
 """
 FILL_BATCH_ENTRIES: Final = 256
-"""Empty entries appended per step while the gap is large. Other writes queue behind them, so the next
-step waits until they have been applied.
+"""Empty entries appended per step while the index is far away. Other writes queue behind them, so the
+next step waits until they have been applied.
 """
 FILL_PER_KEY_MAX: Final = 4
 """Above this many empty entries per deleted key, it is cheaper to skip the precomputation."""
@@ -49,7 +69,7 @@ VOTER_GRACE_S: Final = 1.0
 
 
 class LargeCommands:
-    """Queues large deletes, and releases each one when its reserved index is reached."""
+    """Queues large commands, and releases each one when its reserved index is reached."""
 
     def __init__(
         self,
@@ -62,11 +82,11 @@ class LargeCommands:
         self._precomputer = precomputer
         self._waiting: deque[WriteRequest] = deque()
         self._at = Index(0)
-        """The index reserved for the first queued delete, or 0 if none is reserved yet."""
+        """The index reserved for the first queued command, or 0 if none is reserved yet."""
         self._last = Index(0)
-        """The index of the previous delete. Another leader may have truncated it."""
+        """The index of the previous command. Another leader may have truncated it."""
         self._until = 0.0
-        """The time by which the first queued delete is proposed, whether or not it is precomputed."""
+        """The time by which the first queued command is proposed, whether or not it is precomputed."""
         self._began = self._others_until = 0.0
         """When the precomputation started, and until when the leader waits for other voters."""
         self._preparing: set[NodeId] = set()
@@ -87,11 +107,11 @@ class LargeCommands:
 
     @property
     def count(self) -> int:
-        """The number of queued deletes."""
+        """The number of queued commands."""
         return len(self._waiting)
 
     def defer(self, request: WriteRequest) -> bool:
-        """Queue a write if it is a large delete. Return True if the caller must not propose it now."""
+        """Queue a write if it is a large command. Return True if the caller must not propose it now."""
         # Nothing is precomputed on a nearly full volume; see ``Precomputer.resume``.
         if request is self._due or self._node.write_refusal or not self.is_large(request):
             return False
@@ -118,52 +138,63 @@ class LargeCommands:
         return node.store.large_part(request.command, node.settings.precompute_keys_min)
 
     def take_due(self) -> list[WriteRequest]:
-        """Return the delete that must be proposed now, ahead of all other writes. Usually there is
-        none.
+        """Return the command that must be proposed now, ahead of all other writes, if there is one.
+
+        The case numbers refer to the docstring of this module.
 
         Raises:
-            NotNow: As for ``RawNode.propose``. The delete stays queued.
+            NotNow: As for ``RawNode.propose``. The command stays queued.
         """
-        node, pending, waiting = self._node, self._pending, self._waiting
+        node = self._node
+        pending = self._pending
+        waiting = self._waiting
         self._due = None
         while waiting and not pending.is_open(waiting[0]):
             waiting.popleft()
             self._at = Index(0)
         if not waiting:
             return []
-        log, now = node.raft.log, node.scheduler.time()
+        log = node.raft.log
+        now = node.scheduler.time()
         if not self._at:
-            is_next = log.applied_index >= self._last or log.last_index < self._last
-            if is_next and self._copy_space.admits(waiting[0]):
-                part = self._large_part(waiting[0])
-                self._at = Index(log.last_index + 1 + self._ahead(part))
-                self._until = now + (waiting[0].deadline - now) / 2
-                self._began = self._others_until = now
-                self._preparing = set()
-                if part is not None:  # otherwise it has shrunk, and the next cycle proposes it
-                    self._start_precomputation(part)
-                node.wake()
+            self._try_to_reserve(waiting[0], now)  # case 1
             return []
         missing = self._at - 1 - log.last_index
         queued = len(pending.writes) + len(pending.long_writes)
         if self._is_precomputing(now) and missing > queued + MARGIN_ENTRIES and now < self._until:
-            return []
-        if self._is_worth_filling(missing):
+            return []  # case 2
+        if self._is_worth_filling(missing):  # otherwise case 3
             if missing > FILL_BATCH_ENTRIES + queued + MARGIN_ENTRIES:
                 if log.last_index - log.applied_index < FILL_BATCH_ENTRIES or now >= self._until:
                     self._fill(FILL_BATCH_ENTRIES)
                     node.wake()
-                return []
-            self._fill(missing)  # this cycle's writes would overshoot the reserved index
+                return []  # case 4
+            self._fill(missing)  # case 5
         self._at = Index(0)
         self._last = Index(log.last_index + 1)
         self._due = waiting.popleft()
         return [self._due]
 
+    def _try_to_reserve(self, request: WriteRequest, now: float) -> None:
+        """Reserve an index and start the precomputation, unless the command has to wait."""
+        log = self._node.raft.log
+        is_next = log.applied_index >= self._last or log.last_index < self._last
+        if not is_next or not self._copy_space.admits(request):
+            return
+        part = self._large_part(request)
+        self._at = Index(log.last_index + 1 + self._ahead(part))
+        self._until = now + (request.deadline - now) / 2
+        self._began = now
+        self._others_until = now
+        self._preparing = set()
+        if part is not None:  # otherwise it has shrunk, and the next cycle proposes it
+            self._start_precomputation(part)
+        self._node.wake()
+
     def _ahead(self, part: Command | None) -> int:
         """Estimate how many entries other clients may append while ``part`` is precomputed.
 
-        If the estimate is too high, the gap is not worth filling. A small part is therefore counted
+        If the estimate is too high, the padding is not worthwhile. A small part is therefore counted
         exactly, with more time per row, because a lock or a service takes longer than a key of a tree.
         """
         store, rows_max = self._node.store, 2 * self._node.settings.precompute_keys_min
@@ -179,7 +210,7 @@ class LargeCommands:
         return now < self._others_until and any(map(self._node.raft.is_reachable, self._preparing))
 
     def _is_worth_filling(self, missing: int) -> bool:
-        """Whether the reserved index has a precomputation that saves more than filling the gap costs."""
+        """Whether the reserved index has a precomputation that saves more than the padding costs."""
         precomputed = self._node.store.precomputed
         if precomputed is None or precomputed.at != self._at:
             return False
@@ -215,7 +246,7 @@ class LargeCommands:
         self._node.wake()
 
     def requeue(self) -> None:
-        """Return the queued deletes to the pending requests, because this node can no longer propose
+        """Return the queued commands to the pending requests, because this node can no longer propose
         them.
         """
         deferred, self._waiting = self._waiting, deque()
@@ -230,5 +261,5 @@ class LargeCommands:
 
 
 def may_be_large(request: WriteRequest) -> bool:
-    """Whether a write is of a type that can be a large delete, regardless of the store's contents."""
+    """Whether a write is of a type that can be a large command, regardless of the store's contents."""
     return bool(extents_of(request.command))

@@ -1,7 +1,50 @@
 """Decides which of two clusters keeps serving when their nodes meet (RC-76, decision 0017). No I/O.
 
-Each node decides only whether it must yield itself, by comparing its current standing with an earlier
-one of the other node. Logs only grow, so two leaders that decide concurrently do not both yield.
+A recovery or a second bootstrap can leave two clusters where the operator wants one. Their logs cannot be
+merged, so one must *yield*: it stops serving until an operator intervenes. But clusters also meet by
+accident, because addresses are reused and staging is built from copies of production.
+
+Two clusters are *related* if they go back to the same bootstrap. A *successor* was recovered from the other
+cluster. A node *lists* a cluster if one of its configured join addresses leads there.
+
+Invariant: a server yields only if all three conditions hold. Otherwise both clusters keep serving and report
+the conflict.
+
+A. The other cluster can serve, so that yielding does not leave the clients without a cluster.
+B. The other cluster is the one to keep, so that they do not both yield.
+C. The operator meant both to be one cluster, or stopping this one loses nothing.
+
+Cases of B (``_is_outranked``):
+
+1. Theirs is our successor. It wins once it was forced or a client has written to it. Until then the recovery
+   is tentative, and may be a mistake behind a partition, so it wins only if we have no leader. Any of our
+   servers may decide this, because a cluster that needed a recovery may have no leader left.
+2. Ours is their successor. Conversely, we lose only while we are tentative and they have a leader.
+3. Otherwise the higher ``rank`` wins: a used cluster, then more voters, then the longer log. Each node
+   compares its current standing with an earlier one of the other node. Logs only grow, so two leaders that
+   decide concurrently do not both yield.
+
+Only a node that is in charge decides cases 2 and 3, because a follower may not know the latest writes.
+
+Cases of C:
+
+4. Each lists the other. One direction is not enough, because it may be an outdated address.
+5. They are related, and each is either the other's successor or finds the other node among its own members,
+   by ID and address. The recovery then ran in place. A node that has moved since may be a copy that merely
+   took over the address, so it does not count.
+6. We are a single server without join addresses, so case 4 can never apply. A larger cluster lists us and
+   has us as a member: we are its first server, and have bootstrapped again on an empty volume.
+7. We are a single unused server, so no write is lost. It suffices that we are their successor, or that we
+   list them and have no agents that depend on us.
+
+A read replica (an agent) decides only for itself and holds no unique data, so it needs A, but not B or C. It
+follows a related cluster once it has no leader, provided that the other node has not moved and is at one of
+its join addresses, or is one of its members if it has no such addresses.
+
+Example: a, b and c form a cluster. A partition isolates c, and an operator recovers c in place. When the
+partition heals, A and case 5 hold on both sides. If no client has written to c, it is tentative, and a and b
+have a leader, so c yields (case 2). If a client has, a and b yield (case 1). Had the operator recovered and
+used a copy of c at an address that a and b do not list, C would fail, and neither cluster would yield.
 """
 
 from __future__ import annotations
@@ -71,22 +114,20 @@ def must_yield(ours: Standing, theirs: Standing, *, has_addresses: bool, has_age
         has_agents: Whether this node's cluster has agents or read replicas.
     """
     if not theirs.is_serving_voter:
-        return False
-    if (
-        ours.is_read_replica
-    ):  # it decides only for itself, and rejoins through its configured addresses
+        return False  # condition A
+    if ours.is_read_replica:
         is_expected = ours.lists_peer if has_addresses else ours.has_peer_as_member
-        is_kin = is_related(ours.cluster_id, theirs.cluster_id) and not theirs.has_moved
-        return is_expected and is_kin and not ours.has_leader
+        has_same_origin = is_related(ours.cluster_id, theirs.cluster_id) and not theirs.has_moved
+        return is_expected and has_same_origin and not ours.has_leader
     if not _is_outranked(ours, theirs):
-        return False
+        return False  # condition B
     if _are_configured_as_one(ours, theirs):
-        return True
+        return True  # cases 4 and 5
     if ours.voters > 1 or not ours.is_in_charge:
-        return False
+        return False  # the remaining cases are for a single server
     if not has_addresses and theirs.lists_peer and theirs.has_peer_as_member and theirs.voters > 1:
-        return True  # the server that the others join has bootstrapped again
-    # A server that nothing depends on yields on its own evidence.
+        return True  # case 6: the server that the others join has bootstrapped again
+    # Case 7: a server that nothing depends on yields on its own evidence.
     is_stray = is_successor(ours.cluster_id, theirs.cluster_id) or (
         ours.lists_peer and not has_agents
     )
