@@ -85,11 +85,12 @@ EXAMPLES: dict[str, Any] = {
 """A valid body for each path, without the path's parameter."""
 _NEVER_SUCCEED = (
     "/v1/acl/login",
+    "/v1/acl/login/explain",
     "/v1/acl/oidc/auth-url",
     "/v1/acl/oidc/callback",
     "/v1/acl/bootstrap",
 )
-"""These examples always fail: the logins have no provider, and the node is already bootstrapped."""
+"""These examples always fail: the logins have no auth method, and the node is bootstrapped."""
 
 EXTREME_VALUES = (
     r'"\ud800"', r'{"\udc00":"v"}', str(10**400), "1e400", str(10**20), "[" * 900 + "]" * 900,

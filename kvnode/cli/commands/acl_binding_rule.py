@@ -62,9 +62,10 @@ def create(
 ) -> None:
     """Create a binding rule.
 
-    Examples: kvnode acl binding-rule create --method pods --bind-type role --bind-name '${value.team}' ·
-    kvnode acl binding-rule create --method pods --bind-type templated-policy --bind-name team
-    --bind-vars 'name=${list.groups}' --bind-pattern 'team-(.+)'
+    To give each group team-NAME a template, pass --bind-type templated-policy, --bind-vars
+    'name=${list.groups}' and --bind-pattern 'team-(.+)'.
+
+    Examples: kvnode acl binding-rule create --method pods --bind-type role --bind-name '${value.team}'
     """
     fields = objects.given(
         AuthMethod=method, BindType=bind_type, BindName=bind_name, Selector=selector,

@@ -64,6 +64,7 @@ _BODIES: Final[dict[str, Any]] = {
     "PUT /v1/operator/autopilot/configuration": {"MaxTrailingLogs": 99, "LastContactThreshold": "1s"},
     "PUT /v1/acl/templated-policy/name/{name}": {"Template": 'key "{{.Name}}" { policy = "read" }'},
     "POST /v1/acl/templated-policy/preview/{name}": {"Name": "web"},
+    "POST /v1/acl/login/explain": {"AuthMethod": "web", "Claims": {}},
     "POST /ui/api/permissions": [],
     "POST /ui/api/previews": ["d"],
 }  # fmt: skip
@@ -169,6 +170,8 @@ def _body(server: Server, route: str) -> Any:
         return server.send("GET /v1/snapshot")[1]
     if route == "POST /v1/acl/login":
         return _login()
+    if route == "POST /v1/acl/login/check-provider":
+        return server.kinds["auth-method"].sample
     if route.startswith("DELETE"):
         return b""
     if kind := _kind_of(server, route):
