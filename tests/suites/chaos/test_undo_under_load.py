@@ -68,7 +68,8 @@ async def test_accidents_are_undone_without_an_election(tmp_path: Path, keys: in
             try:
                 await cluster.until(lambda: kv.keys("kvnode-bench/"), "the benchmark writes")
                 pruned = await run(url, "kv import --prefix app/ --prune 00001=wrong stray=1")
-                undos = re.findall(r"to undo: kvnode (kv undo \d+,.*)", pruned)
+                (writes,) = re.findall(r"to undo: kvnode kv undo --http-addr \S+ (\d+,.*)", pruned)
+                undos = [f"kv undo {writes}"]
                 await kv.put("app/good", "kept")
                 expected["app/"]["good"] = (b"kept", 0, "")
                 for prefix in ("small/", "large/"):
