@@ -160,6 +160,7 @@ async def login_with_command(company: Company, tab: Tab, sink: Path) -> str:
         await authenticate(tab, sink.name)
         messages = (await process.communicate())[1].decode()
     assert (process.returncode == 0) == ("signed in as" in messages)
+    assert "set KVNODE_HTTP_TOKEN" not in messages
     return messages
 
 

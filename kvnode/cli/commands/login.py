@@ -87,6 +87,8 @@ def login(
             token = get_token()
             file.write(token["SecretID"])
         Path(temporary).replace(token_sink_file)
+    except PermissionDenied as denied:  # the usual advice, to pass another token, does not apply
+        raise PermissionDenied(f"the auth method {method} gave no token: {denied}") from denied
     finally:
         Path(temporary).unlink(missing_ok=True)
     if output is Output.json:
