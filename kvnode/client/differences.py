@@ -83,7 +83,11 @@ class Move:
         if not max(1, len(self.created)) <= len(self.removed) <= len(targets):
             return True
         # A skipped target leaves two copies, which is harmless. A skipped source would leave none.
-        return sum(key in skipped for key in self.removed) > sum(key in skipped for key in targets)
+        if len(self.removed) < len(targets):
+            return not skipped.isdisjoint(self.removed)
+        # A move keeps the order of its keys, so each source has its target at the same position.
+        pairs = zip(sorted(self.removed), sorted(targets), strict=True)
+        return any(source in skipped and target not in skipped for source, target in pairs)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

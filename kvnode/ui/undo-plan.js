@@ -123,7 +123,9 @@ function isSplit(moved, skippedKeys) {
   // A skipped target leaves two copies, which is harmless. A skipped source would leave none.
   /** @param {Step} step */
   const isSkipped = ({ key }) => skippedKeys.has(key);
-  return sources.filter(isSkipped).length > targets.filter(isSkipped).length;
+  if (sources.length < targets.length) return sources.some(isSkipped);
+  // A move keeps the order of its keys, so each source has its target at the same position.
+  return sources.some((source, at) => isSkipped(source) && !isSkipped(targets[at]));
 }
 
 /**

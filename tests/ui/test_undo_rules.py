@@ -66,6 +66,12 @@ CASES = {
     ),
     "move-source-overwritten": Case([*MOVE, "PUT old/a 3"], MOVED_BACK, overwrites=True),
     "move-target-edited": Case([*MOVE, "PUT new/a 3"], "+old/a +old/b -new/b", "new/a"),
+    "move-pair-skipped": Case(
+        [*MOVE, "PUT old/a 3", "PUT new/a 4"], "+old/b -new/b", "new/a old/a"
+    ),
+    "move-source-and-other-target-skipped": Case(
+        [*MOVE, "PUT old/a 3", "PUT new/b 4"], "+old/b -new/a", "new/b old/a", splits_move=True
+    ),
     "move-resumed": Case([*MOVE, "PUT old/a 1", "PUT old/b 2"], "-new/a -new/b"),
     "copy": Case(["PUT a 1", "*PUT b?copy=$FOLDER/a"], "-b", scope="b"),
     "expired": Case(EXPIRY, skipped="a"),
