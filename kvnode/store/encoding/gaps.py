@@ -14,6 +14,7 @@ Every node computes the same gaps, so changing these rules or limits needs a fea
 
 from __future__ import annotations
 
+from struct import Struct
 from typing import Final
 
 from kvnode.scheduling.steps import Steps
@@ -29,11 +30,12 @@ from kvnode.store.encoding.retention import (
 TOTAL_MAX = 1024
 KEYS_PER_FOLDER_MAX = 256
 SUBFOLDERS_MAX = 512
-_KEYS_PER_FOLDER_MIN: Final = 4
 _MERGED_DIVISOR: Final = 8
 """One merge takes at least this fraction of a folder's names. That is more than the hexadecimal IDs with
 one first digit, so a queue merges as a whole, and few enough to keep several queues apart.
 """
+_HEAD: Final = Struct("<BQQQ")
+"""The length of a gap's prefix, and its three numbers. A row has all heads, and then all prefixes."""
 _SUBTREE: Final = 0
 _KEYS_PER_STEP: Final = 32
 
@@ -81,8 +83,20 @@ class Gap:
 def read_gaps(get: Get, raw: bytes) -> list[Gap]:
     """Return the gaps in the row ``DELETION_GAPS_KEY`` or ``CHANGE_GAPS_KEY``."""
     row = get(raw)
-    stored = () if row is None else decode_summary(raw, row)
-    return [Gap(prefix, index, lengths, widened) for prefix, index, lengths, widened in stored]
+    if row is None:
+        return []
+    heads, prefixes = decode_summary(raw, row)
+    gaps: list[Gap] = []
+    start = 0
+    for length, index, lengths, widened_at in _HEAD.iter_unpack(heads):
+        gaps.append(Gap(prefixes[start : start + length], index, lengths, widened_at))
+        start += length
+    return gaps
+
+
+def _encode_gaps(raw: bytes, gaps: list[Gap]) -> bytes:
+    heads = [_HEAD.pack(len(gap.prefix), gap.index, gap.lengths, gap.widened_at) for gap in gaps]
+    return encode_summary(raw, (b"".join(heads), b"".join([gap.prefix for gap in gaps])))
 
 
 class _Folder:
@@ -166,10 +180,9 @@ class GapTree:
                 self._add(key, index)
             if not number % _KEYS_PER_STEP:
                 yield
-        yield from self._shrink()
-        gaps = self._root.all_gaps()
-        stored = [(gap.prefix, gap.index, gap.lengths, gap.widened_at) for gap in gaps]
-        return encode_summary(self._raw, tuple(stored))
+        if self._root.total > TOTAL_MAX:
+            yield from self._shrink()
+        return _encode_gaps(self._raw, self._root.all_gaps())
 
     def _add(self, key: bytes, index: int) -> None:
         if len(key) > GAP_BYTES_MAX:
@@ -201,9 +214,12 @@ class GapTree:
         return path
 
     def _shrink(self) -> Steps[None]:
-        """Merge gaps until their total is within its limit."""
+        """Merge gaps until their total is within its limit.
+
+        Keys merge further than necessary, because that affects no other folder, and each trim reads all gaps.
+        """
         keys_max = KEYS_PER_FOLDER_MAX
-        while self._root.total > TOTAL_MAX and keys_max > _KEYS_PER_FOLDER_MIN:
+        while self._root.total > TOTAL_MAX // 3 and keys_max > 1:
             keys_max //= 2
             for folder in self._root.with_descendants():
                 while folder.total > keys_max and len(folder.key_gaps()) > keys_max:
