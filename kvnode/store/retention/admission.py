@@ -50,7 +50,7 @@ BRIEF: Final = int(Worth.BRIEF)
 LASTING: Final = int(Worth.HOUR)
 """The worth of a write that replaces a value that lived for an hour."""
 LARGE_DELETE: Final = int(Worth.DAY)
-"""The worth of a large tree delete or move. It needs no allowance."""
+"""The worth of a large tree delete, move or prune. It needs no allowance."""
 
 REVISIONS_KEPT: Final = 10
 _ALLOWANCES: Final = {CHURN: 1 / 16, BRIEF: 1 / 4, LASTING: 1.0}
@@ -58,9 +58,11 @@ _ALLOWANCES: Final = {CHURN: 1 / 16, BRIEF: 1 / 4, LASTING: 1.0}
 _REFILL_US: Final = 600_000_000
 _ROWS_PER_TRIM_MIN: Final = 128
 """A trim retains this many changes beyond an allowance, for the subtrees that did not use it up."""
-_LARGE_DIVISOR: Final = 1000
-"""A delete is large if it exceeds this fraction of the share, which is 75 keys by default."""
-_REMOVING_TREES: Final = frozenset({int(Cause.DELETE_TREE), int(Cause.MOVE)})
+_LARGE_DIVISOR: Final = 500
+"""A delete is large if it exceeds this fraction of the share. By default that is 150 keys, which is more than
+the transactions of a queue's consumer can delete.
+"""
+_DELETING: Final = frozenset({int(Cause.DELETE), int(Cause.DELETE_TREE), int(Cause.MOVE)})
 _SAMPLE_PAUSE_US: Final = 10_000_000
 _HOUR_US: Final = 3_600_000_000
 _CACHED_KEYS_MAX: Final = 50_000
@@ -118,7 +120,8 @@ class Admission:
         self._superseded_below = superseded_below
         self._hour_index = 0
         """The index of an hour before the change that is being read."""
-        self._tree_removals: set[int] = set()
+        self._deletes: set[int] = set()
+        """The indexes of the entries that delete a key and change several."""
 
     def choose(self, oldest: list[Row], decided: int) -> Steps[list[Write]]:
         """Return the writes to retain among ``oldest_changes``, except the entry at the index ``decided``."""
@@ -134,7 +137,7 @@ class Admission:
             yield from self._count_rest(writes[-1], rows[-1][0])
         by_worth: list[list[Write]] = [[] for _ in Worth]
         for write in writes:
-            if write.index in self._tree_removals and self._exceeds(write, _LARGE_DIVISOR):
+            if write.index in self._deletes and self._exceeds(write, _LARGE_DIVISOR):
                 write.worth = LARGE_DELETE
             if write.worth != _DROPPED and not self._exceeds(write, 1):
                 by_worth[write.worth].append(write)
@@ -176,8 +179,8 @@ class Admission:
                 last_index = index
                 last_us = time_us
                 worth = _DROPPED
-            elif cause in _REMOVING_TREES:
-                self._tree_removals.add(index)
+            elif cause in _DELETING:
+                self._deletes.add(index)
                 worths[index] = worth  # its size may still make it a large delete
             if 0 < written_at <= self._hour_index:
                 worth = worths[index] = LASTING

@@ -99,6 +99,7 @@ def test_every_edit_outlasts_a_week_of_churn(engine, teams):
     numbers = count(0, jobs_per_round)
     values = {folder: {} for folder in folders}
     edits = []
+    first_jobs = []
     for round_number in range(70):
         for folder in folders:
             key = folder + b"config/setting-%d" % rng.randrange(10)
@@ -111,14 +112,15 @@ def test_every_edit_outlasts_a_week_of_churn(engine, teams):
                 index = leader.write(KvSet(key, b"%d" % round_number))
             edits.append((folder + b"config/", key, index, before, dict(values[folder])))
             first = next(numbers)
-            queue = rng.choice([folder.decode(), ""]) + "jobs/{id}"
+            queue = rng.choice([folder, b""]) + b"jobs/"
             churn = [
-                *jobs(queue, range(first, first + jobs_per_round)),
+                *jobs(queue.decode() + "{id}", range(first, first + jobs_per_round)),
                 *[KvSet(folder + b"last-run", b"%d" % at) for at in range(jobs_per_round // 2)],
                 *_election(folder, index),
                 ReapTombstones(index),
             ]
-            leader.write_all(churn, (7 * DAY - HOUR) / 70 / teams / len(churn))
+            indexes = leader.write_all(churn, (7 * DAY - HOUR) / 70 / teams / len(churn))
+            first_jobs.append((queue, indexes[0]))
         if round_number % 10 == 9:
             leader.trimmer._policy = RetentionPolicy()  # another node becomes the leader
     past = leader.store.past()
@@ -131,8 +133,11 @@ def test_every_edit_outlasts_a_week_of_churn(engine, teams):
         assert listed(past, prefix, index) == after
     for folder in folders:
         assert complete_after(leader, folder + b"config/") == 0
-        assert complete_after(leader, folder + b"jobs/") > 0
         assert leader.values(folder + b"election/leader")[:2] == [None, b"holder"]
+    lost = {queue: index for queue, index in first_jobs if not log.has(index)}
+    assert b"jobs/" in lost
+    for queue, index in lost.items():
+        assert complete_after(leader, queue) >= index, "the log admits that it lacks a job"
     assert check(leader.store) == []
 
 
