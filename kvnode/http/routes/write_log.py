@@ -73,7 +73,7 @@ def _log(settings: HttpSettings, access: AccessControl | None, request: Request)
         raise ApiError(400, "write cannot be combined with since or with a limit of 0")
     if write is not None and any(parameter.is_given(options) for parameter in _FILTERS):
         raise ApiError(400, "write cannot be combined with until, author, kind or fold")
-    until = kv_parameters.parse_moment(_UNTIL, options)
+    until = kv_parameters.parse_moment(_UNTIL, options) if _UNTIL.text(options) else None
     selection = _parse_filter(options)
     size = _LIMIT_DEFAULT if limit is None else limit
     cursor = _parse_cursor(_AFTER.text(options) if write is None else None)
@@ -99,9 +99,8 @@ def _log(settings: HttpSettings, access: AccessControl | None, request: Request)
 
 def _parse_filter(options: QueryOptions) -> WriteFilter:
     author = _AUTHOR.text(options)
-    if author == "":
-        raise ApiError(400, "author is empty; pass a person's name or an accessor ID")
-    kinds = [kind for value in options.values.get(_KIND.name, ()) for kind in value.split(",")]
+    listed = ",".join(options.values.get(_KIND.name, ()))
+    kinds = listed.replace(",", " ").lower().split()
     for kind in kinds:
         if kind not in KINDS:
             raise ApiError(400, f"unknown kind {quote(kind)}; the kinds are {', '.join(KINDS)}")
