@@ -41,6 +41,7 @@ def settings(volume_bytes: int) -> dict[str, Any]:
         "bootstrap_expect": len(SERVERS),
         "acl_enabled": True,
         "acl_default_policy": "deny",
+        "acl_protect_sessions": True,
         "acl_initial_management": MANAGEMENT_TOKEN,
         "log_bytes_max": volume_bytes // 32,  # the default's share of the chart's volume
     }
