@@ -46,8 +46,8 @@ async def test_filters_select_by_end_author_and_kind(client):
         "kind=change,delete-tree": [deleted, changed],
     }.items():
         assert await indexes(client, query) == expected, query
-    unfiltered = await node.wire("GET", "/log/")
-    assert (await node.wire("GET", "/log/?kind=&author=&until=")).json == unfiltered.json
+    unfiltered = await client.request("GET", "/log/")
+    assert (await client.request("GET", "/log/?kind=&author=&until=")).json == unfiltered.json
     for query in ("kind=remove", "until=9am", "write=1&fold", "after=1-x"):
         assert (await client.request("GET", f"/log/?{query}")).status == 400, query
 
