@@ -245,6 +245,7 @@ _NOT_NOW: Final[dict[str, type[NotNow]]] = {
         errors.LeadershipLost,
         errors.Timeout,
         errors.PeerUnreachable,
+        errors.ForeignResponse,
     )
 }
 _PERMANENT_ERRORS: Final[dict[str, type[KvnodeError]]] = {
