@@ -34,8 +34,10 @@ RUN python3 -m venv /opt/build \
     # rich depends on Pygments, but highlights only the Python code of tracebacks.
     && find /opt/kvnode/lib/python*/site-packages/pygments/lexers -type f \
         ! -name '__init__.*' ! -name '_mapping.*' ! -name 'python.*' ! -name 'special.*' -delete \
-    # Nothing imports Authlib's adapters for web frameworks, type stubs or Cython sources.
+    # Nothing imports Authlib's adapters for web frameworks, its OAuth 1, Pygments' formatters, type stubs or Cython sources.
     && rm -r /opt/kvnode/lib/python*/site-packages/authlib/integrations \
+        /opt/kvnode/lib/python*/site-packages/authlib/oauth1 \
+        /opt/kvnode/lib/python*/site-packages/pygments/formatters \
     && find /opt/kvnode/lib -type f \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' \) -delete
 
 COPY pyproject.toml README.md ./
