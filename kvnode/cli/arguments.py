@@ -12,7 +12,7 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from kvnode.cli.output import fail
-from kvnode.cli.splitter import InvalidArguments, Option, SortedWords, sort
+from kvnode.cli.splitter import InvalidArguments, Option, SplitWords, split_words
 from kvnode.cli.streams import report
 from kvnode.cli.suggestions import suggest_command
 from kvnode.errors import KvnodeError
@@ -58,7 +58,7 @@ class Command(_PlainHelp, TyperCommand):
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Sort the words, then parse them."""
-        given = self._sorted(ctx, args)
+        given = self._split(ctx, args)
         number = args[-1].partition("=")[2].lstrip("+-") if args else ""
         is_enough = given.doubtful in self.enough and number.isdecimal()
         if self.any_text and given.doubtful and not is_enough:
@@ -90,10 +90,12 @@ class Command(_PlainHelp, TyperCommand):
             code = report(error, offer_stale=ctx.params.get("stale") is False)
             raise typer.Exit(code) from error
 
-    def _sorted(self, ctx: Any, args: list[str]) -> SortedWords:
+    def _split(self, ctx: Any, args: list[str]) -> SplitWords:
         options = _options(self, ctx)
         try:
-            return sort(args, options, mixed=ctx.allow_interspersed_args, any_text=self.any_text)
+            return split_words(
+                args, options, mixed=ctx.allow_interspersed_args, any_text=self.any_text
+            )
         except InvalidArguments as error:
             _usage_error(ctx, str(error))
 
@@ -108,7 +110,7 @@ class Group(_PlainHelp, TyperGroup):
             raise typer.Exit(2)
         options = _options(self, ctx)
         try:
-            given = sort(args, options, mixed=False)
+            given = split_words(args, options, mixed=False)
         except InvalidArguments as error:
             _usage_error(ctx, str(error) if options.keys() - {"--help"} else _COMMAND_FIRST)
         return super().parse_args(ctx, [*given.options, *given.arguments])

@@ -22,7 +22,7 @@ BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "
 
 
 class Option(NamedTuple):
-    """The properties of an option that ``sort`` needs."""
+    """The properties of an option that ``split_words`` needs."""
 
     takes_value: bool
     opposite: str
@@ -33,7 +33,7 @@ class InvalidArguments(Exception):  # reported as a usage error
     """The command line is invalid. The message gives the reason."""
 
 
-class SortedWords(NamedTuple):
+class SplitWords(NamedTuple):
     """The words of one command, separated into options and arguments."""
 
     options: list[str]
@@ -44,14 +44,14 @@ class SortedWords(NamedTuple):
     """
 
 
-def sort(
+def split_words(
     words: Sequence[str],
     options: Mapping[str, Option],
     *,
     mixed: bool,
     any_text: bool = False,
     exact: bool = False,
-) -> SortedWords:
+) -> SplitWords:
     """Separate the words of one command into options and arguments.
 
     Args:
@@ -71,11 +71,11 @@ def sort(
     while rest:
         word = rest.pop(0)
         if word == "--":
-            return SortedWords(found, arguments + rest, "")
+            return SplitWords(found, arguments + rest, "")
         if word == "-" or not word.startswith("-"):
             arguments.append(word)
             if not mixed:
-                return SortedWords(found, arguments + rest, "")
+                return SplitWords(found, arguments + rest, "")
             continue
         name, value = _split(word, options)
         option = None if exact and name != word.partition("=")[0] else options.get(name)
@@ -94,7 +94,7 @@ def sort(
             found.append(name)
         elif option.opposite:
             found.append(option.opposite)
-    return SortedWords(found, arguments, ambiguous if len(arguments) == 1 else "")
+    return SplitWords(found, arguments, ambiguous if len(arguments) == 1 else "")
 
 
 def _split(word: str, options: Mapping[str, Option]) -> tuple[str, str | None]:

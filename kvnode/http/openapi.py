@@ -36,7 +36,7 @@ def summary_of(route: Route) -> str:
     ).rstrip(".")
 
 
-def with_description(routes: tuple[Route, ...]) -> tuple[Route, ...]:
+def with_openapi_route(routes: tuple[Route, ...]) -> tuple[Route, ...]:
     """Return the routes plus the ``/openapi.json`` route, which also describes itself."""
 
     @functools.cache  # built on first use, because it takes longer than the rest of the route table

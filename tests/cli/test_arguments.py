@@ -6,7 +6,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.splitter import InvalidArguments, Option, sort
+from kvnode.cli.splitter import InvalidArguments, Option, split_words
 from tests.cli.conftest import Run
 
 VALUE, SWITCH = Option(True, ""), Option(False, "")
@@ -31,13 +31,13 @@ KNOWN = {
     ],
 )
 def test_options_and_arguments(words: str, options: str, arguments: str) -> None:
-    found = sort(words.split(), KNOWN, mixed=True)
+    found = split_words(words.split(), KNOWN, mixed=True)
     assert (found.options, found.arguments) == (options.split(), arguments.split())
 
 
 def test_another_programs_command_line_is_left_alone() -> None:
     words = ["-n=2", "name", "make", "-n=2", "--", "-stale"]
-    found = sort(words, KNOWN, mixed=False)
+    found = split_words(words, KNOWN, mixed=False)
     assert (found.options, found.arguments) == (["-n", "2"], words[1:])
 
 
@@ -52,7 +52,7 @@ def test_another_programs_command_line_is_left_alone() -> None:
 )  # fmt: skip
 def test_invalid_options_are_explained(words: str, message: str) -> None:
     with pytest.raises(InvalidArguments, match=message):
-        sort(words.split(), KNOWN, mixed=True)
+        split_words(words.split(), KNOWN, mixed=True)
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
     report_outcome,
 )
-from kvnode.cli.splitter import InvalidArguments, Option, sort
+from kvnode.cli.splitter import InvalidArguments, Option, split_words
 from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError
@@ -61,7 +61,7 @@ def run(words: Sequence[str]) -> int | None:
     function, switches, values = _COMMANDS[name]
     options: Mapping[str, str] = {}
     try:
-        arguments, options = _sorted(
+        arguments, options = _split(
             words[length:], switches, (*values, *_CONNECTION_OPTIONS), mixed=name != "lock"
         )
         return function(_target(options), arguments, options)
@@ -192,12 +192,12 @@ def _write_json(found: Any) -> int:
 # -- parsing the arguments --------------------------------------------------------------------------
 
 
-def _sorted(
+def _split(
     words: Sequence[str], switches: Collection[str], values: Collection[str], *, mixed: bool
 ) -> tuple[list[str], dict[str, str]]:
     """Return the arguments and the options. Typer has the same splitter, so both read a line alike."""
     known = {name: Option(name in values, "") for name in (*switches, *values)}
-    given = sort(words, known, mixed=mixed, exact=True)
+    given = split_words(words, known, mixed=mixed, exact=True)
     rest = iter(given.options)
     options = {name: next(rest) if name in values else "on" for name in rest}
     formats = [options[name] for name in _OUTPUT_OPTIONS if name in options]

@@ -87,4 +87,4 @@ def build_routes(
     )
     if settings.await_restore:
         routes = tuple(gated(route, replica) for route in routes)
-    return openapi.with_description(routes)
+    return openapi.with_openapi_route(routes)
