@@ -1,0 +1,54 @@
+{{- define "kvnode.https" -}}
+{{- if and .Values.tls.enabled .Values.tls.http -}}true{{- end -}}
+{{- end -}}
+
+{{- define "kvnode.scheme" -}}
+http{{ if include "kvnode.https" . }}s{{ end }}
+{{- end -}}
+
+{{- define "kvnode.tlsSecretName" -}}
+{{- default (include "kvnode.named" (list . "tls")) (eq .Values.tls.source "existingSecret" | ternary .Values.tls.existingSecret "") -}}
+{{- end -}}
+
+{{/* List of DNS names for the certificate that all pods share. Arguments: (list $ namespace). */}}
+{{- define "kvnode.tlsNames" -}}
+{{- $namespace := last . -}}
+{{- with first . -}}
+{{- $names := list "localhost" -}}
+{{- $spaced := list -}}
+{{- $clusterDomain := .Values.clusterDomain -}}
+{{- range $service := list (include "kvnode.fullname" .) (printf "*.%s" (include "kvnode.headless" .)) -}}
+{{- $spaced = append $spaced $service -}}
+{{- end -}}
+{{- if .Values.readReplicas.enabled -}}
+{{- $spaced = append (append $spaced (include "kvnode.readName" .)) (printf "*.%s" (include "kvnode.readHeadless" .)) -}}
+{{- end -}}
+{{- if .Values.leaderService.enabled -}}
+{{- $spaced = append $spaced (include "kvnode.named" (list . "leader" "Service")) -}}
+{{- end -}}
+{{- range $name := $spaced -}}
+{{- /* OpenSSL ignores a wildcard that is followed by only one label. */ -}}
+{{- if not (hasPrefix "*" $name) }}{{ $names = append $names $name }}{{ end -}}
+{{- $names = concat $names (list (printf "%s.%s" $name $namespace) (printf "%s.%s.svc" $name $namespace) (printf "%s.%s.svc.%s" $name $namespace $clusterDomain)) -}}
+{{- end -}}
+{{- toYaml (concat $names .Values.tls.extraNames) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Name of the Secret that holds the peer secret, or empty if there is none. */}}
+{{- define "kvnode.peerSecretName" -}}
+{{- if .Values.peerSecret.existingSecret -}}
+{{- .Values.peerSecret.existingSecret -}}
+{{- else if .Values.peerSecret.generate -}}
+{{- /*
+Never truncate this name. If it changed, an upgrade would generate a new secret, and old and new pods would reject each
+other.
+*/ -}}
+{{- printf "%s-peer-secret" (include "kvnode.fullname" .) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Non-empty if a Job generates Secrets. */}}
+{{- define "kvnode.makesSecrets" -}}
+{{- if or (include "kvnode.acl" .) (and .Values.tls.enabled (eq .Values.tls.source "generated")) (and .Values.peerSecret.generate (not .Values.peerSecret.existingSecret)) -}}true{{- end -}}
+{{- end -}}
