@@ -101,9 +101,8 @@ def read_location(
     """Read a source, or exit. Warn if it has no keys."""
     try:
         source = _read(cluster, location, other, keys)
-    except (
-        PermissionDenied
-    ) as error:  # for a team's token, a mistyped source is not empty but forbidden
+    except PermissionDenied as error:
+        # For a team's token, a mistyped source is not empty but forbidden.
         if advice := _advice_on_typo(location):
             fail(f"{error}; {advice}", code=2)
         raise

@@ -262,9 +262,8 @@ class Follower:
         try:
             if version != self._reported_version and self._config._follower is self:
                 await self._report(on_change)
-                self._reported_version = (
-                    version  # a child that is forked during the call repeats it
-                )
+                # Set afterwards, so that a child that is forked during the call repeats it.
+                self._reported_version = version
         finally:
             del self._reporting[process]
         self._start_reporter()

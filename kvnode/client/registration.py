@@ -261,6 +261,17 @@ class Heartbeats:
     async def _find_copies(self, current: str | None = None) -> bool:
         """Correct the set of nodes from the catalog, as far as the ACLs allow reading it.
 
+        The caller deregisters the ID on every node of that set except ``current``. Invariant: the search
+        must not lead to the removal of another owner's instance, or of the copy that gets the heartbeats.
+
+        1. A node on which the ID has another owner leaves the set.
+        2. After the last heartbeat, no copy is live, so all of this owner's copies join the set.
+        3. Before that, they join only if the live copy is visible: on ``current``, or on ``_cluster``, for
+           which any server accepts heartbeats. The copy on ``_cluster`` therefore stays out of the set.
+
+        For example, a registration times out on n1 and succeeds on n2, and n1 applies it later. The search
+        finds copies on both nodes, so the one on n1 is removed. If ACLs hid n2, nothing would be removed.
+
         Args:
             current: The node that receives the heartbeats, or None if they have ended.
 

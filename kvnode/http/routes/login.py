@@ -231,9 +231,8 @@ def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level:
             Feature.LOGIN_EXTENSIONS, "BoundAudiences in a Kubernetes method", level
         )
     for option in PROVIDER_OPTIONS:
-        if option.lower() in map(
-            str.lower, config
-        ):  # earlier releases reject it even if it is false
+        # Earlier releases reject the field even if it is false.
+        if option.lower() in map(str.lower, config):
             acl_requests.require_feature(Feature.PROVIDER_OPTIONS, option, level)
     method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
     if kind == "oidc":
