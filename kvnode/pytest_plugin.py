@@ -69,8 +69,8 @@ def kvnode_cluster(_kvnode_new: Cluster, monkeypatch: pytest.MonkeyPatch) -> Clu
 
 def _set_environment(monkeypatch: pytest.MonkeyPatch, cluster: Cluster) -> None:
     """Point the application under test at the cluster, and remove the developer's own credentials."""
-    from kvnode.client.destination import DefaultDestination
     from kvnode.client.environment import VARIABLES, Environment
+    from kvnode.client.network.destination import DefaultDestination
 
     for setting in ("token", "token_file", "ssl", "auth_method"):
         for name in VARIABLES[setting]:

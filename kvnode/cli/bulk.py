@@ -15,9 +15,9 @@ from kvnode.cli.undo_hint import common_folder, print_undo_hint
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.client.durations import Moment
+from kvnode.client.planning.sources import read_log_page, read_past
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
-from kvnode.client.sources import read_log_page, read_past
 from kvnode.client.transactions import Transaction
 from kvnode.client.write_log import read_log
 from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge

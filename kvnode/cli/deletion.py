@@ -13,9 +13,9 @@ from kvnode.cli.formatting import counted_keys
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
 from kvnode.cli.plans import print_changes
 from kvnode.client import KvnodeClient
+from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_boolean, parse_object, parse_results
 from kvnode.client.routes import kv_path, make_query
-from kvnode.client.sources import read_log_page
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, TransactionFailed
 from kvnode.formats.names import is_addressable

@@ -14,9 +14,9 @@ from kvnode.cli.undo_hint import print_undo_hint
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.differences import Difference, Plan, is_same
 from kvnode.client.origin import number_in
+from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import Reply, kv_path, make_query
-from kvnode.client.sources import read_log_page
 from kvnode.errors import KvnodeError
 
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Print the changes without making them.")]

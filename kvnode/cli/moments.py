@@ -136,7 +136,7 @@ def describe(when: int | datetime) -> str:
 
 async def describe_index(kv: KvnodeClient, index: int, prefix: str) -> str:
     """State when an index was written, so that a number that was meant as a time stands out."""
-    from kvnode.client.sources import read_log_page
+    from kvnode.client.planning.sources import read_log_page
 
     for scope in ("", prefix):  # the token may not be allowed to list the root
         page = await read_log_page(kv.requester, scope, after=index + 1, limit=1)

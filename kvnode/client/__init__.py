@@ -28,14 +28,17 @@ Guarantees:
 ``client.changes(prefix)`` follows a change feed (``feed``, ``events``). Whenever a stream ends, it
 resumes from its position at the next address, without gaps or duplicates.
 
-Undo, rollback and import share one mechanism (``undo``): ``sources`` and ``reverting`` read two states,
-``differences`` compares them, and ``applying`` writes the result with compare-and-set.
+Undo, rollback and import share one mechanism (``undo``): ``planning/`` reads two states, ``differences``
+compares them, and ``applying`` writes the result with compare-and-set.
 
-The logic exists once, as coroutines that wait only through ``runtime`` and a ``transport``. Under asyncio
-they use aiohttp (``connections``). ``SyncKvnodeClient`` runs them in the calling thread (``scope``), where
-they use ``plain`` and never suspend. Both clients run renewals (``holding``) and heartbeats
-(``registration``) with ``plain`` too, on one event loop per process (``background``). ``handles`` starts and
-ends them.
+The logic exists once, as coroutines that wait only through ``concurrency/`` and send through ``network/``.
+Under asyncio they use aiohttp. ``SyncKvnodeClient`` runs them in the calling thread, where they use plain
+sockets and never suspend. Both clients run renewals (``holding``) and heartbeats (``registration``) with
+plain sockets too, on one event loop per process. ``handles`` starts and ends them, and ``upkeep/`` supports
+them.
+
+The subpackages are private. A module that defines a public name stays at this level, because pickles
+contain its path.
 
 The client does not cache; ``live_config`` keeps a local copy. It does not depend on the
 server's code: it imports only ``kvnode.errors``, TLS helpers, and utilities for strings, backoff,

@@ -9,7 +9,7 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, Literal
 
-from kvnode.client.requester import Requester
+from kvnode.client.network.requester import Requester
 from kvnode.client.results import expecting
 from kvnode.client.routes import make_query, path_segment
 from kvnode.errors import BadRequest, PermissionDenied

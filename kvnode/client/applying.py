@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 from kvnode.client.differences import (
     CHANGED_AGAIN,
     Difference,
@@ -24,12 +24,12 @@ from kvnode.client.differences import (
     lock_reason,
     without_locks,
 )
-from kvnode.client.optional_routes import read_optional
+from kvnode.client.network.optional_routes import read_optional
+from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
-from kvnode.client.requester import Requester
+from kvnode.client.planning.sources import read_key
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
-from kvnode.client.sources import read_key
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest, Conflict, TransactionFailed, ValueTooLarge
 

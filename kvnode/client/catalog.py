@@ -8,13 +8,13 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Any, Literal
 
 from kvnode.client import catalog_results
-from kvnode.client.background import Cleanups
 from kvnode.client.catalog_results import CatalogNode, CheckStatus, HealthCheck, ServiceInstance
+from kvnode.client.concurrency.background import Cleanups
 from kvnode.client.durations import Duration
 from kvnode.client.handles import ServiceHandle
+from kvnode.client.network.requester import Requester
 from kvnode.client.origin import with_metadata
 from kvnode.client.registration import Heartbeats, service_definition
-from kvnode.client.requester import Requester
 from kvnode.client.results import Answer
 from kvnode.client.routes import (
     Consistency,
@@ -24,7 +24,7 @@ from kvnode.client.routes import (
     path_segment,
     string_list,
 )
-from kvnode.client.watching import WAIT_S, watch
+from kvnode.client.upkeep.watching import WAIT_S, watch
 from kvnode.errors import BadRequest
 
 

@@ -12,12 +12,10 @@ from urllib.parse import parse_qsl, quote
 
 from kvnode.client import results
 from kvnode.client.acl import Acl
-from kvnode.client.background import Work
-from kvnode.client.callbacks import CallbackThread
 from kvnode.client.catalog import Catalog
 from kvnode.client.catalog_results import SessionInfo, parse_sessions
-from kvnode.client.config_copy import ConfigCopy
-from kvnode.client.destination import Credentials, DefaultDestination
+from kvnode.client.concurrency.background import Work
+from kvnode.client.concurrency.callbacks import CallbackThread
 from kvnode.client.durations import Duration, limit_seconds, positive_seconds, seconds
 from kvnode.client.environment import Environment
 from kvnode.client.handles import LiveConfigHandle, LockHandle, SessionHandle
@@ -31,7 +29,8 @@ from kvnode.client.holding import (
 from kvnode.client.keys import Keys
 from kvnode.client.live_config import Follower, LiveConfig
 from kvnode.client.locks import Lease
-from kvnode.client.requester import Requester
+from kvnode.client.network.destination import Credentials, DefaultDestination
+from kvnode.client.network.requester import Requester
 from kvnode.client.results import KVPair, Member, RaftPeer
 from kvnode.client.routes import (
     DEFAULT_WAIT_S,
@@ -47,6 +46,7 @@ from kvnode.client.snapshots import Snapshots
 from kvnode.client.tls import ClientTls
 from kvnode.client.transactions import Transaction
 from kvnode.client.undo import Undo
+from kvnode.client.upkeep.config_copy import ConfigCopy
 from kvnode.errors import BadRequest
 from kvnode.text.decoding import parse_duration_s
 

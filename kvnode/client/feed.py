@@ -17,12 +17,12 @@ from urllib.parse import quote
 
 from yarl import URL
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 from kvnode.client.events import Event, EventParser
+from kvnode.client.network.transport import Transport
 from kvnode.client.origin import has_server_headers
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import Outgoing, display_url, route_url
-from kvnode.client.transport import Transport
 from kvnode.errors import (
     BadRequest,
     ForeignResponse,
@@ -78,7 +78,7 @@ class ChangeFeed:
             pool = await session() if callable(session) else session
             if isinstance(pool, Transport):
                 return pool
-            from kvnode.client.connections import Connections
+            from kvnode.client.network.connections import Connections
 
             return Connections(pool, ssl, server_name, connect_timeout_s)
 

@@ -14,8 +14,8 @@ from contextlib import AsyncContextDecorator, suppress
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from kvnode.client import runtime
-from kvnode.client.background import Cleanups, ThreadJob, Work
+from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency.background import Cleanups, ThreadJob, Work
 from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.holding import Holding, Lock, LockBusy, Session
 from kvnode.client.live_config import LiveConfig

@@ -21,7 +21,9 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from kvnode.client import background, runtime
+from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency.runtime import LOG
+from kvnode.client.concurrency.scope import Expired
 from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.failures import ignoring_rejection
 from kvnode.client.keys import Keys
@@ -33,11 +35,9 @@ from kvnode.client.locks import (
     lock_key,
     make_lock,
 )
-from kvnode.client.loop_monitor import LoopMonitor
 from kvnode.client.results import Answer
-from kvnode.client.runtime import LOG
-from kvnode.client.scope import Expired
-from kvnode.client.watching import ATTEMPT_S, RETRY_S, watch
+from kvnode.client.upkeep.loop_monitor import LoopMonitor
+from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S, watch
 from kvnode.errors import (
     BadRequest,
     KvnodeError,

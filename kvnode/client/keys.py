@@ -7,11 +7,11 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Literal
 
 from kvnode.client import results
-from kvnode.client.background import Cleanups
-from kvnode.client.callbacks import CallbackThread
+from kvnode.client.concurrency.background import Cleanups
+from kvnode.client.concurrency.callbacks import CallbackThread
 from kvnode.client.durations import Duration, Moment, moment_parameter
+from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in, with_metadata
-from kvnode.client.requester import Requester
 from kvnode.client.results import Answer, History, KVPair, Page
 from kvnode.client.routes import (
     Consistency,

@@ -20,17 +20,17 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final, Literal
 
-from kvnode.client import background, runtime
-from kvnode.client.background import Job, TaskJob, ThreadJob, Work
-from kvnode.client.config_copy import ConfigCopy, State
+from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency.background import Job, TaskJob, ThreadJob, Work
+from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.holding import best_effort
 from kvnode.client.keys import Keys
+from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
-from kvnode.client.requester import Requester
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import blocking_query, kv_path
-from kvnode.client.runtime import LOG
-from kvnode.client.watching import ATTEMPT_S, RETRY_S, WAIT_S
+from kvnode.client.upkeep.config_copy import ConfigCopy, State
+from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S, WAIT_S
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied
 
 _RESPONSE_S: Final = 10.0

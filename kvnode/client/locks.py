@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, Literal
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 from kvnode.client.differences import LOCK_FLAGS as LOCK_FLAGS
 from kvnode.client.differences import SEMAPHORE_FLAGS as SEMAPHORE_FLAGS
 from kvnode.client.durations import Duration, positive_seconds

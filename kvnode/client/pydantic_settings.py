@@ -17,8 +17,8 @@ from itertools import product
 from types import NoneType
 from typing import Any, Literal, get_args, get_origin
 
+from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.live_config import LiveConfig
-from kvnode.client.runtime import LOG
 from kvnode.client.sync import SyncKvnodeClient
 from kvnode.formats.items import Item
 from kvnode.formats.names import unescape

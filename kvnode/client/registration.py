@@ -25,19 +25,19 @@ from typing import Any, Final
 
 from yarl import URL
 
-from kvnode.client import background, runtime
 from kvnode.client.catalog_results import CheckStatus, parse_instances
+from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency.runtime import LOG
+from kvnode.client.concurrency.scope import Expired
 from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.failures import ignoring_rejection
 from kvnode.client.holding import CLEAN_UP_S, best_effort
-from kvnode.client.loop_monitor import LoopMonitor
-from kvnode.client.requester import Requester
-from kvnode.client.resolver import resolve
+from kvnode.client.network.requester import Requester
+from kvnode.client.network.resolver import resolve
 from kvnode.client.routes import Query, Reply, milliseconds, path_segment, string_list
-from kvnode.client.runtime import LOG
-from kvnode.client.scope import Expired
-from kvnode.client.shared_instance import Heartbeat, SharedInstance
-from kvnode.client.watching import ATTEMPT_S, RETRY_S
+from kvnode.client.upkeep.loop_monitor import LoopMonitor
+from kvnode.client.upkeep.shared_instance import Heartbeat, SharedInstance
+from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S
 from kvnode.errors import BadRequest, ForeignResponse, KvnodeError, NotNow, Timeout
 
 _CLUSTER_NODE: Final = "_cluster"

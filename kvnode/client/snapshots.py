@@ -8,13 +8,13 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callab
 from contextlib import asynccontextmanager
 from typing import IO
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 from kvnode.client.durations import Duration, limit_seconds
+from kvnode.client.network.requester import Requester
+from kvnode.client.network.transport import PIECE_BYTES, Stream
 from kvnode.client.origin import number_in
-from kvnode.client.requester import Requester
 from kvnode.client.results import RestoreReport, Skipped
 from kvnode.client.routes import Outgoing, Query, make_query, route_url
-from kvnode.client.transport import PIECE_BYTES, Stream
 from kvnode.errors import PeerUnreachable, RemoteProtocolError
 
 _INCOMPLETE = (

@@ -13,14 +13,14 @@ from collections.abc import Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, Generic, ParamSpec, Protocol, Self, TypeVar
 
-from kvnode.client import background, runtime
-from kvnode.client.background import Cleanups, Work
 from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
+from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency.background import Cleanups, Work
+from kvnode.client.concurrency.scope import Scope
 from kvnode.client.feed import ChangeFeed
 from kvnode.client.holding import best_effort
 from kvnode.client.results import Change, KVPair
-from kvnode.client.scope import Scope
 from kvnode.client.sync_calls import Calls
 from kvnode.client.sync_handles import (
     SyncLiveConfigHandle,

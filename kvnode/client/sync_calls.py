@@ -9,9 +9,9 @@ import threading
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from kvnode.client import runtime
-from kvnode.client.requester import Requester
-from kvnode.client.scope import Scope
+from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency.scope import Scope
+from kvnode.client.network.requester import Requester
 from kvnode.errors import ClientClosed
 
 T = TypeVar("T")

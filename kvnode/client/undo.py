@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kvnode.client.durations import Moment, moment_parameter
-from kvnode.client.requester import Requester
+from kvnode.client.network.requester import Requester
 
 if TYPE_CHECKING:  # most applications never need these modules
     from kvnode.client.applying import Applied, Progress
@@ -52,7 +52,7 @@ class Undo:
 
     async def source(self, prefix: str = "", *, as_of: Moment | None = None) -> Source:
         """Read the keys under a prefix, now or in the past, for ``compare`` or ``plan``."""
-        from kvnode.client.sources import read_source
+        from kvnode.client.planning.sources import read_source
 
         return await read_source(self.requester, prefix, as_of)
 
@@ -62,7 +62,7 @@ class Undo:
         ``prune`` also deletes the keys that the source is known not to have.
         """
         from kvnode.client.differences import compare, without_locks
-        from kvnode.client.sources import read_present
+        from kvnode.client.planning.sources import read_present
 
         return without_locks(
             compare(await read_present(self.requester, prefix), source, prune=prune)
@@ -79,7 +79,7 @@ class Undo:
         Raises:
             Compacted: The history does not reach back that far.
         """
-        from kvnode.client.reverting import RevertPlanner
+        from kvnode.client.planning.reverting import RevertPlanner
 
         excluded = [exclude] if isinstance(exclude, str) else list(exclude)
         return await RevertPlanner(self.requester, prefix, excluded).plan_roll_back(as_of)
@@ -95,7 +95,7 @@ class Undo:
         Raises:
             Compacted: The history does not have one of the writes.
         """
-        from kvnode.client.reverting import RevertPlanner
+        from kvnode.client.planning.reverting import RevertPlanner
 
         planner = RevertPlanner(self.requester, prefix)
         return await planner.plan_undo([writes] if isinstance(writes, int | range) else writes)

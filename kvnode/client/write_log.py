@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from kvnode.client.durations import Moment, moment_parameter
-from kvnode.client.requester import Requester
+from kvnode.client.network.requester import Requester
 from kvnode.client.results import expecting, parse_time
 from kvnode.client.routes import kv_path, make_query, next_after
 from kvnode.errors import BadRequest

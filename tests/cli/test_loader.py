@@ -72,7 +72,7 @@ def test_client_commands_do_not_import_the_server_or_aiohttp(
     if "get" in words:
         run(cluster_of_one, "kv put loading/a 1")
     loaded = run(cluster_of_one, words)
-    assert "kvnode.client.plain" in loaded, "the command did not send a request"
+    assert "kvnode.client.network.plain" in loaded, "the command did not send a request"
     assert loaded & HEAVY == set()
     assert ("typer" in loaded) == ("lock" not in words)
 

@@ -386,7 +386,7 @@ async def test_retried_blocking_query_waits_only_for_the_remaining_time() -> Non
 async def test_waiting_for_an_unreachable_cluster_is_logged_once(
     refusing: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvnode.client.requester._LOG_AFTER_S", 0)
+    monkeypatch.setattr("kvnode.client.network.requester._LOG_AFTER_S", 0)
     async with KvnodeClient(refusing) as client:
         waiting = asyncio.gather(client.get("a"), client.get("b"))
         await until(lambda: caplog.messages)

@@ -64,7 +64,7 @@ def test_client_distribution_includes_every_module_that_it_imports() -> None:
             r"^\s*(?:from|import) kvnode\.([\w.]+)", file.read_text(), re.MULTILINE
         ):
             module = ROOT / "kvnode" / name.replace(".", "/")
-            assert {module, module.parent, module.with_suffix(".py")} & copied, (file, name)
+            assert {module, *module.parents, module.with_suffix(".py")} & copied, (file, name)
 
 
 @pytest.mark.integration

@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease, Mutex
-from kvnode.client.requester import Reply
+from kvnode.client.network.requester import Reply
 from kvnode.client.routes import Query
 from kvnode.errors import BadRequest, LockLost, NoLeader, Timeout, TransactionFailed
 from tests.support.waiting import until

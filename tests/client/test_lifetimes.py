@@ -15,8 +15,9 @@ from datetime import timedelta
 import pytest
 
 from kvnode import errors
-from kvnode.client import KvnodeClient, SyncKvnodeClient, runtime
-from kvnode.client.requester import Requester
+from kvnode.client import KvnodeClient, SyncKvnodeClient
+from kvnode.client.concurrency import runtime
+from kvnode.client.network.requester import Requester
 from kvnode.errors import BadRequest, ClientClosed, LockLost
 from tests.support.waiting import HANG_S, block_until
 

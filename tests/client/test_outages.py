@@ -16,7 +16,7 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.client.watching import ATTEMPT_S
+from kvnode.client.upkeep.watching import ATTEMPT_S
 from kvnode.errors import (
     BadRequest,
     LockLost,

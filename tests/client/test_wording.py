@@ -47,7 +47,7 @@ def test_every_advice_of_the_server_has_other_words() -> None:
 
 
 def test_client_names_no_option_of_the_command_line() -> None:
-    messages = set(strings_in("client/*.py")) - {advice.command_line for advice in ADVICE}
+    messages = set(strings_in("client/**/*.py")) - {advice.command_line for advice in ADVICE}
     assert [message for message in messages if re.search(r" --[a-z]", message)] == []
 
 

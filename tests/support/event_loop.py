@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from kvnode.client import background
+from kvnode.client.concurrency import background
 
 _SPEED: Final = 50
 """Virtual seconds per real second of idling. The kernel needs some real time, as for a delayed ACK."""

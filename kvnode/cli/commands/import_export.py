@@ -44,7 +44,7 @@ from kvnode.cli.sources import (
 from kvnode.cli.undo_hint import common_folder, print_undo_hint
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan
 from kvnode.client.client import Consistency
-from kvnode.client.sources import read_present
+from kvnode.client.planning.sources import read_present
 from kvnode.formats import FileFormat, Item, write
 from kvnode.formats.consul import dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings

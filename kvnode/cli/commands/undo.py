@@ -32,7 +32,7 @@ from kvnode.cli.streams import is_interactive
 from kvnode.cli.undo_hint import common_folder, undo_command
 from kvnode.client import Difference, KvnodeClient, KVPair, Plan
 from kvnode.client.differences import is_same, lock_reason
-from kvnode.client.sources import HIDDEN, sees_all
+from kvnode.client.planning.sources import HIDDEN, sees_all
 from kvnode.errors import BadRequest
 
 Prefix = Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")]

@@ -14,9 +14,9 @@ from multidict import CIMultiDict
 
 from kvnode.cli.fast_start.request import CONNECT_S, Failure, FastRequest, FastResponse
 from kvnode.cli.streams import print_message
-from kvnode.client.destination import Destination
 from kvnode.client.failures import reject_foreign_success
-from kvnode.client.requester import Requester
+from kvnode.client.network.destination import Destination
+from kvnode.client.network.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 

@@ -155,7 +155,7 @@ class KeyApi:
         if self._target and (not folder or PLAIN_KEY.fullmatch(folder)):
             response = FastRequest(self._target, "GET", f"/log/{folder}", query).send()
             return not isinstance(response, Failure) and b'"Changes":[{' in response.body
-        from kvnode.client.optional_routes import read_optional
+        from kvnode.client.network.optional_routes import read_optional
         from kvnode.client.routes import kv_path
 
         page = self.cluster.call(

@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 from kvnode.cli.app import app
 from kvnode.cli.connection import CONNECTION_OPTIONS
 from kvnode.cli.fast_start import commands, request
-from kvnode.client import stalls
+from kvnode.client.network import stalls
 
 FastStart = Callable[[str, str], tuple[int | None, bytes, bytes]]
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from kvnode.client.requester import Requester
+from kvnode.client.network.requester import Requester
 from kvnode.client.results import parse_object
 from kvnode.errors import BadRequest, KvnodeError, NoLeader, Overloaded, RemoteProtocolError
 

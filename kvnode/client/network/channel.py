@@ -19,9 +19,9 @@ from functools import partial
 from itertools import chain, zip_longest
 from typing import Any, Final, TypeVar
 
-from kvnode.client import runtime
-from kvnode.client.resolver import Addresses
-from kvnode.client.scope import Expired
+from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency.scope import Expired
+from kvnode.client.network.resolver import Addresses
 from kvnode.net.keepalive import enable_keepalive, expect_body
 
 T = TypeVar("T")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Final, TypeVar
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 from kvnode.client.results import Answer
 from kvnode.errors import NotNow
 

@@ -19,7 +19,7 @@ import uuid
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 
 if sys.platform != "win32":
     import fcntl

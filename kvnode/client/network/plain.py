@@ -22,14 +22,14 @@ from multidict import CIMultiDict
 from yarl import URL
 
 from kvnode import __version__
-from kvnode.client import runtime
-from kvnode.client.channel import Channel, connect
+from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency.scope import Expired
 from kvnode.client.failures import InvalidHttp, not_connected
-from kvnode.client.login import Login
-from kvnode.client.resolver import resolve
+from kvnode.client.network.channel import Channel, connect
+from kvnode.client.network.login import Login
+from kvnode.client.network.resolver import resolve
+from kvnode.client.network.transport import UNKNOWN_TOKEN, Stream
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.client.scope import Expired
-from kvnode.client.transport import UNKNOWN_TOKEN, Stream
 from kvnode.errors import PeerUnreachable, Timeout
 
 _IDLE_S: Final = 15.0

@@ -17,8 +17,8 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, TypeVar
 
-from kvnode.client import runtime
-from kvnode.client.scope import Scope
+from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency.scope import Scope
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]

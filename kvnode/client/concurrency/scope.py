@@ -65,7 +65,9 @@ class Scope:
             CURRENT.reset(token)
             if token.old_value is not self:
                 self._restore_hooks()
-        raise AssertionError("the client's coroutines must wait through kvnode.client.runtime")
+        raise AssertionError(
+            "the client's coroutines must wait through kvnode.client.concurrency.runtime"
+        )
 
     def _hide_hooks(self) -> None:
         """Hide our generators from an event loop of this thread, which would close them when it ends."""

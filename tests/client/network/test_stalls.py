@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 
-from kvnode.client import KvnodeClient, stalls
+from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease
+from kvnode.client.network import stalls
 from kvnode.client.routes import Reply
 from kvnode.errors import PeerUnreachable
 from tests.client.scripted_server import TOKEN, serving

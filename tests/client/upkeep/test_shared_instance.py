@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.client.shared_instance import Heartbeat, SharedInstance
+from kvnode.client.upkeep.shared_instance import Heartbeat, SharedInstance
 
 
 @pytest.mark.parametrize("problem", ["missing directory", "file of another user"])

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from yarl import URL
 
-from kvnode.client import runtime
-from kvnode.client.destination import DefaultDestination, Destination
+from kvnode.client.concurrency import runtime
 from kvnode.client.failures import (
     ForeignRejection,
     OutcomeUnknown,
@@ -20,13 +19,14 @@ from kvnode.client.failures import (
     error_from_response,
     reject_foreign_success,
 )
+from kvnode.client.network.destination import DefaultDestination, Destination
+from kvnode.client.network.plain import PlainPool
+from kvnode.client.network.pools import Pools, load_aiohttp
+from kvnode.client.network.stalls import StallDetector
+from kvnode.client.network.transport import Transport
 from kvnode.client.origin import is_core_route, is_not_found, is_success
-from kvnode.client.plain import PlainPool
-from kvnode.client.pools import Pools, load_aiohttp
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
-from kvnode.client.stalls import StallDetector
 from kvnode.client.tls import ClientTls
-from kvnode.client.transport import Transport
 from kvnode.errors import (
     BadRequest,
     ForeignResponse,

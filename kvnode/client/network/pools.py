@@ -9,16 +9,16 @@ from importlib import import_module
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Final
 
-from kvnode.client import runtime
-from kvnode.client.destination import Destination
-from kvnode.client.login import Login
-from kvnode.client.plain import PlainPool
-from kvnode.client.transport import Transport
+from kvnode.client.concurrency import runtime
+from kvnode.client.network.destination import Destination
+from kvnode.client.network.login import Login
+from kvnode.client.network.plain import PlainPool
+from kvnode.client.network.transport import Transport
 
 if TYPE_CHECKING:  # slow to import
-    from kvnode.client.connections import Connections
+    from kvnode.client.network.connections import Connections
 
-_CONNECTIONS: Final = "kvnode.client.connections"
+_CONNECTIONS: Final = "kvnode.client.network.connections"
 
 
 async def load_aiohttp() -> None:
@@ -64,7 +64,7 @@ class Pools:
         await load_aiohttp()
         loop = asyncio.get_running_loop()
         if loop not in self._by_loop:
-            from kvnode.client.connections import Connections, open_pool
+            from kvnode.client.network.connections import Connections, open_pool
 
             pool = Connections(open_pool(self._token, self.login), *self._settings)
             closer = _close_with_loop(pool)

@@ -22,10 +22,8 @@ from kvnode.client.differences import (
     without_locks,
 )
 from kvnode.client.durations import Moment
-from kvnode.client.requester import Requester
-from kvnode.client.results import KVPair, expecting, parse_pair, parse_revisions
-from kvnode.client.routes import kv_path, make_query, next_after
-from kvnode.client.sources import (
+from kvnode.client.network.requester import Requester
+from kvnode.client.planning.sources import (
     HIDDEN,
     RENAMED,
     parse_state,
@@ -34,6 +32,8 @@ from kvnode.client.sources import (
     read_present,
     sees_all,
 )
+from kvnode.client.results import KVPair, expecting, parse_pair, parse_revisions
+from kvnode.client.routes import kv_path, make_query, next_after
 from kvnode.client.write_log import FilterUnsupported, Write, read_log
 from kvnode.errors import BadRequest
 

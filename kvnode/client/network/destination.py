@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import ClassVar, NamedTuple
 
+from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.environment import Environment
-from kvnode.client.login import SERVICE_ACCOUNT
-from kvnode.client.runtime import LOG
+from kvnode.client.network.login import SERVICE_ACCOUNT
 from kvnode.client.tls import ClientTls
 from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
 from kvnode.text.decoding import trim

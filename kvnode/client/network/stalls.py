@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from kvnode.client.concurrency.scope import CURRENT, Scope
 from kvnode.client.routes import Reply
-from kvnode.client.scope import CURRENT, Scope
 from kvnode.errors import KvnodeError, Timeout
 
 OVERDUE_S: Final = 3.0

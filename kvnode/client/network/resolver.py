@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from yarl import URL
 
-from kvnode.client import background, runtime
+from kvnode.client.concurrency import background, runtime
 
 Addresses = Sequence[tuple[Any, ...]]
 _LOOKUPS: Final[dict[object, Future[Addresses]]] = {}

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 
-from kvnode.client import background, runtime
+from kvnode.client.concurrency import background, runtime
 
 _Call = Callable[[asyncio.AbstractEventLoop], object]
 

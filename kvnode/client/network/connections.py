@@ -15,9 +15,9 @@ from typing import Any
 import aiohttp
 
 from kvnode.client.failures import InvalidHttp, not_connected
-from kvnode.client.login import Login
+from kvnode.client.network.login import Login
+from kvnode.client.network.transport import PIECE_BYTES, UNKNOWN_TOKEN, Stream
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.client.transport import PIECE_BYTES, UNKNOWN_TOKEN, Stream
 from kvnode.errors import (
     BadRequest,
     ClientClosed,

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from kvnode.client.differences import Source
 from kvnode.client.durations import Moment, moment_parameter
-from kvnode.client.optional_routes import read_optional
+from kvnode.client.network.optional_routes import read_optional
+from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
-from kvnode.client.requester import Requester
 from kvnode.client.results import KVPair, expecting, parse_pair, parse_pairs
 from kvnode.client.routes import kv_path, make_query, next_after
 from kvnode.errors import BadRequest

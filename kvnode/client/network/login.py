@@ -17,7 +17,7 @@ from typing import Final
 
 from yarl import URL
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 from kvnode.client.failures import error_from_response, reject_foreign_success
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from kvnode.client import runtime
+from kvnode.client.concurrency import runtime
 
 WARN_AFTER_S: Final = 30.0
 

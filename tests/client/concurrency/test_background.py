@@ -18,15 +18,10 @@ from typing import Any
 
 import pytest
 
-from kvnode.client import (
-    KvnodeClient,
-    LiveConfig,
-    SyncKvnodeClient,
-    background,
-    locks,
-    loop_monitor,
-)
-from kvnode.client.loop_monitor import LoopMonitor
+from kvnode.client import KvnodeClient, LiveConfig, SyncKvnodeClient, locks
+from kvnode.client.concurrency import background
+from kvnode.client.upkeep import loop_monitor
+from kvnode.client.upkeep.loop_monitor import LoopMonitor
 from kvnode.errors import LockLost, NotNow
 from tests.support.waiting import HANG_S, block_until
 
@@ -43,7 +38,7 @@ import _thread, atexit, time
 began = []
 atexit.register(lambda: print(began))  # the last handler before the interpreter frees its threads
 
-from kvnode.client.background import ThreadJob
+from kvnode.client.concurrency.background import ThreadJob
 
 def run_late(function, arguments):
     time.sleep(0.2)  # a busy machine

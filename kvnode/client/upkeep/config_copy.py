@@ -13,8 +13,8 @@ from pathlib import Path
 
 from yarl import URL
 
+from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.routes import display_url
-from kvnode.client.runtime import LOG
 
 State = tuple[dict[str, str], dict[str, int]]
 """The values of a configuration, and their flags."""

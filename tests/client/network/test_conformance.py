@@ -20,7 +20,8 @@ from typing import Any
 import aiohttp
 import pytest
 
-from kvnode.client import ClientTls, KvnodeClient, SyncKvnodeClient, stalls
+from kvnode.client import ClientTls, KvnodeClient, SyncKvnodeClient
+from kvnode.client.network import stalls
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout, ValueTooLarge
 from kvnode.net import keepalive
 from tests.client.scripted_server import TOKEN

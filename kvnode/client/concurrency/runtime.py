@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any, Final, TypeVar
 
-from kvnode.client.scope import CURRENT, Expired, first_ready
+from kvnode.client.concurrency.scope import CURRENT, Expired, first_ready
 
 T = TypeVar("T")
 LOG: Final = logging.getLogger("kvnode.client")
