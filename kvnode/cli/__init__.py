@@ -15,15 +15,8 @@ something.
 - ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
   ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write
   output.
-- ``effects.py`` reports what a write changed or would change, and ``lock_holders.py`` names holders.
-- ``bulk.py``, ``copying.py`` and ``deletion.py`` change many keys, ``prefixes.py`` selects the keys of a
-  prefix, ``key_watcher.py`` waits for changes, ``templates.py`` renders, and ``object_store.py`` talks to S3.
-- ``archive_input.py`` opens and decrypts snapshot archives, and ``age_keys.py`` reads their keys.
-- ``sources.py`` and ``file_items.py`` read the sets of keys that commands compare, ``plans.py`` prints and
-  applies the differences, ``line_diff.py`` compares values, ``undo_hint.py`` prints the command that undoes
-  a write, and ``moments.py`` parses indexes and times.
-- ``acl_*.py`` support the ACL commands, ``diagnosis.py`` explains a cluster's problems for ``status``, and
-  ``log_stream.py`` follows a node's log.
+- ``acl/``, ``archives/``, ``cluster/``, ``keys/`` and ``watching/`` hold the logic that commands share, by
+  subject. ``lock_holders.py`` names the holders of locks.
 - ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.
 - ``container_probe.py`` is the image's health check.
 

@@ -21,7 +21,7 @@ NOT_RUN: Final = {
     "helm ": "needs Kubernetes; tests/suites/deployment",
     "kubectl ": "needs Kubernetes; tests/suites/deployment",
     "--cacert ca.crt": "needs Kubernetes; tests/suites/deployment",
-    "s3://": "needs a cloud; tests/cli/test_object_store.py",
+    "s3://": "needs a cloud; tests/cli/archives/test_object_store.py",
     "kvnode acl ": "needs ACLs; tests/cli/commands/test_acl.py",
     "kvnode login ": "needs ACLs; tests/cli/commands/test_login.py",
     "kvnode agent ": "never exits, and contacts peers; tests/cli/commands/test_agent.py",

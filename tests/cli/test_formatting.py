@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.cli.acl_text import format_list
+from kvnode.cli.acl.text import format_list
 from kvnode.cli.formatting import as_lines, table
 
 

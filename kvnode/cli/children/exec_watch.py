@@ -8,8 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from kvnode.cli.children.user_command import Program
 from kvnode.cli.connection import Cluster
-from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import fail, print_message
+from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.formats import Item
 from kvnode.scheduling.tasks import racing
 

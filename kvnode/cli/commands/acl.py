@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.acl_objects import Display, Format, FormatOption
+from kvnode.cli.acl.objects import Display, Format, FormatOption
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message

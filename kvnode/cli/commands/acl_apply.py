@@ -6,8 +6,8 @@ from typing import Annotated, Final
 
 import typer
 
-from kvnode.cli.acl_file import read_acl_file
-from kvnode.cli.acl_reconciler import Change, Reconciler, is_owner_name
+from kvnode.cli.acl.file import read_acl_file
+from kvnode.cli.acl.reconciler import Change, Reconciler, is_owner_name
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 from kvnode.client import KvnodeClient

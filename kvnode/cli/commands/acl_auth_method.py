@@ -8,13 +8,13 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Name, NoMerge
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl import objects
+from kvnode.cli.acl.login_advice import warn_about_provider, warn_about_reference
+from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Name, NoMerge
+from kvnode.cli.acl.text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import argument_text
-from kvnode.cli.login_advice import warn_about_provider, warn_about_reference
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.text.decoding import trim

@@ -7,14 +7,14 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_grants import repeatable
-from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Id, NoMerge
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl import objects
+from kvnode.cli.acl.grants import repeatable
+from kvnode.cli.acl.login_advice import warn_about_binding
+from kvnode.cli.acl.login_text import format_explanation
+from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, NoMerge
+from kvnode.cli.acl.text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text, key_values
-from kvnode.cli.login_advice import warn_about_binding
-from kvnode.cli.login_text import format_explanation
 from kvnode.cli.output import emit_json, emit_text, fail
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object

@@ -7,10 +7,10 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_grants import repeatable
-from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl import objects
+from kvnode.cli.acl.grants import repeatable
+from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
+from kvnode.cli.acl.text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
 

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import typer
 
-from kvnode.cli import acl_grants as grants
-from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl import grants, objects
+from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
+from kvnode.cli.acl.text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.client import KvnodeClient
 

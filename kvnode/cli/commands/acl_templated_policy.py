@@ -6,10 +6,10 @@ from typing import Annotated, Final
 
 import typer
 
-from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_grants import Variables, templates
-from kvnode.cli.acl_objects import Description, Display, Format, FormatOption, Name
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl import objects
+from kvnode.cli.acl.grants import Variables, templates
+from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Name
+from kvnode.cli.acl.text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
 from kvnode.client import KvnodeClient

@@ -6,10 +6,9 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli import acl_grants as grants
-from kvnode.cli import acl_objects as objects
-from kvnode.cli.acl_objects import Description, Display, Format, FormatOption
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl import grants, objects
+from kvnode.cli.acl.objects import Description, Display, Format, FormatOption
+from kvnode.cli.acl.text import Item
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.output import fail

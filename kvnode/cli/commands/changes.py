@@ -10,7 +10,6 @@ import typer
 from kvnode.cli.commands.kv import Key
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import document
-from kvnode.cli.key_watcher import exit_on_sigterm
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -23,6 +22,7 @@ from kvnode.cli.output import (
     preview_value,
     print_message,
 )
+from kvnode.cli.watching.key_watcher import exit_on_sigterm
 from kvnode.client import Change, KvnodeClient, KVPair, Revision
 from kvnode.errors import BadRequest, KvnodeError
 

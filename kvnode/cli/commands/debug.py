@@ -21,12 +21,12 @@ from typing import Annotated, Final
 import typer
 
 from kvnode import __version__
+from kvnode.cli.cluster.diagnosis import diagnose
+from kvnode.cli.cluster.log_stream import follow_log
 from kvnode.cli.commands.status import as_json, as_text
 from kvnode.cli.connection import Cluster
-from kvnode.cli.diagnosis import diagnose
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
-from kvnode.cli.log_stream import follow_log
 from kvnode.cli.output import Output, OutputOption, fail, finish, print_message
 from kvnode.client.wording import for_command_line
 from kvnode.errors import KvnodeError

@@ -7,13 +7,13 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.age_keys import IdentityFiles, IdentityOption
+from kvnode.cli.archives.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import counted_keys, document
-from kvnode.cli.moments import call_on_history, moment
+from kvnode.cli.keys.moments import call_on_history, moment
+from kvnode.cli.keys.plans import diff_lines, print_changes, print_omissions
+from kvnode.cli.keys.sources import Location, OtherCredentials, read_location
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
-from kvnode.cli.plans import diff_lines, print_changes, print_omissions
-from kvnode.cli.sources import Location, OtherCredentials, read_location
 from kvnode.cli.streams import report
 from kvnode.client import compare
 from kvnode.errors import KvnodeError

@@ -9,13 +9,37 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.age_keys import IdentityFiles, IdentityOption
-from kvnode.cli.bulk import read_all, read_as_of, write_all
+from kvnode.cli.archives.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.commands.kv import consistency
 from kvnode.cli.connection import Cluster, Stale
-from kvnode.cli.effects import DryRun, ShowValues, new_pair, plan_of, require_dry_run, with_effect
-from kvnode.cli.file_items import read_items
-from kvnode.cli.moments import call_on_history, moment_option
+from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
+from kvnode.cli.keys.effects import (
+    DryRun,
+    ShowValues,
+    new_pair,
+    plan_of,
+    require_dry_run,
+    with_effect,
+)
+from kvnode.cli.keys.file_items import read_items
+from kvnode.cli.keys.moments import call_on_history, moment_option
+from kvnode.cli.keys.plans import (
+    Choice,
+    apply_plan,
+    exit_if_incomplete,
+    omissions,
+    print_dry_run,
+    print_omissions,
+)
+from kvnode.cli.keys.sources import (
+    Location,
+    OtherCredentials,
+    file_source,
+    read_archive,
+    read_location,
+    stream_archive,
+)
+from kvnode.cli.keys.undo_hint import common_folder, print_undo_hint
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -24,24 +48,7 @@ from kvnode.cli.output import (
     finish,
     print_message,
 )
-from kvnode.cli.plans import (
-    Choice,
-    apply_plan,
-    exit_if_incomplete,
-    omissions,
-    print_dry_run,
-    print_omissions,
-)
-from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
-from kvnode.cli.sources import (
-    Location,
-    OtherCredentials,
-    file_source,
-    read_archive,
-    read_location,
-    stream_archive,
-)
-from kvnode.cli.undo_hint import common_folder, print_undo_hint
+from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan
 from kvnode.client.client import Consistency
 from kvnode.client.planning.sources import read_present

@@ -10,10 +10,7 @@ import typer
 
 from kvnode.cli.arguments import Command
 from kvnode.cli.connection import Cluster, Stale
-from kvnode.cli.copying import Transfer
-from kvnode.cli.deletion import confirm_deletion, preview_deletion, undo_warning
 from kvnode.cli.durations import duration_option
-from kvnode.cli.effects import DryRun, ShowValues, require_dry_run
 from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import (
     document,
@@ -24,7 +21,11 @@ from kvnode.cli.formatting import (
     report_deleted_prefix,
 )
 from kvnode.cli.inputs import argument_bytes
-from kvnode.cli.moments import call_on_history, moment_option
+from kvnode.cli.keys.copying import Transfer
+from kvnode.cli.keys.deletion import confirm_deletion, preview_deletion, undo_warning
+from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run
+from kvnode.cli.keys.moments import call_on_history, moment_option
+from kvnode.cli.keys.tree import draw
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -38,7 +39,6 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.cli.streams import is_interactive
-from kvnode.cli.tree import draw
 from kvnode.client import KvnodeClient, KVPair, Page
 from kvnode.client.client import Consistency
 
@@ -87,7 +87,7 @@ def get(
                 lambda kv: kv.list(key, consistency=consistency(stale))
             )
         else:
-            from kvnode.cli.bulk import read_as_of
+            from kvnode.cli.keys.bulk import read_as_of
 
             pairs = call_on_history(cluster, key, lambda kv: read_as_of(kv, key, as_of))
         _print_tree(key, pairs, output)

@@ -13,9 +13,9 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from kvnode.cli.acl.login_text import format_prefixes
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import file_bytes, key_values, path
-from kvnode.cli.login_text import format_prefixes
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 from kvnode.errors import PermissionDenied
 from kvnode.text.decoding import decode_text, trim
@@ -68,7 +68,7 @@ def login(
     anonymous = replace(cluster, token="", auth_method="")  # an old token may have expired
     get_token: Callable[[], dict[str, Any]]
     if kind == "oidc":
-        from kvnode.cli import browser_login  # slow to import
+        from kvnode.cli.acl import browser_login  # slow to import
 
         address = oidc_callback_listen_addr
         get_token = partial(

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import typer
 
+from kvnode.cli.cluster.log_stream import follow_log
 from kvnode.cli.connection import Cluster, request_object
-from kvnode.cli.log_stream import follow_log
 from kvnode.cli.output import (
     Output,
     OutputOption,

@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
+from kvnode.cli.cluster.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish_effect
-from kvnode.cli.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
 from kvnode.client import KvnodeClient
 
 app = typer.Typer(

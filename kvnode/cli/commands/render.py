@@ -16,8 +16,8 @@ import typer
 from kvnode.cli.children.reload_command import ReloadCommand
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.cli.output import emit, fail, print_message
+from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
 
 _NOT_REPLACEABLE: Final = frozenset({errno.EBUSY, errno.EROFS, errno.EACCES})
 """The errors for a file that is a mount point, or is in a directory that cannot be written."""
@@ -60,7 +60,7 @@ def render(
 async def _render(
     cluster: Cluster, template: Path, output: str, *, watch: bool, command: str
 ) -> None:
-    from kvnode.cli.templates import render_template  # imports Jinja2
+    from kvnode.cli.watching.templates import render_template  # imports Jinja2
 
     async with (
         cluster.client(patient=not watch) as kv,

@@ -19,14 +19,14 @@ import typer
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, open_container
 from kvnode.backup.archive.state import NAMES, Reader
 from kvnode.backup.encryption import Recipient, encrypt
-from kvnode.cli.age_keys import (
+from kvnode.cli.archives.age_keys import (
     IdentityFiles,
     IdentityOption,
     RecipientOption,
     RecipientsFileOption,
     read_recipients,
 )
-from kvnode.cli.archive_input import (
+from kvnode.cli.archives.archive_input import (
     TRANSFER_S,
     open_archive,
     remote_archives,

@@ -10,8 +10,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from kvnode.cli.cluster.diagnosis import diagnose
 from kvnode.cli.connection import Cluster
-from kvnode.cli.diagnosis import diagnose
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text

@@ -10,11 +10,11 @@ import typer
 
 from kvnode.cli.commands.import_export import Prune, store
 from kvnode.cli.connection import Cluster
-from kvnode.cli.effects import DryRun, ShowValues
-from kvnode.cli.file_items import folder_items
 from kvnode.cli.inputs import path, reason
-from kvnode.cli.key_watcher import KeyWatcher, exit_on_sigterm
+from kvnode.cli.keys.effects import DryRun, ShowValues
+from kvnode.cli.keys.file_items import folder_items
 from kvnode.cli.output import Output, OutputOption, fail, print_message
+from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.formats.folders import file_names, write_folder
 
 

@@ -12,7 +12,9 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.connection import Cluster
-from kvnode.cli.effects import (
+from kvnode.cli.formatting import document
+from kvnode.cli.inputs import open_seekable
+from kvnode.cli.keys.effects import (
     DryRun,
     ShowValues,
     effect_of,
@@ -23,8 +25,8 @@ from kvnode.cli.effects import (
     require_dry_run,
     with_effect,
 )
-from kvnode.cli.formatting import document
-from kvnode.cli.inputs import open_seekable
+from kvnode.cli.keys.plans import print_dry_run
+from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
 from kvnode.cli.output import (
     Output,
@@ -35,8 +37,6 @@ from kvnode.cli.output import (
     preview_value,
     print_message,
 )
-from kvnode.cli.plans import print_dry_run
-from kvnode.cli.undo_hint import common_folder
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction

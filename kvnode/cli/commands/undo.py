@@ -11,15 +11,17 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.cli.connection import Cluster
-from kvnode.cli.deletion import confirm_deletion, undo_warning
-from kvnode.cli.effects import DryRun
-from kvnode.cli.moments import (
+from kvnode.cli.keys.deletion import confirm_deletion, undo_warning
+from kvnode.cli.keys.effects import DryRun
+from kvnode.cli.keys.moments import (
     FORMS,
     call_on_history,
     describe,
     describe_index,
     moment,
 )
+from kvnode.cli.keys.plans import Choice, ChoiceOption, check_scope, print_changes, restore
+from kvnode.cli.keys.undo_hint import common_folder, undo_command
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -27,9 +29,7 @@ from kvnode.cli.output import (
     finish,
     print_message,
 )
-from kvnode.cli.plans import Choice, ChoiceOption, check_scope, print_changes, restore
 from kvnode.cli.streams import is_interactive
-from kvnode.cli.undo_hint import common_folder, undo_command
 from kvnode.client import Difference, KvnodeClient, KVPair, Plan
 from kvnode.client.differences import is_same, lock_reason
 from kvnode.client.planning.sources import HIDDEN, sees_all

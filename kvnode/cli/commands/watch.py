@@ -24,7 +24,7 @@ from kvnode.cli.output import (
     fail,
     print_message,
 )
-from kvnode.cli.prefixes import relative_items, resolve_prefix
+from kvnode.cli.watching.prefixes import relative_items, resolve_prefix
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.formats import Item
 

@@ -13,11 +13,12 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.cli.connection import Cluster
-from kvnode.cli.moments import (
+from kvnode.cli.keys.moments import (
     describe_reach,
     local_time,
     moment_option,
 )
+from kvnode.cli.keys.undo_hint import undo_command
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -25,7 +26,6 @@ from kvnode.cli.output import (
     emit_table,
     print_message,
 )
-from kvnode.cli.undo_hint import undo_command
 from kvnode.client import KvnodeClient, Write, WriteLog
 from kvnode.errors import BadRequest
 

@@ -116,7 +116,7 @@ def _delete(line: Line) -> int:
 def _export(line: Line) -> int:
     from base64 import b64encode
 
-    from kvnode.cli.bulk import read_all
+    from kvnode.cli.keys.bulk import read_all
 
     prefix, api = line.argument(0).removeprefix("/"), Api(line)
     pairs = api.cluster.call(
@@ -130,7 +130,7 @@ def _export(line: Line) -> int:
 
 def _import(line: Line) -> int:
     from kvnode.cli.commands.import_export import store
-    from kvnode.cli.file_items import read_items
+    from kvnode.cli.keys.file_items import read_items
     from kvnode.cli.output import Output
     from kvnode.formats.options import ReadOptions
 

@@ -12,8 +12,8 @@ from kvnode.cli.children.user_command import command_line, run_handler
 from kvnode.cli.consul.api import Api
 from kvnode.cli.consul.flags import Command, Line
 from kvnode.cli.consul.text import go_json, print_lines
-from kvnode.cli.key_watcher import WAIT_S, exit_on_sigterm
 from kvnode.cli.streams import print_message
+from kvnode.cli.watching.key_watcher import WAIT_S, exit_on_sigterm
 from kvnode.client import KvnodeClient
 from kvnode.client.origin import number_in
 from kvnode.client.routes import Query, blocking_query, kv_path, make_query, path_segment

@@ -96,7 +96,7 @@ class KeyApi:
         with suppress(BadRequest):
             if PLAIN_KEY.fullmatch(key):
                 return self.items(key, {}) != b"[]"
-            from kvnode.cli.deletion import matching_keys
+            from kvnode.cli.keys.deletion import matching_keys
 
             return bool(key and self.cluster.call(lambda kv: matching_keys(kv, key, recurse=False)))
         return None
@@ -109,7 +109,7 @@ class KeyApi:
             if not isinstance(counted, Failure) and counted.status == 200:
                 with suppress(ValueError):  # Consul lists the keys instead
                     return int(counted.body)
-        from kvnode.cli.deletion import count_keys
+        from kvnode.cli.keys.deletion import count_keys
 
         return self.cluster.call(lambda kv: count_keys(kv, prefix))
 
@@ -128,7 +128,7 @@ class KeyApi:
         """Delete a key. Return False if the compare-and-set fails."""
         if PLAIN_KEY.fullmatch(key):
             return _is_applied(self.request("DELETE", _path(key), {"cas": cas}))
-        from kvnode.cli.deletion import delete_key
+        from kvnode.cli.keys.deletion import delete_key
 
         return self.cluster.call(lambda kv: delete_key(kv, key, cas))
 
@@ -138,13 +138,13 @@ class KeyApi:
             response = self.request("DELETE", _path(prefix), {"recurse": True})
             _is_applied(response)  # raises if the response is from another kind of server
             return int(response.headers.get("X-Kvnode-Index") or 0)
-        from kvnode.cli.deletion import delete_tree
+        from kvnode.cli.keys.deletion import delete_tree
 
         return self.cluster.call(lambda kv: delete_tree(kv, prefix))
 
     def offer_undo(self, index: int, prefix: str) -> None:
         """Print the command that undoes a write, if the history has it."""
-        from kvnode.cli.undo_hint import common_folder, print_undo_hint
+        from kvnode.cli.keys.undo_hint import common_folder, print_undo_hint
 
         with suppress(KvnodeError):  # the write has succeeded, so this must not fail the command
             if index and self._is_logged(index, common_folder([prefix])):

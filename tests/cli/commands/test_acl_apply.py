@@ -15,7 +15,7 @@ import pytest
 import yaml
 from typer.testing import CliRunner, Result
 
-from kvnode.cli.acl_file import read_acl_file
+from kvnode.cli.acl.file import read_acl_file
 from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority

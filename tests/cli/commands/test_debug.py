@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
+from kvnode.cli.cluster.log_stream import follow_log
 from kvnode.cli.commands.debug import redact
-from kvnode.cli.log_stream import follow_log
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import KvnodeError
 from tests.cli.conftest import MANAGEMENT, NODE_META, PEER_SECRET, Run

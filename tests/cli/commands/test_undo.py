@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from typer.testing import Result
 
-from kvnode.cli.moments import parse_moment
-from kvnode.cli.sources import Location
+from kvnode.cli.keys.moments import parse_moment
+from kvnode.cli.keys.sources import Location
 from kvnode.client import SyncKvnodeClient
 from tests.cli.conftest import MANAGEMENT, Run
 from tests.cli.writes import hinted_undo, last_write

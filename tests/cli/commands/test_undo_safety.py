@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from typer.testing import Result
 
-from kvnode.cli.undo_hint import print_undo_hint
+from kvnode.cli.keys.undo_hint import print_undo_hint
 from kvnode.client import SyncKvnodeClient
 from tests.cli.conftest import MANAGEMENT, Run
 from tests.cli.writes import hinted_undo, last_write

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
-from kvnode.cli.acl_text import Item, format_list, format_object
+from kvnode.cli.acl.text import Item, format_list, format_object
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import emit, emit_json, emit_text, fail, print_message
 from kvnode.client import KvnodeClient

@@ -9,8 +9,8 @@ from typing import Annotated, NamedTuple
 import typer
 
 from kvnode.cli.formatting import NOTHING_CHANGED
+from kvnode.cli.keys.undo_hint import print_undo_hint
 from kvnode.cli.output import fail
-from kvnode.cli.undo_hint import print_undo_hint
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.differences import Difference, Plan, is_same
 from kvnode.client.origin import number_in

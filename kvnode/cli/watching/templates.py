@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import jinja2
 
-from kvnode.cli.key_watcher import KeyWatcher, ServiceTarget, WatchTarget
+from kvnode.cli.watching.key_watcher import KeyWatcher, ServiceTarget, WatchTarget
 from kvnode.text.decoding import decode_text
 
 _NO_DEFAULT: Final = object()

@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from kvnode.cli.effects import Effect, effect_of, index_of
+from kvnode.cli.keys.effects import Effect, effect_of, index_of
+from kvnode.cli.keys.undo_hint import common_folder, print_undo_hint
 from kvnode.cli.output import print_message, progress
 from kvnode.cli.streams import is_outcome_unknown
-from kvnode.cli.undo_hint import common_folder, print_undo_hint
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.client import Consistency
 from kvnode.client.durations import Moment

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from kvnode.cli.cluster.diagnosis import problems_from_probe
 from kvnode.cli.commands.status import as_json, as_text, traffic
-from kvnode.cli.diagnosis import problems_from_probe
 from kvnode.client.failures import not_connected
 from kvnode.diagnosis import analyze
 from kvnode.errors import PermissionDenied

@@ -7,8 +7,8 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.acl_objects import find
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl.objects import find
+from kvnode.cli.acl.text import Item
 from kvnode.cli.inputs import file_bytes
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient

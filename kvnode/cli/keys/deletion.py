@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from kvnode.cli.bulk import read_all
-from kvnode.cli.effects import index_of, plan_of
 from kvnode.cli.formatting import counted_keys
+from kvnode.cli.keys.bulk import read_all
+from kvnode.cli.keys.effects import index_of, plan_of
+from kvnode.cli.keys.plans import print_changes
 from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
-from kvnode.cli.plans import print_changes
 from kvnode.client import KvnodeClient
 from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_boolean, parse_object, parse_results

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl.text import Item
 from kvnode.cli.streams import one_line
 
 

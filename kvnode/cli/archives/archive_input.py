@@ -9,10 +9,10 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import IO, Final
 
 from kvnode.backup import encryption
-from kvnode.cli.age_keys import IDENTITY_VARIABLE, IdentityFiles
-from kvnode.cli.archive_folder import is_source_name
+from kvnode.cli.archives.age_keys import IDENTITY_VARIABLE, IdentityFiles
+from kvnode.cli.archives.archive_folder import is_source_name
+from kvnode.cli.archives.object_store import SCHEME, Archives
 from kvnode.cli.inputs import open_seekable
-from kvnode.cli.object_store import SCHEME, Archives
 from kvnode.cli.output import fail, print_message
 from kvnode.errors import BadArchive
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl.text import Item
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object

@@ -15,12 +15,12 @@ from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.builtin import ANONYMOUS_ID
-from kvnode.cli.acl_file import KINDS, AclFile
-from kvnode.cli.acl_objects import id_of, warn_about_rules
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl.file import KINDS, AclFile
+from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
+from kvnode.cli.acl.objects import id_of, warn_about_rules
+from kvnode.cli.acl.text import Item
+from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
 from kvnode.cli.connection import Cluster, expect_requests
-from kvnode.cli.login_advice import warn_about_binding, warn_about_provider
-from kvnode.cli.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
@@ -144,7 +144,7 @@ class Reconciler:
         self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]]
     ) -> AsyncIterator[Change]:
         """Yield the change that ``_write`` would make for each step."""
-        from kvnode.cli.acl_dry_run import DryRun  # imports the server's validation, which is slow
+        from kvnode.cli.acl.dry_run import DryRun  # imports the server's validation, which is slow
 
         async def in_full(kind: AclKind, item: Item) -> Item:
             is_abridged = kind in ("policy", "auth-method")

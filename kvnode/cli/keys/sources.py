@@ -12,11 +12,11 @@ from typing import IO, Annotated, Any, Final, NamedTuple
 import typer
 
 from kvnode.backup.encryption import START_BYTES, is_encrypted
-from kvnode.cli.age_keys import IdentityFiles
+from kvnode.cli.archives.age_keys import IdentityFiles
 from kvnode.cli.connection import Cluster
-from kvnode.cli.file_items import read_items
 from kvnode.cli.inputs import argument_text, path
-from kvnode.cli.moments import call_on_history, parse_moment, read_moment
+from kvnode.cli.keys.file_items import read_items
+from kvnode.cli.keys.moments import call_on_history, parse_moment, read_moment
 from kvnode.cli.output import fail, print_message
 from kvnode.client import ClientTls, KVPair, Source
 from kvnode.errors import BadArchive, PermissionDenied
@@ -178,7 +178,7 @@ def stream_archive(name: str, prefix: str, keys: IdentityFiles) -> Iterator[KVPa
 
 @contextmanager
 def _archive_or_exit(name: str, keys: IdentityFiles) -> Iterator[IO[bytes]]:
-    from kvnode.cli.archive_input import open_archive
+    from kvnode.cli.archives.archive_input import open_archive
 
     with open_archive(name, keys, code=2) as archive:
         try:

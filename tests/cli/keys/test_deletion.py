@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from kvnode.cli.deletion import undo_warning
+from kvnode.cli.keys.deletion import undo_warning
 from kvnode.client import KvnodeClient, SyncKvnodeClient
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.kv import KvSet
@@ -105,7 +105,7 @@ def test_warning_precedes_the_question(run: Run, monkeypatch: pytest.MonkeyPatch
     run("kv", "put", "a/1", "x")
     monkeypatch.setattr("kvnode.cli.commands.kv.is_interactive", lambda: True)
     assert run("kv", "delete", "--recurse", "a/", stdin="\n").stderr.startswith("Delete 1 key")
-    monkeypatch.setattr("kvnode.cli.deletion.kv_path", lambda _, route: f"/unknown{route}")
+    monkeypatch.setattr("kvnode.cli.keys.deletion.kv_path", lambda _, route: f"/unknown{route}")
     warning, question, *_ = run("kv", "delete", "--recurse", "a/", stdin="\n").stderr.splitlines()
     assert warning.startswith("This may be impossible to undo")
     assert question.startswith("Delete 1 key")

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.cli import key_watcher
-from kvnode.cli.templates import render_template
+from kvnode.cli.watching import key_watcher
+from kvnode.cli.watching.templates import render_template
 from kvnode.client import KvnodeClient
 from tests.cli.conftest import Run
 

@@ -15,8 +15,8 @@ from typing import Final
 
 from kvnode.acl.models import AuthMethod, Document, Policy, Role, Template, Token, put
 from kvnode.auth.method_config import without_credentials
-from kvnode.cli.acl_objects import id_of
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl.objects import id_of
+from kvnode.cli.acl.text import Item
 from kvnode.client.acl import AclKind
 from kvnode.feature_levels import LEVEL
 from kvnode.gocompat.go_json import JsonFields

@@ -7,7 +7,7 @@ from difflib import unified_diff
 
 import pytest
 
-from kvnode.cli.line_diff import unified_lines
+from kvnode.cli.keys.line_diff import unified_lines
 
 NAMES = ("old", "new")
 

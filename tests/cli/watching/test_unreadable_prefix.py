@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from kvnode.cli import key_watcher
 from kvnode.cli.app import app
 from kvnode.cli.fast_start import commands
-from kvnode.cli.key_watcher import KeyWatcher, WatchTarget
+from kvnode.cli.watching import key_watcher
+from kvnode.cli.watching.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
 from tests.cli.conftest import Node
 from tests.support.waiting import HANG_S

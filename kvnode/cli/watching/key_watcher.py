@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.cli.output import print_message
-from kvnode.cli.prefixes import narrow_to_folder, relative_items, resolve_prefix
+from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import parse_instances
 from kvnode.client.origin import number_in

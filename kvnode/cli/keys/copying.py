@@ -4,12 +4,19 @@ from __future__ import annotations
 
 from typing import Final, Literal, NamedTuple
 
-from kvnode.cli.effects import effect_of, new_pair, offer_undo, plan_of, read_pairs, with_effect
 from kvnode.cli.formatting import counted_keys
+from kvnode.cli.keys.effects import (
+    effect_of,
+    new_pair,
+    offer_undo,
+    plan_of,
+    read_pairs,
+    with_effect,
+)
+from kvnode.cli.keys.plans import print_dry_run
+from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
 from kvnode.cli.output import Output, finish, print_message
-from kvnode.cli.plans import print_dry_run
-from kvnode.cli.undo_hint import common_folder
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.routes import kv_path, make_query

@@ -7,10 +7,10 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from kvnode.cli import quotas
-from kvnode.cli.acl_text import Item
+from kvnode.cli.acl.login_advice import warn_about_reference
+from kvnode.cli.acl.text import Item
+from kvnode.cli.cluster import quotas
 from kvnode.cli.inputs import open_seekable
-from kvnode.cli.login_advice import warn_about_reference
 from kvnode.cli.output import fail, print_message
 from kvnode.client.acl import AclKind
 from kvnode.text.decoding import decode_text, trim

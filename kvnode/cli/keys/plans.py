@@ -14,10 +14,10 @@ import typer
 
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
-from kvnode.cli.line_diff import unified_lines
+from kvnode.cli.keys.line_diff import unified_lines
+from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command
 from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
 from kvnode.cli.streams import one_line
-from kvnode.cli.undo_hint import print_undo_hint, undo_command
 from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
 from kvnode.errors import Conflict

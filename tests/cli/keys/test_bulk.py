@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli.bulk import batches, write_all
+from kvnode.cli.keys.bulk import batches, write_all
 from kvnode.client import KvnodeClient
 from kvnode.client.transactions import Transaction
 from kvnode.errors import BadRequest, Timeout, ValueTooLarge

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import IO, Any, Final, TypeVar
 from urllib.parse import urlsplit
 
-from kvnode.cli.archive_folder import PREFIX, Archive, ArchiveFolder, timestamp
+from kvnode.cli.archives.archive_folder import PREFIX, Archive, ArchiveFolder, timestamp
 from kvnode.cli.streams import print_message
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.net.backoff import Backoff

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kvnode.cli.archive_folder import Archive, ArchiveFolder
+from kvnode.cli.archives.archive_folder import Archive, ArchiveFolder
 
 
 def archive(short: str) -> Archive:

@@ -1,0 +1,5 @@
+"""Supports the commands that operate a cluster.
+
+``diagnosis`` collects its state for ``status``, ``log_stream`` follows a node's log, and ``quotas`` reads and
+writes quotas.
+"""
