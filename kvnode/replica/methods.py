@@ -22,25 +22,21 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Sequence
 from enum import Enum, auto
-from types import NoneType, UnionType
-from typing import (
-    TYPE_CHECKING,
-    Annotated,
-    Any,
-    Final,
-    Generic,
-    NamedTuple,
-    TypeVar,
-    Union,
-    cast,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from types import NoneType
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, TypeVar, cast
 
 from kvnode.errors import RemoteProtocolError
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
+from kvnode.type_shapes import (
+    Alternatives,
+    Constrained,
+    Leaf,
+    Named,
+    Positional,
+    Repeated,
+    shape_of,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -114,26 +110,16 @@ METHODS: Final[dict[str, PeerMethod[Any, Any]]] = {}
 """All declared methods, by name."""
 
 
-class _Array(NamedTuple):
-    item: Any
-    count_min: int
-    count_max: int
-
-
 def array_of(
     item: TypeForm[_T], count_min: int, count_max: int = sys.maxsize
 ) -> TypeForm[Sequence[_T]]:
     """Return the payload type of an array whose length is in this inclusive range."""
-    return cast("TypeForm[Sequence[_T]]", _Array(item, count_min, count_max))
-
-
-class _Tuple(NamedTuple):
-    items: tuple[Any, ...]
+    return cast("TypeForm[Sequence[_T]]", Repeated(item, count_min, count_max))
 
 
 def tuple_of(first: TypeForm[_T], second: TypeForm[_U]) -> TypeForm[tuple[_T, _U]]:
     """Return the payload type of a pair. Compiled modules use it, because their classes lack hints."""
-    return cast("TypeForm[tuple[_T, _U]]", _Tuple((first, second)))
+    return cast("TypeForm[tuple[_T, _U]]", Positional((first, second)))
 
 
 def unchecked(_kind: TypeForm[_T]) -> TypeForm[_T]:
@@ -151,33 +137,37 @@ def decoded_by(decode: Callable[[Any], _T]) -> TypeForm[_T]:
 
 
 def _parser(hint: Any) -> Parser:
-    hint = getattr(hint, "__supertype__", hint)
-    origin, inside = get_origin(hint), get_args(hint)
-    if hint in (None, NoneType):
+    match shape := shape_of(hint):
+        case Leaf(kind):
+            return _leaf_parser(kind)
+        case Constrained(inner, is_valid):
+            plain = _parser(inner)
+            return lambda v: MALFORMED if (p := plain(v)) is MALFORMED or not is_valid(p) else p
+        case Alternatives(hints):
+            parsers = [_parser(each) for each in hints]
+            return lambda v: next(
+                (p for parse in parsers if (p := parse(v)) is not MALFORMED), MALFORMED
+            )
+        case Repeated():
+            return _array_parser(shape)
+        case Positional(hints):
+            return _tuple_parser(hints)
+        case Named(kind, hints):
+            return _record_parser(kind, hints)
+
+
+def _leaf_parser(kind: Any) -> Parser:
+    if kind in (None, NoneType):
         return lambda _value: None
-    if hint is object:
+    if kind is object:
         return lambda value: value
-    if origin is Annotated:
-        plain, is_valid = _parser(inside[0]), inside[1]
-        return lambda v: MALFORMED if (p := plain(v)) is MALFORMED or not is_valid(p) else p
-    if origin in (Union, UnionType):
-        parsers = [_parser(each) for each in inside]
-        return lambda v: next(
-            (p for parse in parsers if (p := parse(v)) is not MALFORMED), MALFORMED
-        )
-    if isinstance(hint, _Decoded):
-        return hint.decode
-    if isinstance(hint, _Array):
-        return _array_parser(hint)
-    if isinstance(hint, _Tuple):
-        return _tuple_parser(hint)
-    if hasattr(hint, "_fields"):
-        return _record_parser(hint)
-    return lambda value: value if type(value) is hint else MALFORMED
+    if isinstance(kind, _Decoded):
+        return kind.decode
+    return lambda value: value if type(value) is kind else MALFORMED
 
 
-def _array_parser(array: _Array) -> Parser:
-    item = _parser(array.item)
+def _array_parser(array: Repeated) -> Parser:
+    item = _parser(array.hint)
 
     def parse(value: Any) -> Any:
         if (
@@ -185,13 +175,13 @@ def _array_parser(array: _Array) -> Parser:
             or not array.count_min <= len(value) <= array.count_max
         ):
             return MALFORMED
-        return tuple(value) if array.item is object else _whole(tuple(map(item, value)))
+        return tuple(value) if array.hint is object else _whole(tuple(map(item, value)))
 
     return parse
 
 
-def _tuple_parser(kind: _Tuple) -> Parser:
-    items = [_parser(hint) for hint in kind.items]
+def _tuple_parser(hints: tuple[Any, ...]) -> Parser:
+    items = [_parser(hint) for hint in hints]
 
     def parse(value: Any) -> Any:
         if not isinstance(value, list | tuple) or len(value) != len(items):
@@ -201,8 +191,8 @@ def _tuple_parser(kind: _Tuple) -> Parser:
     return parse
 
 
-def _record_parser(kind: Any) -> Parser:
-    fields = [_parser(hint) for hint in get_type_hints(kind, include_extras=True).values()]
+def _record_parser(kind: Any, hints: tuple[Any, ...]) -> Parser:
+    fields = [_parser(hint) for hint in hints]
     required = len(fields) - len(kind._field_defaults)
 
     def parse(value: Any) -> Any:

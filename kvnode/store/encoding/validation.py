@@ -11,10 +11,20 @@ from collections.abc import Callable
 from functools import cache
 from itertools import starmap
 from operator import call
-from types import NoneType, UnionType
-from typing import Annotated, Any, Final, TypeGuard, Union, get_args, get_origin, get_type_hints
+from types import NoneType
+from typing import Annotated, Any, Final, TypeGuard
 
 from kvnode.store.encoding.records import SESSION_ID_CHARACTERS
+from kvnode.type_shapes import (
+    Alternatives,
+    Constrained,
+    Leaf,
+    Named,
+    Positional,
+    Repeated,
+    field_hints,
+    shape_of,
+)
 
 UINT64_MAX: Final = (1 << 64) - 1
 INT64_MAX: Final = (1 << 63) - 1
@@ -94,24 +104,35 @@ _PLAIN: Final[dict[Any, Checker]] = {
 @cache
 def checker(hint: Any) -> Checker:
     """Return a predicate for the valid values of a field with this type hint."""
-    if hint in _PLAIN:
-        return _PLAIN[hint]
-    origin, inside = get_origin(hint), get_args(hint)
-    if origin is Annotated:
-        kind, narrower = inside
-        if kind in _PLAIN or getattr(kind, "_is_protocol", False):  # such as a nested command
-            return narrower  # type: ignore[no-any-return]
-        whole = checker(kind)
-        return lambda value: whole(value) and narrower(value)
-    if origin in (Union, UnionType):
-        one = checker(_non_none_type(inside))
-        return lambda value: value is None or one(value)
-    if origin is tuple and inside[-1] is Ellipsis:
-        each = checker(inside[0])
-        return lambda value: type(value) is tuple and all(map(each, value))
-    kind, hints = (tuple, inside) if origin is tuple else (hint, _fields(hint))
-    fields = tuple(map(checker, hints))
+    shape = shape_of(hint)
+    match shape:
+        case Leaf():
+            return _PLAIN[shape.kind]
+        case Constrained():
+            return _constrained_checker(shape.hint, shape.predicate)
+        case Alternatives():
+            one = checker(_non_none_type(shape.hints))
+            return lambda value: value is None or one(value)
+        case Repeated():
+            each = checker(shape.hint)
+            return lambda value: type(value) is tuple and all(map(each, value))
+        case Positional():
+            return _fields_checker(tuple, shape.hints)
+        case Named():
+            return _fields_checker(shape.kind, shape.hints)
 
+
+def _constrained_checker(hint: Any, predicate: Checker) -> Checker:
+    if isinstance(
+        shape_of(hint), Leaf
+    ):  # the predicate of a scalar or a nested command checks its type too
+        return predicate
+    whole = checker(hint)
+    return lambda value: whole(value) and predicate(value)
+
+
+def _fields_checker(kind: Any, hints: tuple[Any, ...]) -> Checker:
+    fields = tuple(map(checker, hints))
     count = len(fields)
 
     def check(value: Any) -> bool:
@@ -126,7 +147,7 @@ def constructor(hint: Any) -> Callable[..., Any]:
 
     This is the class itself unless it contains named tuples, which the log stores as plain tuples.
     """
-    inner = [(at, build) for at, kind in enumerate(_fields(hint)) if (build := _builder(kind))]
+    inner = [(at, build) for at, kind in enumerate(field_hints(hint)) if (build := _builder(kind))]
     if not inner:
         return hint  # type: ignore[no-any-return]
 
@@ -146,23 +167,21 @@ def constructor(hint: Any) -> Callable[..., Any]:
 
 def _builder(hint: Any) -> Callable[[Any], Any] | None:
     """Return a function that converts a decoded field to its type, or None if no conversion is needed."""
-    origin, inside = get_origin(hint), get_args(hint)
-    if origin is Annotated:
-        return _builder(inside[0])
-    if origin in (Union, UnionType):
-        one = _builder(_non_none_type(inside))
-        return one and (lambda value: None if value is None else one(value))
-    if origin is tuple and hasattr(inside[0], "_fields"):
-        each = constructor(inside[0])
-        return lambda values: tuple(starmap(each, values))
-    if not hasattr(hint, "_fields"):
-        return None
-    construct = constructor(hint)
-    return lambda values: construct(*values)
-
-
-def _fields(kind: Any) -> tuple[Any, ...]:
-    return tuple(get_type_hints(kind, include_extras=True).values())
+    shape = shape_of(hint)
+    match shape:
+        case Constrained():
+            return _builder(shape.hint)
+        case Alternatives():
+            one = _builder(_non_none_type(shape.hints))
+            return one and (lambda value: None if value is None else one(value))
+        case Repeated() if isinstance(shape_of(shape.hint), Named):
+            each = constructor(shape.hint)
+            return lambda values: tuple(starmap(each, values))
+        case Named():
+            construct = constructor(shape.kind)
+            return lambda values: construct(*values)
+        case _:
+            return None
 
 
 def _non_none_type(hints: tuple[Any, ...]) -> Any:
