@@ -21,8 +21,6 @@ cluster.
 {{- $old := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) | trunc 52 | trimSuffix "-" -}}
 {{- if include "kvnode.liveSpec" (list . $old) | fromJson }}{{ $_ := set .Values "fullnameOverride" $old }}{{ end -}}
 {{- end -}}
-{{- include "kvnode.settlePeerSecret" . -}}
-{{- include "kvnode.settleDnsToken" . -}}
 {{- $global := .Values.global -}}
 {{- $image := .Values.image -}}
 {{- $voters := list . (include "kvnode.fullname" .) -}}
@@ -48,6 +46,9 @@ cluster.
 {{- $_ := set .Values "podSecurityContext" (omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" "fsGroupChangePolicy") -}}
 {{- $_ := set .Values.networkPolicy "dnsPorts" (append .Values.networkPolicy.dnsPorts 5353 | uniq) -}}
 {{- end -}}
+{{- /* These come last, because they evaluate the templates in `extraArgs` and `extraEnv`, which may read any value. */ -}}
+{{- include "kvnode.settlePeerSecret" . -}}
+{{- include "kvnode.settleDnsToken" . -}}
 {{- end -}}
 {{- end -}}
 
@@ -68,10 +69,22 @@ it only to preserve what a running release already has. docs/operations/kubernet
 {{- toJson $spec -}}
 {{- end -}}
 
+{{/* The kvnode container of the existing voters, as JSON. It is empty whenever kvnode.liveSpec is. */}}
+{{- define "kvnode.liveContainer" -}}
+{{- $container := dict -}}
+{{- range include "kvnode.liveSpec" (list . (include "kvnode.fullname" .)) | fromJson | dig "template" "spec" "containers" list -}}
+{{- if eq .name "kvnode" }}{{ $container = . }}{{ end -}}
+{{- end -}}
+{{- toJson $container -}}
+{{- end -}}
+
 {{/* Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run that Job, so it never starts the wait. */}}
 {{- define "kvnode.awaitsRestore" -}}
-{{- $pods := include "kvnode.liveSpec" (list . (include "kvnode.fullname" .)) -}}
-{{- if and .Values.restore.enabled (or .Release.IsInstall (contains "KVNODE_AWAIT_RESTORE" $pods)) -}}true{{- end -}}
+{{- $isWaiting := false -}}
+{{- range (include "kvnode.liveContainer" . | fromJson).env -}}
+{{- if eq .name "KVNODE_AWAIT_RESTORE" }}{{ $isWaiting = true }}{{ end -}}
+{{- end -}}
+{{- if and .Values.restore.enabled (or .Release.IsInstall $isWaiting) -}}true{{- end -}}
 {{- end -}}
 
 {{/*
@@ -102,27 +115,71 @@ the chart's token.
 {{- define "kvnode.settleDnsToken" -}}
 {{- $acl := .Values.acl -}}
 {{- if and $acl.enabled .Values.dnsService.enabled (kindIs "invalid" $acl.dnsToken) -}}
-{{- $pods := include "kvnode.liveSpec" (list . (include "kvnode.fullname" .)) -}}
-{{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
-{{- $hasOwn := regexMatch `(?i)acl.(dns.|default.)?token\b|\btokens\b` $given -}}
+{{- $live := include "kvnode.liveContainer" . | fromJson -}}
+{{- $servesDns := false -}}
+{{- range $live.args -}}
+{{- if hasPrefix "--dns-port=" . }}{{ $servesDns = true }}{{ end -}}
+{{- end -}}
+{{- $chartsToken := include "kvnode.tokenRef" (dict "root" . "key" "dns") | fromYaml -}}
+{{- $isUsed := false -}}
+{{- range $live.env -}}
+{{- if deepEqual (pick (dig "valueFrom" "secretKeyRef" dict .) "name" "key") $chartsToken }}{{ $isUsed = true }}{{ end -}}
+{{- end -}}
+{{- $given := include "kvnode.givenSettings" . | fromJson -}}
+{{- $hasOwn := or (pick $given "acl_dns_token" "acl_default_token") (regexMatch `(?i)acl.(dns.|default.)?token\b|\btokens\b` $given.hcl) -}}
 {{- $mayHaveOwn := include "kvnode.hasHiddenSettings" . -}}
-{{- $isUsed := contains (printf `"key":"dns","name":"%s-acl"` (include "kvnode.fullname" .)) $pods -}}
-{{- $_ := set $acl "dnsToken" (and (not $hasOwn) (or $isUsed (not (or $mayHaveOwn (contains "--dns-port=" $pods))))) -}}
+{{- $_ := set $acl "dnsToken" (and (not $hasOwn) (or $isUsed (not (or $mayHaveOwn $servesDns)))) -}}
 {{- end -}}
 {{- end -}}
 
 {{/* Not empty if the pods may get a peer secret in another way, which the chart's own would override. */}}
 {{- define "kvnode.mayHaveOwnPeerSecret" -}}
-{{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
-{{- if or (include "kvnode.hasHiddenSettings" .) (regexMatch "(?i)peer.secret|encrypt" $given) -}}true{{- end -}}
+{{- $given := include "kvnode.givenSettings" . | fromJson -}}
+{{- $hasOwn := or (pick $given "peer_secret" "peer_secret_file" "encrypt") (regexMatch "(?i)peer.secret|encrypt" $given.hcl) -}}
+{{- if or $hasOwn (include "kvnode.hasHiddenSettings" .) -}}true{{- end -}}
 {{- end -}}
 
 {{/* Not empty if the pods get settings from a source that the chart cannot read. */}}
 {{- define "kvnode.hasHiddenSettings" -}}
-{{- $given := list .Values.settings .Values.extraArgs .Values.extraEnv | toJson -}}
-{{- $volumes := list .Values.extraVolumes .Values.extraVolumeMounts | toJson -}}
-{{- $replacesFile := and .Values.settings (regexMatch `"name":"settings"|/etc/kvnode/settings` $volumes) -}}
-{{- if or .Values.extraEnvFrom $replacesFile (regexMatch `(?i)config.(file|dir)|local_config","valueFrom` $given) -}}true{{- end -}}
+{{- $given := include "kvnode.givenSettings" . | fromJson -}}
+{{- $isHidden := or .Values.extraEnvFrom (pick $given "config_file" "config_dir" "CONSUL_CONFIG_DIR") -}}
+{{- if (get $given "CONSUL_LOCAL_CONFIG" | default dict).valueFrom }}{{ $isHidden = true }}{{ end -}}
+{{- if .Values.settings -}}
+{{- /* The values can replace the file that holds `settings`. */ -}}
+{{- range tpl (toYaml .Values.extraVolumes) . | fromYamlArray -}}
+{{- if eq (toString .name) "settings" }}{{ $isHidden = true }}{{ end -}}
+{{- end -}}
+{{- range tpl (toYaml .Values.extraVolumeMounts) . | fromYamlArray -}}
+{{- if hasPrefix "/etc/kvnode/settings/" (printf "%s/" (toString .mountPath)) }}{{ $isHidden = true }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- if $isHidden -}}true{{- end -}}
+{{- end -}}
+
+{{/*
+A JSON map with a key for each setting in `settings`, `extraArgs` and `extraEnv`. Both `--peer-secret` and KVNODE_PEER_SECRET
+have the key `peer_secret`. Any other variable has its own name as the key, and its entry in `extraEnv` as the value.
+`hcl` holds the text of all inline configuration. Helm cannot parse HCL, so callers search that text.
+*/}}
+{{- define "kvnode.givenSettings" -}}
+{{- $given := deepCopy .Values.settings -}}
+{{- $variables := tpl (toYaml .Values.extraEnv) . | fromYamlArray -}}
+{{- $documents := list -}}
+{{- range tpl (toYaml .Values.extraArgs) . | fromYamlArray -}}
+{{- $flag := splitn "=" 2 . -}}
+{{- $name := trimAll "-" $flag._0 | replace "-" "_" -}}
+{{- $_ := set $given $name true -}}
+{{- if eq $name "hcl" }}{{ $documents = append $documents $flag._1 }}{{ end -}}
+{{- end -}}
+{{- range $variables -}}
+{{- $name := toString .name -}}
+{{- $_ := set $given (hasPrefix "KVNODE_" $name | ternary (trimPrefix "KVNODE_" $name | lower) $name) . -}}
+{{- if has $name (list "KVNODE_HCL" "CONSUL_LOCAL_CONFIG") }}{{ $documents = append $documents .value }}{{ end -}}
+{{- end -}}
+{{- $hcl := join "\n" $documents -}}
+{{- /* Kubernetes expands $(NAME), and a variable can refer only to earlier ones. */ -}}
+{{- range reverse $variables }}{{ $hcl = replace (printf "$(%v)" .name) (toString .value) $hcl }}{{ end -}}
+{{- set $given "hcl" $hcl | toJson -}}
 {{- end -}}
 
 {{/*

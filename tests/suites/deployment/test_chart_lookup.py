@@ -37,7 +37,7 @@ def owned(name: str) -> dict[str, Any]:
     }
 
 
-def stateful(name: str, replicas: int, **container: Any) -> dict[str, Any]:
+def stateful(name: str, replicas: int, *sidecars: Object, **container: Any) -> dict[str, Any]:
     claims = [
         {"metadata": {"name": "data"}, "spec": {}},
         {"metadata": {"name": "more"}, "spec": {"storageClassName": "slow"}},
@@ -46,7 +46,7 @@ def stateful(name: str, replicas: int, **container: Any) -> dict[str, Any]:
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": owned(name),
         "spec": {
             "replicas": replicas, "volumeClaimTemplates": claims,
-            "template": {"spec": {"containers": [container]}},
+            "template": {"spec": {"containers": [{"name": "kvnode", **container}, *sidecars]}},
         },
     }  # fmt: skip
 
@@ -123,7 +123,18 @@ def api() -> Iterator[str]:
             "used-kvnode",
             3,
             args=["--dns-port=8600"],
-            env=[{"valueFrom": {"secretKeyRef": {"name": "used-kvnode-acl", "key": "dns"}}}],
+            env=[
+                {
+                    "name": "KVNODE_ACL_DNS_TOKEN",
+                    "valueFrom": {"secretKeyRef": {"name": "used-kvnode-acl", "key": "dns"}},
+                }
+            ],
+        ),
+        f"{STATEFULSETS}/sidecar-kvnode": stateful(
+            "sidecar-kvnode", 3, {"name": "proxy", "args": ["--dns-port=53"]}
+        ),
+        f"{STATEFULSETS}/waiting-kvnode": stateful(
+            "waiting-kvnode", 3, env=[{"name": "KVNODE_AWAIT_RESTORE", "value": "true"}]
         ),
         f"{CONFIG_MAPS}/old-kvnode-bootstrap": config_map("old-kvnode-bootstrap", {}),
         f"{CONFIG_MAPS}/acl-kvnode-bootstrap": config_map(
@@ -187,7 +198,13 @@ def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
 
 @pytest.mark.parametrize(
     ("release", "chosen", "has_token"),
-    [("new", None, True), ("new", False, False), ("dns", None, False), ("dns", True, True)],
+    [
+        ("new", None, True),
+        ("new", False, False),
+        ("dns", None, False),
+        ("dns", True, True),
+        ("sidecar", None, True),
+    ],
 )
 def test_dns_gets_a_token_unless_it_already_runs_without_one(
     api: str, release: str, chosen: bool | None, has_token: bool
@@ -213,6 +230,72 @@ def test_charts_dns_token_does_not_override_the_users(
     values = ACL | {"dnsService": {"enabled": True}} | given
     pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
     assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
+
+
+def variables(**values: str) -> list[Object]:
+    return [{"name": name, "value": value} for name, value in values.items()]
+
+
+def secrets_from_chart(given: dict[str, Any]) -> tuple[bool, bool]:
+    """Return whether a new install with ACLs gets the chart's peer secret, and its DNS token."""
+    values = ACL | {"dnsService": {"enabled": True}} | given
+    pods = the(render("helm-4", values, release="kv"), "StatefulSet", "kv-kvnode")
+    pod = pods["spec"]["template"]["spec"]
+    return (
+        "peer-secret" in [volume["name"] for volume in pod["volumes"]],
+        "KVNODE_ACL_DNS_TOKEN" in [variable["name"] for variable in pod["containers"][0]["env"]],
+    )
+
+
+def test_values_that_only_mention_a_secret_do_not_displace_the_charts() -> None:
+    given = {
+        "settings": {"node_meta": ["disk:encrypted"], "http_block_endpoints": ["/v1/acl/tokens"]},
+        "extraEnv": variables(BACKUP_CONFIG_DIR="/backup"),
+        "extraVolumes": [{"name": "scripts", "configMap": {"name": "settings"}}],
+    }
+    assert secrets_from_chart(given) == (True, True)
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"extraArgs": ["-encrypt=own", '--{{ "acl_dns_token" }}=own']},
+        {
+            "settings": {"peer_secret_file": "/own"},
+            "extraEnv": variables(KVNODE_HCL='acl_token = "own"'),
+        },
+        {
+            "extraArgs": ["--hcl=$(OWN)"],
+            "extraEnv": variables(OWN='encrypt = "own", acl_token = "own"'),
+        },
+        {"extraEnv": variables(KVNODE_CONFIG_FILE="/own.hcl")},
+        {
+            "extraEnv": [
+                {
+                    "name": "CONSUL_LOCAL_CONFIG",
+                    "valueFrom": {"secretKeyRef": {"name": "own", "key": "json"}},
+                }
+            ]
+        },
+        {
+            "settings": {"ui": False},
+            "extraVolumeMounts": [{"name": "own", "mountPath": "/etc/kvnode/settings"}],
+        },
+    ],
+)
+def test_charts_secrets_yield_to_each_source_of_settings(given: dict[str, Any]) -> None:
+    assert secrets_from_chart(given) == (False, False)
+
+
+@pytest.mark.parametrize(("release", "waits"), [("waiting", True), ("dns", False)])
+def test_upgrade_waits_for_a_restore_only_if_the_pods_already_do(
+    api: str, release: str, waits: bool
+) -> None:
+    values = {"restore": {"enabled": True, "existingClaim": "backups"}}
+    pods = the(
+        upgraded("helm-4", api, release, values, "--is-upgrade"), "StatefulSet", f"{release}-kvnode"
+    )
+    assert ("KVNODE_AWAIT_RESTORE" in json.dumps(pods)) is waits
 
 
 def test_existing_claim_does_not_adopt_the_global_storage_class(api: str) -> None:
