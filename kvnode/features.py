@@ -56,7 +56,7 @@ class Feature(Enum):
     READ_ONLY_POLICY = 2, "`builtin/global-read-only`"
     """Before 0.3.0, a token with this policy gets no permission from it."""
     LOGIN_EXTENSIONS = 2, "`BindType: policy`; `BoundAudiences` in a Kubernetes auth method"
-    """Earlier releases fail a login that uses either."""
+    """Before 0.3.0, a login that uses either option fails."""
     SCOPED_IDEMPOTENCY = 2, "idempotency keys per caller"
     HIDDEN_KEYS = (
         2,
@@ -96,9 +96,9 @@ class Feature(Enum):
     NAMESAKE_QUERY = 4
     OIDC = 4, "auth methods of type `oidc`, and people's names in the history"
     POLICY_TEMPLATES = 4, "your own [policy templates](teams.md); list claims in `BindVars`"
-    """Earlier releases ignore a link to such a template, and with it the template's denies."""
+    """Before 0.5.0, a token that links such a template gets neither its grants nor its deny rules."""
     BURSTS = 4, "cheaper writes of large values"
-    """Earlier releases read blob files, but would neither purge them nor reclaim their space."""
+    """Before 0.5.0, a node reads blob files, but neither purges them nor reclaims their space."""
     REQUESTS_IN_TERM = 4
     """A follower's reads and renewals carry its term, which confirms the leader (RC-33)."""
 
@@ -109,7 +109,7 @@ class Feature(Enum):
         "`BindPattern` in binding rules; `UseProxy` and `OIDCSkipUserInfo` in auth methods; explaining a "
         "person's login by its accessor ID",
     )
-    """Earlier releases ignore a pattern, and would bind the groups that it excludes."""
+    """Before 0.6.0, a login ignores `BindPattern`, and so binds the groups that the pattern excludes."""
     CLUSTER_RECORD = 5, "an address and metadata for the node `_cluster`"
     """A leader of an earlier release would not keep them current."""
     SUBTREE_RETENTION = (

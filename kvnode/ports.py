@@ -328,7 +328,7 @@ class Hello(NamedTuple):
     stopping: bool = False
     """Whether the node is shutting down. Always False from versions without this field."""
     acl_mode: str = ""
-    """The node's ACL settings (``kvnode.agent.tasks.acl_gaps``). Empty before 0.3.0; older nodes skip the
+    """The node's ACL settings (``kvnode.agent.tasks.acl_bypasses``). Empty before 0.3.0; older nodes skip the
     field.
     """
 

@@ -37,7 +37,7 @@ from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_
 from kvnode.agent.startup.heal_corruption import heal
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.startup.wait_for_space import wait_for_free_space
-from kvnode.agent.tasks.acl_gaps import AclGaps, acl_mode
+from kvnode.agent.tasks.acl_bypasses import AclBypassMonitor, acl_mode
 from kvnode.agent.tasks.address_hints import persist_hints
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
@@ -111,7 +111,7 @@ class _Monitors(NamedTuple):
 
     stalls: LoopMonitor
     times: ChangeTimes
-    acl_gaps: AclGaps
+    acl_bypasses: AclBypassMonitor
     checks: CheckRunner
     catalog: CatalogCounter
 
@@ -339,7 +339,7 @@ class Agent:
         return _Monitors(
             self._stack.enter_context(closing(LoopMonitor())),
             ChangeTimes(replica),
-            AclGaps(
+            AclBypassMonitor(
                 config,
                 lambda: self._security.secrets,
                 lambda: replica.status().members,
@@ -360,7 +360,7 @@ class Agent:
     ) -> HttpServer:
         config, security = self._config, self._security
         space = replica.storage.disk_space.monitor
-        stall_monitor, times, gaps, checks, catalog_counter = monitors
+        stall_monitor, times, bypasses, checks, catalog_counter = monitors
         volume_size = volume_bytes(config.data_dir)
         self._http = http = HttpServer(
             HttpContext(
@@ -376,7 +376,7 @@ class Agent:
                     spool_reserve_bytes=replica.node.volume.thresholds.upload,
                 ),
                 pod_addresses=self._discovery.lookup,
-                notes=lambda: self._notes() | gaps.notes(),
+                notes=lambda: self._notes() | bypasses.notes(),
                 is_quorum_lost=lambda: self._outage is not None and self._outage.is_quorum_lost,
                 dns_addresses=lambda: self._dns_addresses,
                 reload=self._reload_or_raise,
@@ -393,7 +393,7 @@ class Agent:
                     NodeCollector(replica, disk.journal, disk.data_dir, transport.metrics),
                     stall_monitor,
                     security,
-                    gaps,
+                    bypasses,
                 ),
             )
         )
@@ -408,7 +408,7 @@ class Agent:
     async def _start_monitors(self, monitors: _Monitors) -> None:
         monitors.stalls.start()  # not earlier: startup may block the loop, but serves no client yet
         await self._keep_running(monitors.times.run(), "times of changes")
-        await self._keep_running(monitors.acl_gaps.run(), "ACL gaps")
+        await self._keep_running(monitors.acl_bypasses.run(), "ACL bypasses")
         await self._keep_running(monitors.catalog.run(), "catalog counts")
         self._stack.push_async_callback(monitors.checks.close)
         monitors.checks.start()

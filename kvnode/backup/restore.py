@@ -18,7 +18,7 @@ from kvnode.backup.archive.container import ArchiveMeta
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.scratch import Table
 from kvnode.backup.catalog import SelectedCatalog, report_ended_sessions, select_catalog
-from kvnode.backup.index_gap import index_gap
+from kvnode.backup.index_skip import indexes_to_skip
 from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
 from kvnode.backup.staging import Staging
@@ -85,8 +85,10 @@ async def restore(
         if replica.store.level() >= Feature.ATOMIC_RESTORE.level:
             if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
                 members = {member.node_id for member in replica.status().members}
-                gap = index_gap(meta, members, replica.store.data_index, replica.wall_clock.time())
-                options = options._replace(bump_index=gap)
+                skipped = indexes_to_skip(
+                    meta, members, replica.store.data_index, replica.wall_clock.time()
+                )
+                options = options._replace(bump_index=skipped)
             report = await _restore_atomically(staging, loaded, options)
         elif options.replace_acls or options.bump_index:
             raise LevelTooLow(

@@ -26,7 +26,7 @@ class Thresholds:
         self.give_way = reserve * 5 // 4
         """Below: snapshots for non-voters give way to sweeps, and redundant old copies are deleted."""
         self.resume_writes = reserve * 5 // 4
-        """Above: rejected writes resume immediately. The gap to the reserve prevents flapping."""
+        """Above: rejected writes resume immediately. The margin above the reserve prevents flapping."""
         self.upload = reserve * 9 // 8
         """A request body that is spooled to disk must leave this much."""
         self.long_read = reserve * 9 // 8

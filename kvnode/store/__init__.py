@@ -20,8 +20,8 @@ Invariants
       replays (RC-10).
     - A long batch runs in steps (``Store.applying``). Readers see the old state until the whole batch is
       committed, and the pauses do not affect the result.
-    - Entries are applied exactly once and in order. A gap, a repetition or an unknown command stops the node
-      (RC-29, RC-75).
+    - Entries are applied exactly once and in order. A missing or repeated entry, or an unknown command,
+      stops the node (RC-29, RC-75).
     - Results, records and the digest depend only on the entries: not on clocks, randomness, set iteration
       order or batch boundaries (RC-28).
     - Clients see *data indexes*: an entry's log index plus an offset that only a restore raises.

@@ -2,7 +2,7 @@
 
 A key's changes form a chain: the modify index of a record leads to the change that wrote it, and that change
 holds the previous record. A lookup starts at the nearest later change that is indexed by key, or at the
-current record, and follows the chain back. Deletions are always indexed, so the chain has no gaps.
+current record, and follows the chain back. Deletions are always indexed, so the chain is never broken.
 """
 
 from __future__ import annotations

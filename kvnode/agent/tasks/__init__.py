@@ -1,6 +1,6 @@
 """The work of a running process that takes no part in consensus.
 
-- Security: ``security`` (certificates and the peer secret), ``acl_gaps`` and ``takeover``.
+- Security: ``security`` (certificates and the peer secret), ``acl_bypasses`` and ``takeover``.
 - The catalog and Kubernetes: ``catalog_entry``, ``configured_services``, ``saved_registrations``,
   ``cluster_address``, ``kubernetes_services`` and ``leader_label``.
 - Monitoring: ``metrics``, ``catalog_counts``, ``recent_activity``, ``change_times``, ``report``, ``outage``,

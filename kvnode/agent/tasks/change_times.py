@@ -25,8 +25,8 @@ from kvnode.replica.futures import wait_for
 INTERVAL_S: Final = 1.0
 MARKS_MAX: Final = 10_000
 """The maximum number of samples. Above it, samples that add little precision are dropped."""
-_GAP_FRACTION: Final = 0.01
-"""The gap that dropping samples may create, as a fraction of their age."""
+_SPACING_FRACTION: Final = 0.01
+"""The distance between samples that dropping others may create, as a fraction of their age."""
 _ERROR_FRACTION: Final = 0.05
 """An estimate is withheld if its uncertainty exceeds this fraction of its age."""
 _ERROR_S: Final = 10.0
@@ -48,7 +48,9 @@ def thinned(marks: Sequence[IndexSample], now: float) -> list[IndexSample]:
     """Drop the samples whose neighbours give nearly the same estimate."""
     kept = [marks[0]]
     for sample, following in pairwise(marks[1:]):
-        if following.reached_at - kept[-1].left_at > _GAP_FRACTION * (now - following.reached_at):
+        if following.reached_at - kept[-1].left_at > _SPACING_FRACTION * (
+            now - following.reached_at
+        ):
             kept.append(sample)
     return [*kept, marks[-1]]
 

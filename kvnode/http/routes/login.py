@@ -231,7 +231,7 @@ def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level:
             Feature.LOGIN_EXTENSIONS, "BoundAudiences in a Kubernetes method", level
         )
     for option in PROVIDER_OPTIONS:
-        # Earlier releases reject the field even if it is false.
+        # Before 0.6.0, a node rejects the field even if it is false.
         if option.lower() in map(str.lower, config):
             acl_requests.require_feature(Feature.PROVIDER_OPTIONS, option, level)
     method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))

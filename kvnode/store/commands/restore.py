@@ -125,7 +125,7 @@ class RestorePiece(NamedTuple):
 
     restore_id: SessionId
     number: int
-    """Counts from 0, without gaps."""
+    """Counts from 0, and skips no number."""
     data: bytes
     """Rows encoded by ``snapshot.encode_rows``."""
 

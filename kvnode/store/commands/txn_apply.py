@@ -154,7 +154,7 @@ class _Run:
         self.pairs.append(pair)
         return None
 
-    def found(self, record: Record) -> _Failure | None:
+    def add_record(self, record: Record) -> _Failure | None:
         """Add a node, service or check to the results, or fail if that exceeds the size limit."""
         self.bytes_left -= len(pack(as_written(record))) + PAIR_OVERHEAD
         if self.bytes_left < 0:
@@ -176,7 +176,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
     is_stale = (known.modify_index if known is not None else 0) != op.index
     match verb:
         case Verb.GET:
-            return _fail(TxnErrorReason.NO_KEY) if known is None else run.found(known)
+            return _fail(TxnErrorReason.NO_KEY) if known is None else run.add_record(known)
         case Verb.SET | Verb.CAS:
             if verb == Verb.CAS and is_stale:
                 return _fail(TxnErrorReason.STALE_SET)
@@ -184,7 +184,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
                 return _fail(TxnErrorReason.REGISTRY, error)
             known = CatalogReader(batch).record(wanted)
             assert known is not None, "it was just written"
-            return run.found(known)
+            return run.add_record(known)
         case Verb.DELETE | Verb.DELETE_CAS:
             if verb == Verb.DELETE_CAS and (known is None or is_stale):
                 return _fail(TxnErrorReason.STALE_DELETE)

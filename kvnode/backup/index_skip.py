@@ -13,17 +13,17 @@ from typing import Final
 
 from kvnode.backup.archive.container import ArchiveMeta
 
-GAP_MIN: Final = 10**11
+SKIP_MIN: Final = 10**11
 """More than 100 days of 10,000 writes per second. This part does not depend on any clock."""
-GAP_PER_S: Final = 100_000
+SKIP_PER_S: Final = 100_000
 """Added for each second of the archive's age. No cluster sustains this rate, so a second restore of an
 archive also continues above the cluster of the first one.
 """
-GAP_MAX: Final = 10**13
+SKIP_MAX: Final = 10**13
 """Keeps indexes far below 2**53, where JSON numbers lose precision."""
 
 
-def index_gap(meta: ArchiveMeta, members: Collection[str], index: int, now: float) -> int:
+def indexes_to_skip(meta: ArchiveMeta, members: Collection[str], index: int, now: float) -> int:
     """Return the number of indexes to skip above the archive's, or 0 if this cluster saved it.
 
     Args:
@@ -36,4 +36,4 @@ def index_gap(meta: ArchiveMeta, members: Collection[str], index: int, now: floa
         return 0
     saved_ms = re.search(r"-([0-9]{13})$", meta.snapshot_id)
     age_s = max(0.0, now - int(saved_ms[1]) / 1000) if saved_ms else 0.0
-    return min(GAP_MIN + int(age_s * GAP_PER_S), GAP_MAX)
+    return min(SKIP_MIN + int(age_s * SKIP_PER_S), SKIP_MAX)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.backup.archive.container import ArchiveMeta
-from kvnode.backup.index_gap import GAP_MAX, GAP_MIN, index_gap
+from kvnode.backup.index_skip import SKIP_MAX, SKIP_MIN, indexes_to_skip
 from kvnode.errors import Compacted
 from kvnode.store.commands.history import check_known
 from kvnode.store.commands.kv import KvSet
@@ -29,13 +29,13 @@ async def test_feed_index_of_the_old_cluster_stays_invalid(site: Site, new_site:
     assert (await site.restore(saved))["Index"] < position + 10
 
 
-@fails_with(index_gap, "node_id in members", "True")
+@fails_with(indexes_to_skip, "node_id in members", "True")
 def test_only_the_cluster_that_saved_an_archive_skips_nothing() -> None:
-    assert index_gap(META, {"old"}, 60, SAVED_AT) == 0
-    assert index_gap(META, {"new"}, 60, SAVED_AT) == GAP_MIN
-    assert index_gap(META, {"old"}, 40, SAVED_AT) == GAP_MIN, "its volumes were rolled back"
+    assert indexes_to_skip(META, {"old"}, 60, SAVED_AT) == 0
+    assert indexes_to_skip(META, {"new"}, 60, SAVED_AT) == SKIP_MIN
+    assert indexes_to_skip(META, {"old"}, 40, SAVED_AT) == SKIP_MIN, "its volumes were rolled back"
 
 
 def test_later_restore_skips_more_within_limits() -> None:
-    gaps = [index_gap(META, {"new"}, 1, now) for now in (0, SAVED_AT + 60, 1e11)]
-    assert GAP_MIN == gaps[0] < gaps[1] < gaps[2] == GAP_MAX
+    skips = [indexes_to_skip(META, {"new"}, 1, now) for now in (0, SAVED_AT + 60, 1e11)]
+    assert SKIP_MIN == skips[0] < skips[1] < skips[2] == SKIP_MAX

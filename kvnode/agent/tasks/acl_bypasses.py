@@ -50,7 +50,7 @@ def is_weaker(mode: str, own: str) -> bool:
     return _POLICIES[policy] < _POLICIES[own_policy] or not set(own_options) <= set(options)
 
 
-class Gaps(NamedTuple):
+class Bypasses(NamedTuple):
     """The current findings. All are empty on a node without ACLs."""
 
     is_port_open: bool = False
@@ -62,7 +62,7 @@ class Gaps(NamedTuple):
     """Whether ``acl_protect_sessions`` is set, but the cluster's feature level is too low for all of it."""
 
 
-class AclGaps(Collector):
+class AclBypassMonitor(Collector):
     """Shows the findings in the log, in the readiness report and as metrics."""
 
     def __init__(
@@ -76,13 +76,13 @@ class AclGaps(Collector):
         self._secrets = secrets
         self._members = members
         self._level = level
-        self._logged = Gaps()
+        self._logged = Bypasses()
 
-    def find(self) -> Gaps:
+    def find(self) -> Bypasses:
         """Evaluate the current peer secret and members. Members that were never connected are skipped."""
         config = self._config
         if not config.acl_enabled:
-            return Gaps()
+            return Bypasses()
         own, weaker, unknown = acl_mode(config), [], []
         for member in self._members():
             mode = "off" if member.version == RELEASES[0] else member.acl_mode  # 0.1.0 has no ACLs
@@ -97,36 +97,36 @@ class AclGaps(Collector):
         is_partial = (
             config.acl_protect_sessions and 0 < self._level() < Feature.SESSION_PROTECTION.level
         )
-        return Gaps(is_port_open, tuple(weaker), tuple(unknown), is_partial)
+        return Bypasses(is_port_open, tuple(weaker), tuple(unknown), is_partial)
 
     def notes(self) -> dict[str, str]:
         """Return notes for the readiness report. It needs no token, so the notes name no member."""
-        gaps, notes = self.find(), {}
-        if gaps.is_port_open:
+        bypasses, notes = self.find(), {}
+        if bypasses.is_port_open:
             notes["peer_port"] = _OPEN_PORT
-        if gaps.is_protection_partial:
+        if bypasses.is_protection_partial:
             notes["session_protection"] = _PARTIAL_PROTECTION
-        if gaps.weaker:
+        if bypasses.weaker:
             notes["acl_weaker"] = (
-                f"members with weaker ACL settings than this node: {len(gaps.weaker)}; the log event "
+                f"members with weaker ACL settings than this node: {len(bypasses.weaker)}; the log event "
                 "member_acl_weaker names them"
             )
-        if gaps.unknown:
+        if bypasses.unknown:
             notes["acl_unknown"] = (
-                f"members whose version does not report its ACL settings: {len(gaps.unknown)}; the log "
+                f"members whose version does not report its ACL settings: {len(bypasses.unknown)}; the log "
                 "event member_acl_unknown names them"
             )
         return notes
 
     def log_changes(self) -> None:
         """Log each finding that the previous call did not have."""
-        before, gaps = self._logged, self.find()
-        self._logged = gaps
-        if gaps.is_port_open and not before.is_port_open:
+        before, bypasses = self._logged, self.find()
+        self._logged = bypasses
+        if bypasses.is_port_open and not before.is_port_open:
             _LOG.warning("peer_port_unprotected", detail=_OPEN_PORT)
-        if gaps.is_protection_partial and not before.is_protection_partial:
+        if bypasses.is_protection_partial and not before.is_protection_partial:
             _LOG.warning("session_protection_partial", detail=_PARTIAL_PROTECTION)
-        for name, mode in sorted({*gaps.weaker} - {*before.weaker}):
+        for name, mode in sorted({*bypasses.weaker} - {*before.weaker}):
             _LOG.warning(
                 "member_acl_weaker",
                 member=name,
@@ -134,7 +134,7 @@ class AclGaps(Collector):
                 own_acl=acl_mode(self._config),
                 advice="its clients bypass this node's ACLs; give every member the same ACL settings",
             )
-        for name, version in sorted({*gaps.unknown} - {*before.unknown}):
+        for name, version in sorted({*bypasses.unknown} - {*before.unknown}):
             _LOG.warning(
                 "member_acl_unknown",
                 member=name,
@@ -150,14 +150,14 @@ class AclGaps(Collector):
 
     def collect(self) -> Iterator[Metric]:
         """Yield the two gauges. Both are 0 on a node without ACLs."""
-        gaps = self.find()
+        bypasses = self.find()
         yield GaugeMetricFamily(
             "kvnode_acl_peer_port_unprotected",
             "1 if ACLs are enabled and the peer port requires neither a secret nor TLS.",
-            value=gaps.is_port_open,
+            value=bypasses.is_port_open,
         )
         yield GaugeMetricFamily(
             "kvnode_acl_weaker_members",
             "Members whose ACL settings are weaker than this node's.",
-            value=len(gaps.weaker),
+            value=len(bypasses.weaker),
         )

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
-from kvnode.agent.tasks.acl_gaps import AclGaps, Gaps
+from kvnode.agent.tasks.acl_bypasses import AclBypassMonitor, Bypasses
 from kvnode.config import Config
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import MemberStatus
@@ -26,11 +26,11 @@ def member(name: str, version: str, mode: str = "") -> MemberStatus:
     )
 
 
-def gaps_of(
+def monitor_of(
     members: list[MemberStatus], secret: str = SECRET, level: int = 5, **settings: Any
-) -> AclGaps:
+) -> AclBypassMonitor:
     secrets = parse_secrets(secret, "test") if secret else PeerSecrets()
-    return AclGaps(Config(**settings), lambda: secrets, lambda: members, lambda: level)
+    return AclBypassMonitor(Config(**settings), lambda: secrets, lambda: members, lambda: level)
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def gaps_of(
 def test_peer_port_is_open_unless_a_secret_or_tls_is_required(
     secret: str, settings: dict[str, Any], is_open: bool
 ) -> None:
-    assert gaps_of([], secret, **settings).find() == Gaps(is_open)
+    assert monitor_of([], secret, **settings).find() == Bypasses(is_open)
 
 
 def test_members_are_compared_with_this_node() -> None:
@@ -62,33 +62,33 @@ def test_members_are_compared_with_this_node() -> None:
         member("future", "0.9.0", "other"),
         member("never-connected", ""),
     ]
-    found = gaps_of(members, **DENY).find()
+    found = monitor_of(members, **DENY).find()
     assert found.weaker == (("warns", "warn"), ("off", "off"), ("first", "off"))
     assert found.unknown == (("second", "0.2.0"), ("future", "0.9.0"))
-    lists = gaps_of(members[:2], **DENY, acl_enable_key_list_policy=True)
+    lists = monitor_of(members[:2], **DENY, acl_enable_key_list_policy=True)
     assert lists.find().weaker == (("same", "deny"),)
-    assert gaps_of(members[:3], acl_enabled=True).find() == Gaps()
+    assert monitor_of(members[:3], acl_enabled=True).find() == Bypasses()
 
 
 def test_incomplete_session_protection_is_reported() -> None:
     members = [member("same", "0.6.0", "deny+sessions"), member("old", "0.5.0", "deny+key-list")]
-    upgrading = gaps_of(members, level=4, **DENY, acl_protect_sessions=True)
+    upgrading = monitor_of(members, level=4, **DENY, acl_protect_sessions=True)
     with capture_logs() as logs:
         upgrading.log_changes()
     assert [entry["event"] for entry in logs] == ["session_protection_partial", "member_acl_weaker"]
     assert list(upgrading.notes()) == ["session_protection", "acl_weaker"]
-    assert gaps_of(members[:1], **DENY, acl_protect_sessions=True).find() == Gaps()
-    assert gaps_of(members, level=4, **DENY).find() == Gaps()
+    assert monitor_of(members[:1], **DENY, acl_protect_sessions=True).find() == Bypasses()
+    assert monitor_of(members, level=4, **DENY).find() == Bypasses()
 
 
 def test_each_finding_is_logged_once() -> None:
     members = [member("a", "0.2.0")]
-    gaps = gaps_of(members, "", **DENY)
+    monitor = monitor_of(members, "", **DENY)
     with capture_logs() as logs:
-        gaps.log_changes()
+        monitor.log_changes()
         members.append(member("b", "0.3.0", "off"))
-        gaps.log_changes()
-        gaps.log_changes()
+        monitor.log_changes()
+        monitor.log_changes()
     events = [entry["event"] for entry in logs]
     assert events == ["peer_port_unprotected", "member_acl_unknown", "member_acl_weaker"]
 
