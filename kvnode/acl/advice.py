@@ -20,10 +20,10 @@ def warning_for(rules: Iterable[Rule], *, is_template: bool) -> str:
     """Return a warning about the rules of a policy or a template, or an empty string."""
     listed = list(rules)
     overlap = overlap_warning(listed) if is_template else ""
-    return overlap or _literal_warning(listed, is_template=is_template)
+    return overlap or literal_warning(listed, is_template=is_template)
 
 
-def _literal_warning(rules: Iterable[Rule], *, is_template: bool) -> str:
+def literal_warning(rules: Iterable[Rule], *, is_template: bool) -> str:
     """Return a warning about the first rule with a pattern that is matched literally, or else "".
 
     Such rules are not rejected, because Consul accepts them, and a key can contain any character.

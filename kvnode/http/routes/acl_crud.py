@@ -19,7 +19,7 @@ import structlog
 
 from kvnode import limits
 from kvnode.acl import sizes
-from kvnode.acl.advice import overlap_warning, warning_for
+from kvnode.acl.advice import literal_warning, overlap_warning
 from kvnode.acl.filtered_store import require_permissions
 from kvnode.acl.lookup import each_login_token, find_all, read_rules
 from kvnode.acl.models import (
@@ -279,7 +279,7 @@ def with_warning(change: AclChange, value: Policy | Template) -> AclChange:
     rules = read_rules(text).rules
     is_template = isinstance(value, Template)
     overlap = overlap_warning(rules) if is_template else ""
-    warning = overlap or warning_for(rules, is_template=is_template)
+    warning = overlap or literal_warning(rules, is_template=is_template)
 
     def respond(index: int) -> Response:
         if overlap:
