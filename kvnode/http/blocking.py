@@ -1,13 +1,17 @@
 """Blocking queries: reads that wait until their result has changed (RC-65).
 
-A query is evaluated after a replica read has completed. If nothing has changed, it is parked in
-the same call, so no change can be missed. A parked query is a small object with one timer, and has no
-task or thread.
+Invariant: a query responds only after a replica read that began after the query arrived, and after it
+woke or timed out. The response is therefore as fresh as that of a plain read, and so is its authorization.
 
-One change can wake thousands of queries. They are queued, and each event-loop iteration evaluates them
-for a few milliseconds, so that heartbeats, probes and other requests run in between (RC-69). They
-share one replica read, so confirming the leadership costs one round trip however many have woken. Each
-response reflects the state of its own iteration, which is never older than the confirmed one.
+Waiting reveals nothing, so it needs no such read. A query that finds no change in the local store is parked
+in the same call. If that store lags, the missing entries wake the query when they are applied, so no change
+can be missed. Every other outcome on arrival (a change, a denial, or a node that may not receive entries) is
+decided only after a read. A parked query is a small object with one timer, and has no task or thread.
+
+One change can wake thousands of queries. Those that wake in the same event-loop iteration share one read, so
+confirming the leadership costs one round trip. They are then queued, and each iteration evaluates them for a
+few milliseconds, so that heartbeats, probes and other requests run in between (RC-69). Each response reflects
+the state of its own iteration, which is never older than the confirmed one.
 
 No change wakes a query on an isolated node (``replica.isolation``), so isolation itself does. A
 linearizable query then repeats its read, which fails unless a leader is back in time, as in Consul. A
@@ -93,7 +97,7 @@ class BlockingQuery:
         self.watcher: Watcher | None = None
         self.deadline: Timer | None = None
         self.due = False
-        """Whether it is queued for evaluation."""
+        """Whether it is waiting for a read, or for its evaluation after that read."""
         self.final = False
         """Whether the next evaluation responds even if nothing has changed."""
         self.settled = False
@@ -137,8 +141,10 @@ class BlockingQueryManager:
         self._parked: dict[BlockingQuery, None] = {}
         self._shares: defaultdict[object, Shares] = defaultdict(Shares)
         """The parked queries of each kind of watch, which has its own limit."""
-        self._due: dict[Consistency, deque[BlockingQuery]] = {}
-        """The queries that are waiting for a pending replica read, in order, by consistency mode."""
+        self._woken: dict[Consistency, deque[BlockingQuery]] = {}
+        """The queries whose read has not begun, in order, by consistency mode."""
+        self._confirmed: dict[Consistency, deque[BlockingQuery]] = {}
+        """The queries whose read has succeeded, and that are waiting for a time budget."""
         self._budget = TimeBudget(budget_s, self._loop)
         self._closing = False
         self._revocations = revocations
@@ -166,7 +172,8 @@ class BlockingQueryManager:
             A handle to pass to ``cancel`` if the client disconnects.
         """
         query = BlockingQuery(options, watch, done, secret, client)
-        self._replica.read(options.consistency, partial(self._begin, query))
+        if not self._park_on_arrival(query):
+            self._read(options.consistency, deque([query]))
         return query
 
     def cancel(self, parked: BlockingQuery) -> None:
@@ -188,15 +195,16 @@ class BlockingQueryManager:
     def _has_time(self) -> bool:
         return self._budget.has_time(_DEFERRED_COST_S)
 
-    def _begin(
-        self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
-    ) -> None:
-        """Handle the completion of a query's first read. Queries that are already queued go first."""
-        is_behind = parked.options.consistency in self._due
-        if error is None and (is_behind or not self._has_time()):
-            self._enqueue(parked)
-        else:
-            self._look(parked, view, error)
+    def _park_on_arrival(self, query: BlockingQuery) -> bool:
+        """Park a query without a read if the local store has nothing to report. Return whether it did."""
+        replica = self._replica
+        # Isolation is announced only when it begins, so a query that parks later would never learn of it.
+        if self._closing or replica.isolation.is_isolated or not replica.is_in_sync():
+            return False
+        try:
+            return self._park_if_unchanged(query)
+        except KvnodeError:
+            return False  # for example, this node may not know the token yet
 
     def _look(
         self, parked: BlockingQuery, view: ReadView | None, error: KvnodeError | None
@@ -315,52 +323,76 @@ class BlockingQueryManager:
         self._enqueue(parked)
 
     def _enqueue(self, parked: BlockingQuery) -> None:
-        """Queue a query for evaluation. All queries that are queued before a read completes share that
-        read.
+        """Queue a woken query for the read that begins in the next iteration.
+
+        It must not join a read in progress, whose read index may be older than the query.
         """
         if parked.due:
             return
         parked.due = True
         consistency = parked.options.consistency
-        due = self._due.get(consistency)
-        if due is not None:
-            due.append(parked)
-            return
-        self._due[consistency] = deque([parked])
-        self._read(consistency)
+        if consistency not in self._woken:
+            self._woken[consistency] = deque()
+            self._loop.call_soon(self._read_for_woken, consistency)
+        self._woken[consistency].append(parked)
 
-    def _read(self, consistency: Consistency) -> None:
-        self._replica.read(consistency, partial(self._woken, consistency))
+    # -- reading ----------------------------------------------------------------------------------
 
-    def _woken(
-        self, consistency: Consistency, view: ReadView | None, error: KvnodeError | None
+    def _read_for_woken(self, consistency: Consistency) -> None:
+        self._read(consistency, self._woken.pop(consistency))
+
+    def _read(self, consistency: Consistency, queries: deque[BlockingQuery]) -> None:
+        self._replica.read(consistency, partial(self._on_read, consistency, queries))
+
+    def _on_read(
+        self,
+        consistency: Consistency,
+        queries: deque[BlockingQuery],
+        view: ReadView | None,
+        error: KvnodeError | None,
     ) -> None:
-        """Evaluate the queries that were queued when a read completed."""
-        self._run_slice(consistency, len(self._due[consistency]), view, error)
+        """Evaluate the queries for which a read was begun, after those that are already queued."""
+        if error is not None:
+            self._fail(queries, error)
+        elif consistency in self._confirmed:
+            self._confirmed[consistency].extend(queries)
+        else:
+            self._confirmed[consistency] = queries
+            self._run_slice(consistency, view, None)
+
+    def _fail(self, queries: deque[BlockingQuery], error: KvnodeError) -> None:
+        """Fail at least one query, and more while the time budget lasts. Schedule the rest."""
+        try:
+            self._look(queries.popleft(), None, error)
+            while queries and self._has_time():
+                self._look(queries.popleft(), None, error)
+        finally:
+            if queries:
+                self._loop.call_soon(self._fail, queries, error)
 
     def _run_slice(
-        self, consistency: Consistency, count: int, view: ReadView | None, error: KvnodeError | None
+        self, consistency: Consistency, view: ReadView | None, error: KvnodeError | None
     ) -> None:
-        """Evaluate up to ``count`` queries for one time budget. Schedule the rest of the queue."""
-        due = self._due[consistency]
+        """Evaluate confirmed queries for one time budget, and schedule the rest."""
+        if error is not None:
+            self._fail(self._confirmed.pop(consistency), error)
+            return
+        queries = self._confirmed[consistency]
         try:
-            while count and self._has_time():
-                count -= 1
-                self._look(due.popleft(), view, error)
+            while queries and self._has_time():
+                self._look(queries.popleft(), view, None)
         finally:
-            if not due:
-                del self._due[consistency]
-            elif error is not None:
-                self._loop.call_soon(self._woken, consistency, None, error)
-            elif count and consistency is not Consistency.STALE:
-                self._loop.call_soon(self._continue, consistency, count, view)
-            else:
+            if not queries:
+                del self._confirmed[consistency]
+            elif consistency is Consistency.STALE:
                 # A stale read reports the age of the data, so each slice needs a new one.
-                self._read(consistency)
+                self._replica.read(consistency, partial(self._run_slice, consistency))
+            else:
+                self._loop.call_soon(self._continue, consistency, view)
 
-    def _continue(self, consistency: Consistency, count: int, view: ReadView | None) -> None:
+    def _continue(self, consistency: Consistency, view: ReadView | None) -> None:
         """Run the next slice under the same confirmation, unless the node has lost its leader or its data."""
         if self._replica.isolation.is_isolated or self._replica.store.is_discarded:
-            self._read(consistency)
+            self._replica.read(consistency, partial(self._run_slice, consistency))
         else:
-            self._run_slice(consistency, count, view, None)
+            self._run_slice(consistency, view, None)

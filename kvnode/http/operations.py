@@ -97,9 +97,9 @@ class WatchCondition(NamedTuple):
     key: bytes
     is_prefix: bool
     has_changed: Callable[[ReadableStore, ChangedSince], bool | Listing]
-    """Returns whether the data has changed since the client's index. It runs inside the replica's read
-    callback. If the check is expensive, it returns a ``Listing`` whose index is compared with the
-    client's.
+    """Returns whether the data has changed since the client's index. The store may lag, so the result only
+    decides whether to wait. If the check is expensive, it returns a ``Listing`` whose index is compared with
+    the client's.
     """
     recheck: bool = False
     """True if some wake-ups are irrelevant to this read. The query then calls ``has_changed`` after each

@@ -248,7 +248,7 @@ class ReplicaFacade(Protocol):
 
     store: Store
     watches: Watches
-    """Watches on keys. Register inside a read's ``done`` callback so that no change is missed."""
+    """Watches on keys. Register in the same call that reads the store, so that no change is missed."""
     session_watches: Watches
     """Watches on sessions, by session ID."""
     catalog_watches: Watches
@@ -292,6 +292,13 @@ class ReplicaFacade(Protocol):
 
     def read_now(self, consistency: Consistency) -> ReadView | None:
         """Return a view if the store can be read without waiting (stale or leased reads), else None."""
+        ...
+
+    def is_in_sync(self) -> bool:
+        """Whether this node serves, is in contact with a leader, and has applied all known commits.
+
+        This permits no read, because the leader may have committed more. Watches will report that.
+        """
         ...
 
     def renew_session(self, session_id: str, done: Done[Session]) -> None:

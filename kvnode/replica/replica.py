@@ -200,6 +200,7 @@ class Replica:
         self.write_internal = intake.write
         self.read = intake.read
         self.read_now = intake.read_now
+        self.is_in_sync = intake.is_in_sync
         self.probing = self.timers.probing
         self.renew_session = self.timers.renewals.renew
         self.await_restore_prepared = self.storage.restore_readiness.await_members

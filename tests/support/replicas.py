@@ -100,8 +100,13 @@ class ObservedReplica:
             self._pass_on(read, self.read_error, done)
 
     def read_now(self, consistency: Consistency) -> ReadView | None:
-        is_diverted = self.held is not None or self.read_error or self.stale_view
-        return None if is_diverted else self.real.read_now(consistency)
+        return None if self._is_diverted() else self.real.read_now(consistency)
+
+    def is_in_sync(self) -> bool:
+        return not self._is_diverted() and self.real.is_in_sync()
+
+    def _is_diverted(self) -> bool:
+        return bool(self.held is not None or self.read_error or self.stale_view)
 
     def _pass_on(
         self, request: Callable[[Done[Any]], None], error: KvnodeError | None, done: Done[Any]

@@ -133,6 +133,16 @@ class Intake:
             return None
         return view if node.store.applied_index >= node.raft.log.commit_index else None
 
+    def is_in_sync(self) -> bool:
+        """Whether new entries can be expected to reach the store; see ``ReplicaFacade.is_in_sync``."""
+        node = self._node
+        life, leader = node.life, node.raft.leader_id
+        if leader is None or life.is_suspended or not life.may_serve or not life.may_apply:
+            return False
+        if not node.is_leader and not node.transport.connected().get(leader):
+            return False
+        return node.store.applied_index >= node.raft.log.commit_index
+
     def _stale_view(self) -> ReadView:
         """Describe the age of this node's data. Heartbeats do not count while entries cannot be stored."""
         node, contact = self._node, self._contact

@@ -12,6 +12,7 @@ from kvnode.replica.clocks.check_timers import CheckTimers
 from kvnode.replica.clocks.lock_delays import LockDelays
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.session_timers import SessionTimers
+from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.scheduling.steps import Steps, finish
@@ -209,7 +210,7 @@ def _misses_changes(self: RowWatches, raw: bytes, index: int) -> None:
 
 @replaces(
     blocking.BlockingQueryManager,
-    "_woken",
+    "_run_slice",
     "woken queries beyond the time budget are dropped",
     "RC-65",
     workloads=("keys", "blocking queries"),
@@ -218,9 +219,44 @@ def _forgets_the_rest(
     self: blocking.BlockingQueryManager, consistency: Any, view: Any, error: Any
 ) -> None:
     """Drop the woken queries that do not fit in the current iteration's time budget (RC-65)."""
-    due = self._due.pop(consistency)
-    while due and self._has_time():
-        self._look(due.popleft(), view, error)
+    queries = self._confirmed.pop(consistency)
+    while queries and self._has_time():
+        self._look(queries.popleft(), view, error)
+
+
+@replaces(
+    blocking.BlockingQueryManager,
+    "_read_for_woken",
+    "a woken query is not confirmed",
+    "RC-65",
+    workloads=("keys", "blocking queries"),
+)
+def _responds_unconfirmed(self: blocking.BlockingQueryManager, consistency: Any) -> None:
+    """Respond from the local store when a query wakes or times out (RC-65)."""
+    self._on_read(consistency, self._woken.pop(consistency), LINEARIZABLE, None)
+
+
+@replaces(
+    blocking.BlockingQueryManager,
+    "_read",
+    "a query joins a read in progress",
+    "RC-65",
+    workloads=("keys", "blocking queries"),
+)
+def _joins_earlier_read(
+    self: blocking.BlockingQueryManager, consistency: Any, queries: Any
+) -> None:
+    """Let queries share a read that began before they arrived (RC-65)."""
+    in_progress = vars(self).setdefault("in_progress", {})
+    if consistency in in_progress:
+        in_progress[consistency].extend(queries)
+        return
+
+    def done(view: Any, error: Any) -> None:
+        self._on_read(consistency, in_progress.pop(consistency), view, error)
+
+    in_progress[consistency] = queries
+    self._replica.read(consistency, done)
 
 
 @replaces(

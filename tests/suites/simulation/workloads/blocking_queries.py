@@ -5,6 +5,8 @@ on the same or another node. The index is never 0. It decreases only for a list 
 reaped, and the client then resets it as Consul clients do. A response contains nothing newer than its
 index, and never changes without a new index. After faults stop, every watcher must see the final state,
 and a few final changes must wake all affected watchers.
+
+Each response is also recorded as a read in the history of the keys workload, which must be linearizable.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ from tests.suites.simulation.bench import Bench, Client, GaveUp
 from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.suites.simulation.workloads.keys import Call, key_names
 from tests.support.clock import derive
 
 SETTINGS = HttpSettings(node_name="sim", list_budget_s=1e9)
@@ -117,14 +120,17 @@ class BlockingQueries(Workload):
             self.bench.later(0.2, again)
 
     def turn(self, client: Client) -> None:
-        """Read a watched path, or change a key that only this workload writes."""
+        """Query a watched path once, or change a key that only this workload writes."""
         node = client.rng.choice(self.bench.up())
         if client.rng.random() < 0.5:
             command = self._change(client.rng.choice(_CHANGES))
             self.bench.write(client, node, command, lambda _result, _error: None)
         else:
-            path = client.rng.choice(self._watchers).path
-            self._get(client, node, path, lambda _response, _error: None)
+            # A short wait can end before a lagging node has caught up.
+            watcher = client.rng.choice(self._watchers)
+            index = client.rng.choice((0, 1, watcher.index, watcher.index))
+            target = _blocking(watcher.path, index, b"1ms")
+            self._get(client, node, target, lambda _response, _error: None)
 
     def _change(self, what: str) -> Command:
         self._values += 1
@@ -162,9 +168,7 @@ class BlockingQueries(Workload):
             self.bench.later(0.2, watcher.client.again)
             return
         rng = watcher.client.rng
-        mark = b"&" if b"?" in watcher.path else b"?"
-        wait = rng.choice((b"200ms", b"1s", b"4s"))
-        target = watcher.path + mark + b"index=%d&wait=%b" % (watcher.index, wait)
+        target = _blocking(watcher.path, watcher.index, rng.choice((b"200ms", b"1s", b"4s")))
         node = rng.choice(up)
         watcher.at, watcher.life = node, node.life
         self._get(watcher.client, node, target, partial(self._on_response, watcher))
@@ -192,7 +196,18 @@ class BlockingQueries(Workload):
 
             self._runners[life].start(operation, respond)
 
-        self.bench.request(client, node, f"GET {target.decode()}", send, on_response, timeout_s=8.0)
+        prefix = path.removeprefix(b"/v1/kv/").decode()
+        keys = [key for key in key_names(self.bench) if key.startswith(prefix)]
+        call = Call(self.bench, client, "read", keys if b"recurse" in query else keys[:1])
+
+        def record(response: Response | None, error: KvnodeError | None) -> None:
+            if response is None or response.status == 500:
+                call.read(None, error or GaveUp("the query failed"))
+            else:
+                call.read(_state(response), None)
+            on_response(response, error)
+
+        self.bench.request(client, node, f"GET {target.decode()}", send, record, timeout_s=8.0)
 
     def _on_response(
         self, watcher: _Watcher, response: Response | None, error: KvnodeError | None
@@ -276,6 +291,11 @@ class BlockingQueries(Workload):
         for node in self.bench.up():
             if node.replica is not None and node.replica.store.applied_index >= index:
                 self._arrived.setdefault((node.name, node.life), self.bench.now)
+
+
+def _blocking(path: bytes, index: int, wait: bytes) -> bytes:
+    """Add the parameters of a blocking query to a path."""
+    return path + (b"&" if b"?" in path else b"?") + b"index=%d&wait=%b" % (index, wait)
 
 
 def _concerns(poke: int, watcher: _Watcher) -> bool:

@@ -27,6 +27,11 @@ Found = dict[str, tuple[str, int]]
 """Maps each key to its value and ModifyIndex."""
 
 
+def key_names(bench: Bench) -> list[str]:
+    """Return the keys whose history is checked."""
+    return [f"k/{number}" for number in range(bench.swarm.keys)]
+
+
 class Keys(Workload):
     """Records key-value operations and checks them for linearizability."""
 
@@ -37,7 +42,7 @@ class Keys(Workload):
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
         self._values = 0
-        self._names = [f"k/{number}" for number in range(bench.swarm.keys)]
+        self._names = key_names(bench)
         self._reads: list[tuple[float, float, int]] = []
         """The call time, return time and index of each linearizable read."""
 
@@ -56,16 +61,16 @@ class Keys(Workload):
     def _write(self, client: Client, node: SimNode, kind: str, key: str) -> None:
         if kind == "tree":
             command: Command = KvDeleteTree(PREFIX)
-            call = _Call(self.bench, client, "delete", self._names)
+            call = Call(self.bench, client, "delete", self._names)
         elif kind == "delete":
             command = KvDelete(key.encode())
-            call = _Call(self.bench, client, "delete", [key])
+            call = Call(self.bench, client, "delete", [key])
         else:
             self._values += 1
             value = f"v{self._values}"
             cas = self._some_index(client, key) if kind == "cas" else None
             command = KvSet(key.encode(), value.encode(), cas=cas)
-            call = _Call(self.bench, client, "set", [key], value, cas)
+            call = Call(self.bench, client, "set", [key], value, cas)
         self.bench.write(client, node, command, call.wrote)
 
     def _some_index(self, client: Client, key: str) -> int:
@@ -74,7 +79,7 @@ class Keys(Workload):
         return client.rng.choice([0, *(index for index in known if index)])
 
     def _read(self, client: Client, node: SimNode, key: str) -> None:
-        call = _Call(self.bench, client, "read", [key])
+        call = Call(self.bench, client, "read", [key])
 
         def look(store: Store) -> Found:
             pair = store.get(key.encode())
@@ -84,7 +89,7 @@ class Keys(Workload):
         self.bench.read(client, node, f"read {key}", look, call.read)
 
     def _list(self, client: Client, node: SimNode) -> None:
-        call = _Call(self.bench, client, "read", self._names)
+        call = Call(self.bench, client, "read", self._names)
 
         def look(store: Store) -> Found:
             pairs = list_pairs(store, PREFIX)
@@ -137,7 +142,7 @@ def _first(item: tuple[int, str | None]) -> int:
     return item[0]
 
 
-class _Call:
+class Call:
     """A client operation, recorded once for each key that it touches."""
 
     def __init__(
