@@ -172,7 +172,11 @@ class BlockingQueryManager:
             A handle to pass to ``cancel`` if the client disconnects.
         """
         query = BlockingQuery(options, watch, done, secret, client)
-        if not self._park_on_arrival(query):
+        if self._park_on_arrival(query):
+            return query
+        if options.consistency in self._woken:
+            self._enqueue(query)  # it must not overtake them, and their read has not begun
+        else:
             self._read(options.consistency, deque([query]))
         return query
 
