@@ -33,6 +33,11 @@ ACLS = "operations/kubernetes/acls.md"
 VALUES = "helm/kvnode/values-production.yaml"
 
 
+def restore_commands() -> str:
+    """Return the guide's commands that restore from a claim and from S3, for a release with default values."""
+    return guide("Restore into a new release")[2].replace(" -f values.yaml", "")
+
+
 def define_monitoring_kinds(kv: Namespace) -> None:
     """Create the Prometheus Operator's kinds, without schemas, so that the chart creates its objects."""
     schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
@@ -87,7 +92,7 @@ def test_upgrade_scaling_backup_uninstall_and_restore(kv: Namespace) -> None:
     kv.await_members(3)
     writer.stop()
 
-    job = re.findall(r"job\.batch/\S+", kv.sh(guide("Back up and restore")[0]))[-1]
+    job = re.findall(r"job\.batch/\S+", kv.sh(guide("Schedule backups")[0]))[-1]
     assert "keys match" in kv.job_log(job)
     for commands in guide("Uninstall"):
         kv.sh(commands)
@@ -102,7 +107,7 @@ def test_notes_exec_load_test_and_token_rotation(kv: Namespace) -> None:
     kv.await_members(3, readers=1)
     run_notes(kv)
     assert kv.kvnode("kv get greeting", f"{SET}-read-0") == "hello"
-    kv.sh(guide("Back up and restore")[2])
+    kv.sh(guide("Download a snapshot")[0])
     for command in ("inspect", "verify", "restore"):
         kv.sh(f"kubectl exec -i {SET}-0 -- kvnode snapshot {command} - < backup.snap")
     kv.sh(f"echo {{}} | kubectl exec -i {SET}-0 -- kvnode acl apply -")
@@ -172,7 +177,7 @@ def test_restore_from_a_shared_claim_requires_a_source(kv: Namespace) -> None:
     for release in ("other", "kv"):
         kv.kvnode(f"kv put owner {release}", f"{release}-kvnode-0")
         kv.run_cron_job(f"{release}-kvnode-backup")
-    restore = guide("Back up and restore")[3].splitlines()[0] + " --set replicas=1"
+    restore = restore_commands().splitlines()[0] + " --set replicas=1"
     assert "failed" in kv.sh(restore, check=False)
     log = kv.sh("kubectl logs job/kv2-kvnode-restore")
     assert f"several clusters: {SET}.{kv.name} other-kvnode.{kv.name};" in log
@@ -185,7 +190,7 @@ def test_restore_reports_the_policies_that_its_values_omit(kv: Namespace) -> Non
     values = {"backup": {"enabled": True}, "acl": {"policies": [{"Name": "a", "Rules": ""}]}}
     kv.sh(f"helm install kv helm/kvnode {common} -f -", text=json.dumps(values))
     kv.run_cron_job(f"{SET}-backup")
-    notes = kv.sh(f"{guide('Back up and restore')[3].splitlines()[0]} {common}")
+    notes = kv.sh(f"{restore_commands().splitlines()[0]} {common}")
     assert "policy a: deleted" in kv.sh(blocks(notes + "\n")[-1])
 
 
@@ -218,9 +223,9 @@ def test_two_releases_share_an_s3_prefix_with_a_private_ca(
     rclone = Path(sys.executable).with_name("rclone")
     serve = f"{rclone} serve s3 --addr={CONTROL}:9000 --auth-key=key,key --config=/dev/null"
     serve += " --cert=s3.crt --key=s3.key s3 & read -r; kill $!"
-    _, save, _, restore = (
+    save, restore = (
         block.replace("minio.example", f"{CONTROL}:9000").replace("…", "key").strip()
-        for block in guide("Back up and restore")
+        for block in (guide("Save to S3")[0], restore_commands())
     )
     jobs = {
         "extraEnv": [{"name": "AWS_CA_BUNDLE", "value": "/ca/ca.crt"}],
