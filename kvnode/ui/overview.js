@@ -1,43 +1,15 @@
 // The overview: current problems, key figures and graphs.
 
-import { apiRequest } from "./api.js";
 import { catalogNote, isDown, SERVICE_COLUMNS, total } from "./catalog.js";
-import { Chart } from "./chart.js";
 import { clusterTiles, numberColumn, roleBadge } from "./cluster.js";
 import { $, counted, make, redraw } from "./dom.js";
+import { loadGraphs } from "./graphs.js";
 import { loadHealth } from "./health.js";
 import { hiddenBy, link, message, panel, table, tile } from "./page.js";
 import { may } from "./permissions.js";
 
 const PROBLEMS_MAX = 5;
 const SERVICES_MAX = 6;
-
-const { format: compact } = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
-const perSecond = (value) => `${compact(value)}/s`;
-const duration = (seconds) => (seconds >= 1 ? `${compact(seconds)} s` : `${compact(seconds * 1000)} ms`);
-
-const charts = {
-  traffic: new Chart($("charts"), "Requests", perSecond, 4, { errors: "--bad" }),
-  latency: new Chart($("charts"), "Latency", duration, 0.002),
-  commits: new Chart($("charts"), "Commits", perSecond, 4),
-  lag: new Chart($("charts"), "Replication lag", compact, 4),
-};
-
-// Shows the last 15 minutes, which the node keeps.
-async function loadGraphs() {
-  let [samples, scope, problem] = [[], "", ""];
-  try {
-    if (!may.readMetrics) throw Object.assign(new Error(), { status: 403 });
-    const response = await apiRequest("GET", "api/activity");
-    if (!response.ok) throw new Error("This node's version does not keep them.");
-    [samples, scope] = [await response.json(), `on ${response.headers.get("X-Kvnode-Node")}`];
-  } catch (error) {
-    problem = error.status === 403 ? hiddenBy("The graphs are", "agent:read") : `The graphs are unavailable. ${error.message}`;
-  }
-  $("charts").hidden = Boolean(problem);
-  $("charts-note").textContent = problem;
-  for (const [name, chart] of Object.entries(charts)) chart.show(samples.map((sample) => [sample.time, sample[name]]), scope);
-}
 
 function problemList({ problems, isComplete }) {
   const row = (level, content) => make("li", { className: level }, make("span", { className: `dot ${level}` }), content);

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from typing import Any
 from urllib.parse import quote
 
@@ -148,6 +149,41 @@ async def test_graphs_show_the_traffic(site: Site) -> None:
     assert await site.tab.run("document.querySelectorAll('.chart canvas').length") == 4
     async with site.nodes.session.get(f"{site.url}/ui/api/activity") as response:
         assert any(sample["traffic"]["writes"] for sample in await response.json())
+
+
+async def test_graphs_stay_with_one_node_behind_a_load_balancer(site: Site) -> None:
+    tab = site.tab
+
+    async def respond(node: str, reads: int) -> list[str]:
+        """Load the graphs from a node, and return the first one's caption and figure."""
+        sample = {"time": 1, "traffic": {"reads": reads}, "latency": {}, "commits": {}, "lag": {}}
+        await tab.run(f"window.activity = {json.dumps([node, [sample]])}")
+        await tab.run("import('./graphs.js').then((graphs) => graphs.loadGraphs())")
+        return await tab.texts(".chart:first-child :is(.quiet, b)")
+
+    await tab.open(f"{site.url}/ui/#nodes")  # this view does not load the graphs
+    await tab.until("document.querySelector('#page-body td')")
+    await tab.run("""(() => {
+      const send = window.fetch;
+      window.clock = 0;
+      performance.now = () => window.clock;
+      window.fetch = async (path, options) => (path === "api/activity"
+        ? Response.json(activity[1], { headers: { "X-Kvnode-Node": activity[0] } })
+        : send(path, options));
+    })()""")
+    await respond("b", 1)
+    await tab.run("location.hash = '#overview'")
+    await tab.wait_for_text("reads 1/s")
+    assert await tab.run("document.getElementById('charts-choice').hidden")
+    assert await respond("a", 2) == ["on b", "1/s"]
+    assert await respond("b", 3) == ["on b", "3/s"]
+
+    await tab.tab_to("#charts-node")
+    await tab.press("ArrowUp", 38)
+    await tab.run("window.clock = 59_000")
+    assert await respond("b", 4) == ["on a", "2/s"]
+    await tab.run("window.clock = 61_000")
+    assert await respond("b", 5) == ["on b", "5/s"]
 
 
 async def test_usage_is_shown_by_prefix_and_address(site: Site) -> None:
