@@ -15,6 +15,27 @@ _WIDTH_MAX: Final = 100
 _NAME_COLUMN: Final = 28
 """The column of the descriptions. A longer name gets a line of its own."""
 
+SECTIONS: Final = {
+    "kvnode": {
+        "Run nodes": "dev agent validate tls",
+        "Work with keys": "kv exec render sync",
+        "Locks and events": "lock session event",
+        "Service discovery": "services catalog health maint",
+        "Access control": "login logout acl quota",
+        "Inspect the cluster": "status members usage info monitor debug",
+        "Operate the cluster": "snapshot operator join leave force-leave reload",
+        "Tools": "bench bench-report completion version",
+        "Internal": "kubernetes",
+    },
+    "kvnode kv": {
+        "Read and write": "get put delete list grep cp mv txn import export",
+        "Look at the past": "log history diff",
+        "Correct mistakes": "undo rollback purge",
+        "Follow new changes": "changes watch",
+    },
+}
+"""The commands of the large groups by task, in the order of the help. Other groups are alphabetical."""
+
 
 def format_help(command: Any, context: Any) -> str:
     """Return the help of a command or group."""
@@ -22,11 +43,8 @@ def format_help(command: Any, context: Any) -> str:
     paragraphs, examples = split_description(command)
     parts = [f"Usage: {' '.join([context.command_path, *usage(command)])}"]
     parts += [textwrap.fill(text, width, break_on_hyphens=False) for text in paragraphs]
-    sections: dict[str, list[tuple[str, str]]] = {"Commands": [], "Arguments": [], "Options": []}
-    for name, inner in sorted(getattr(command, "commands", {}).items()):
-        if not inner.hidden:
-            summary = re.split(r"(?<=\.)\s", " ".join((inner.help or "").split()))[0]
-            sections["Commands"].append((name, summary))
+    sections = _command_sections(getattr(command, "commands", {}), context.command_path)
+    sections |= {"Arguments": [], "Options": []}
     hints = get_type_hints(command.callback) if command.callback else {}
     for param in command.params:
         if not param.hidden:
@@ -41,6 +59,21 @@ def format_help(command: Any, context: Any) -> str:
         "\n".join([f"{title}:", *_rows(rows, width)]) for title, rows in sections.items() if rows
     ]
     return "\n\n".join(parts) + "\n"
+
+
+def _command_sections(commands: dict[str, Any], path: str) -> dict[str, list[tuple[str, str]]]:
+    """Return the names and summaries of a group's visible commands, by heading."""
+    summaries = {
+        name: re.split(r"(?<=\.)\s", " ".join((command.help or "").split()))[0]
+        for name, command in sorted(commands.items())
+        if not command.hidden
+    }
+    sections = {
+        title: [(name, summaries.pop(name)) for name in names.split() if name in summaries]
+        for title, names in SECTIONS.get(path, {}).items()
+    }
+    sections["Commands"] = list(summaries.items())
+    return sections
 
 
 def usage(command: Any) -> list[str]:

@@ -132,7 +132,7 @@ def _empty_app() -> typer.Typer:
         help="A replicated, Consul-compatible key-value store: run nodes, read and write keys, "
         "operate the cluster.",
         epilog="Examples: kvnode dev --detach · kvnode kv put greeting hello · kvnode kv get greeting · "
-        "kvnode status",
+        "kvnode kv log --since 1h · kvnode kv undo 4711 · kvnode status",
         no_args_is_help=True,
         add_completion=False,
         pretty_exceptions_enable=False,

@@ -10,7 +10,7 @@ import typer.testing
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from kvnode.cli.help import format_help
+from kvnode.cli.help import SECTIONS, format_help
 
 
 def test_every_help_has_whole_option_names_and_no_type_notation(
@@ -38,3 +38,15 @@ def test_examples_are_on_lines_of_their_own() -> None:
 def test_group_without_a_command_prints_its_help_and_fails() -> None:
     done = CliRunner().invoke(app, ["acl"])
     assert (done.exit_code, "Commands:" in done.stdout) == (2, True)
+
+
+@pytest.mark.parametrize("path", SECTIONS)
+def test_large_group_lists_every_command_under_its_task(path: str) -> None:
+    text = CliRunner().invoke(app, [*path.split()[1:], "--help"]).stdout
+    assert "Commands:" not in text, "add the new command to SECTIONS in kvnode/cli/help.py"
+    listed = {
+        title: " ".join(re.findall(r"^  (\S+)", rows, re.MULTILINE))
+        for title, rows in re.findall(r"^(\S.*):\n((?:  .*\n)+)", text, re.MULTILINE)
+        if title not in ("Examples", "Options")
+    }
+    assert list(listed.items()) == list(SECTIONS[path].items())

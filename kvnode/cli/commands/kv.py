@@ -43,7 +43,10 @@ from kvnode.client import KvnodeClient, KVPair, Page
 from kvnode.client.client import Consistency
 
 app = typer.Typer(
-    help="Read and write keys.",
+    help="Read, write and watch keys, and undo mistakes.\n\n"
+    "For the past, log lists the writes under a prefix, with the indexes that undo takes, and history shows "
+    "the values of one key. For the future, changes streams every change under a prefix, and watch "
+    "follows the latest value of one key, so it may skip some.",
     no_args_is_help=True,
     epilog="Examples: kvnode kv put app/db postgres · kvnode kv get app/db · kvnode kv list app/",
 )
