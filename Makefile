@@ -136,6 +136,13 @@ bench: compiled system-packages ## compare the compiled build with etcd and Cons
 bench-large: compiled ## compare the cost of puts and gets at a million keys of 1 kB and at a thousand
 	$(ON_COMPILED) benchmarks/scale.py --keys 1000000 --value-bytes 1000 --costs-only $(BENCH_ARGS)
 
+# An environment variable with this common name must not cause a push.
+TO :=
+IMAGE_ARGS ?=
+.PHONY: image
+image: ## build the image; TO=kind, TO=minikube or TO=registry.example also loads or pushes it (needs Docker)
+	@sh scripts/build_image.sh '$(TO)' $(IMAGE_ARGS)
+
 SBOM := .cache/venv-sbom
 .PHONY: sbom
 sbom: ## list the image's Python packages, with versions and hashes, as CycloneDX JSON

@@ -14,9 +14,7 @@ ROOT = Path(__file__).resolve().parent.parent
 PLACES = (
     "kvnode/__init__.py",
     "Dockerfile",
-    "docs/operations/kubernetes.md",
     "docs/operations/docker.md",
-    "docs/tutorials/kubernetes.md",
     "scripts/chart_docs.py",
     "helm/kvnode/Chart.yaml",
     "helm/kvnode/README.md",

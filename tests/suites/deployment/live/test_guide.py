@@ -33,7 +33,7 @@ def install(kv: Namespace) -> str:
 def test_tutorial(kv: Namespace) -> None:
     page = "tutorials/kubernetes.md"
     (commands,) = blocks(section(page, "Install"))
-    kv.sh(re.sub(r"(?m)^(docker|kind) .*", "", commands))
+    kv.sh(re.sub(r"(?m)^(kind|make) .*", "", commands))
     writer = Writer(kv)
     steps = ("Write a key", "Register a service", "Delete a pod")
     written, registered, after = (kv.sh(blocks(section(page, step))[0]) for step in steps)

@@ -34,7 +34,7 @@ VALUES = "helm/kvnode/values-production.yaml"
 
 
 def restore_commands() -> str:
-    """Return the guide's commands that restore from a claim and from S3, for a release with default values."""
+    """Return the guide's commands that restore from a claim and from S3, without a file of values."""
     return guide("Restore into a new release")[2].replace(" -f values.yaml", "")
 
 
