@@ -72,6 +72,21 @@ def test_readme_commands_succeed(cluster_of_one: str, tmp_path: Path) -> None:
     assert {"hello", "postgres", "mine"} <= {*outputs}
 
 
+@pytest.mark.slow
+def test_quick_start_prints_what_it_shows(cluster_of_one: str, tmp_path: Path) -> None:
+    steps = re.findall(r"^\$ (kvnode .*)\n((?:[^$`].*\n)*)", README, re.MULTILINE)
+    assert steps[-1][0].startswith("kvnode kv undo 17 ")
+    index = ""
+    for command, shown in steps:
+        text = command.replace("undo 17", f"undo {index}")
+        done = run_without_a_shell(text, {"KVNODE_HTTP_ADDR": cluster_of_one}, tmp_path)
+        output = done.stdout + done.stderr
+        if hint := re.search(r"kv undo (\d+)", output):
+            index = hint[1]
+        assert done.code == 0, (text, done)
+        assert {*shown.replace("undo 17", f"undo {index}").splitlines()} <= {*output.splitlines()}
+
+
 def test_documented_commands_quote_glob_characters() -> None:
     """In zsh, an unquoted word with ? or * that matches no file is an error."""
     documents = [

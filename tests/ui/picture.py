@@ -83,7 +83,7 @@ async def send_requests(nodes: Cluster, client: int) -> None:
 async def picture(tab: Tab, nodes: Cluster, traffic_s: float) -> bytes:
     """Return a PNG screenshot of the overview after ``traffic_s`` seconds of requests."""
     await populate(nodes)
-    await tab.set_viewport(1440, 1000)
+    await tab.set_viewport(1440, 780)
     clients = [asyncio.create_task(send_requests(nodes, client)) for client in range(6)]
     try:
         await tab.open(f"{nodes.nodes[0].url}/ui/")
