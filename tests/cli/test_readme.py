@@ -73,13 +73,18 @@ def test_readme_commands_succeed(cluster_of_one: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_quick_start_prints_what_it_shows(cluster_of_one: str, tmp_path: Path) -> None:
+def test_quick_start_prints_what_it_shows(
+    cluster_of_one: str, tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    variables = {"KVNODE_HTTP_ADDR": cluster_of_one}
+    deregister = "kvnode services deregister --id web"  # other tests share the node
+    request.addfinalizer(lambda: run_example(deregister, variables, tmp_path))
     steps = re.findall(r"^\$ (kvnode .*)\n((?:[^$`].*\n)*)", README, re.MULTILINE)
     assert steps[-1][0].startswith("kvnode kv undo 17 ")
     index = ""
     for command, shown in steps:
         text = command.replace("undo 17", f"undo {index}")
-        done = run_without_a_shell(text, {"KVNODE_HTTP_ADDR": cluster_of_one}, tmp_path)
+        done = run_without_a_shell(text, variables, tmp_path)
         output = done.stdout + done.stderr
         if hint := re.search(r"kv undo (\d+)", output):
             index = hint[1]
