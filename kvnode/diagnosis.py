@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
+
+from kvnode.net.error_texts import (
+    ContactFailure,
+    contact_failure,
+    mentions_second_cluster,
+    reports_second_cluster,
+    reports_yield,
+)
 
 Pod = dict[str, Any]
 """One node in the response of ``/pods``. Older versions omit some fields."""
@@ -13,10 +20,6 @@ Pod = dict[str, Any]
 _LAG_MAX: Final = 1000
 _FREE_FRACTION_MIN: Final = 0.1
 _FREE_BYTES_ENOUGH: Final = 10 * 2**30
-YIELDED: Final = "in favor of a second cluster"
-"""Part of the problem that a node reports after its cluster has yielded to another one."""
-SECOND_CLUSTER: Final = "a second cluster runs on"
-"""The start of the problem that a node reports while it knows of another cluster."""
 
 
 class Problem(NamedTuple):
@@ -49,8 +52,6 @@ class Diagnosis:
 class _Cause(NamedTuple):
     """A reason why a probe fails."""
 
-    pattern: str
-    """A regular expression that matches part of the error message."""
     action: str
     is_running: bool = False
     """Whether the error proves that a process listens at the address."""
@@ -61,31 +62,27 @@ _FREE_SPACE: Final = (
     "some space left. No restart is needed; see docs/operations/disk-space.md."
 )
 _ADDRESS: Final = "Check its --advertise address and the firewall."
-_CAUSES: Final = (
-    _Cause("cannot resolve|name resolution", "Check its DNS record and this node's resolver."),
-    _Cause(
-        "expired|not yet valid",
+_CAUSES: Final[dict[ContactFailure, _Cause]] = {
+    "unresolved": _Cause("Check its DNS record and this node's resolver."),
+    "expired": _Cause(
         "Renew the certificates, or correct the clocks. Nodes reload the files within seconds.",
         is_running=True,
     ),
-    _Cause(
-        "timed out|in time|No route|is unreachable|Errno 1(01|13)",
+    "timeout": _Cause(
         "Check its load, the network and the firewall.",
     ),
-    _Cause(
-        "peer secret",
+    "peer_secret": _Cause(
         "Give all nodes the same --peer-secret-file. Nodes reload it within seconds.",
         is_running=True,
     ),
-    _Cause(
-        "certificate|TLS|SSL",
+    "tls": _Cause(
         "Check both nodes' certificates and --tls-ca-file with kvnode validate. Nodes reload the files "
         "within seconds.",
         is_running=True,
     ),
-    _Cause("refused: |malformed", "Read both nodes' logs for the reason.", is_running=True),
-)
-_STOPPED: Final = _Cause("", "Start it, or read the last lines of its log.")
+    "rejected": _Cause("Read both nodes' logs for the reason.", is_running=True),
+}
+_STOPPED: Final = _Cause("Start it, or read the last lines of its log.")
 """Any other failure, usually a refused connection."""
 
 
@@ -104,7 +101,7 @@ def analyze(pods: Sequence[Pod]) -> Diagnosis:
     if conflict := _second_cluster(nodes):
         # The usual remedy for a missing leader, a recovery, would do harm here.
         others = [p for node in members for p in _node_problems(node, True, has_quorum=False)]
-        others = [problem for problem in others if "a second cluster" not in problem.summary]
+        others = [problem for problem in others if not mentions_second_cluster(problem.summary)]
         return Diagnosis(nodes, [conflict._replace(is_outage=not leader), *others], leader)
     problems = [
         *_quorum_problems(total, voters, leader),
@@ -142,8 +139,10 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
     for node in nodes:
         if node.get("cluster_id"):
             clusters.setdefault(node["cluster_id"], []).append(node)
-    yielded = ", ".join(node["name"] for node in nodes if YIELDED in node.get("problem", ""))
-    reported = [node["problem"] for node in nodes if SECOND_CLUSTER in node.get("problem", "")]
+    yielded = ", ".join(node["name"] for node in nodes if reports_yield(node.get("problem", "")))
+    reported = [
+        node["problem"] for node in nodes if reports_second_cluster(node.get("problem", ""))
+    ]
     if len(clusters) < 2 and not yielded and not reported:
         return None
     serving: list[str] = []
@@ -176,8 +175,8 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
 
 
 def _cause(node: Pod) -> _Cause:
-    """Classify a failed probe by its message, which all releases word alike."""
-    return next((cause for cause in _CAUSES if re.search(cause.pattern, node["error"])), _STOPPED)
+    """Return the cause of a node's failed probe."""
+    return _CAUSES.get(contact_failure(node["error"], node["address"]), _STOPPED)
 
 
 def _has_quorum(total: int, voters: list[Pod], leader: Pod | None) -> bool:

@@ -49,17 +49,80 @@
 A write has three possible outcomes: applied, definitely not applied, and *unknown* (RC-58). ``NotNow``
 errors distinguish the last two in ``took_effect``. An unconditional retry is safe only if it is
 ``"no"``.
+
+Branch on an error's class or its ``reason``, never on its message.
 """
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Literal
 
 TookEffect = Literal["no", "unknown"]
 
 
+class Reason(StrEnum):
+    """The specific cause of an error. Reasons may be added, but a reason never changes its meaning."""
+
+    # A server sends these; ``net.error_codes.REASON_DESCRIPTIONS`` explains them.
+    NO_LEADER = "no_leader"
+    OUT_OF_SERVICE = "out_of_service"
+    SHUTTING_DOWN = "shutting_down"
+    AWAITING_DATA = "awaiting_data"
+    ACLS_UNCONFIRMED = "acls_unconfirmed"
+    LEADERSHIP_LOST = "leadership_lost"
+    ACL_NOT_FOUND = "acl_not_found"
+    ACLS_DISABLED = "acls_disabled"
+    ALREADY_BOOTSTRAPPED = "already_bootstrapped"
+    NOT_FROM_LOGIN = "not_from_login"
+    CLIENT_CERTIFICATE_REQUIRED = "client_certificate_required"
+    HTTPS_REQUIRED = "https_required"
+    UNKNOWN_ROUTE = "unknown_route"
+    METHOD_NOT_ALLOWED = "method_not_allowed"
+    QUOTA_EXCEEDED = "quota_exceeded"
+    VALUE_TOO_LARGE = "value_too_large"
+    LIST_TOO_LARGE = "list_too_large"
+    CAS_FAILED = "cas_failed"
+    TARGET_EXISTS = "target_exists"
+    SOURCE_LOCKED = "source_locked"
+    SOURCE_EMPTY = "source_empty"
+    SOURCE_IS_TARGET = "source_is_target"
+    TIME_UNKNOWN = "time_unknown"
+    INVALID_SESSION_TTL = "invalid_session_ttl"
+    NO_OTHER_VOTER = "no_other_voter"
+    MEMBER_NOT_SPECIFIED = "member_not_specified"
+    MEMBER_SPECIFIED_TWICE = "member_specified_twice"
+    MEMBER_AMBIGUOUS = "member_ambiguous"
+    PROBE_FAILED = "probe_failed"
+
+    # The client finds these itself.
+    CERTIFICATE_UNTRUSTED = "certificate_untrusted"
+    CERTIFICATE_NAME_MISMATCH = "certificate_name_mismatch"
+    CERTIFICATE_EXPIRED = "certificate_expired"
+    TLS_FAILED = "tls_failed"
+    LOGIN_DENIED = "login_denied"
+
+
+UNABLE_TO_SERVE = frozenset({Reason.OUT_OF_SERVICE, Reason.SHUTTING_DOWN, Reason.AWAITING_DATA})
+"""The reasons of a ``NoLeader`` that is due to the node's own state. Their messages use ``cannot_serve``."""
+LEADERLESS = UNABLE_TO_SERVE | {Reason.NO_LEADER, Reason.ACLS_UNCONFIRMED}
+"""All reasons of ``NoLeader``."""
+
+
 class KvnodeError(Exception):
-    """Base class of all errors that kvnode raises deliberately."""
+    """Base class of all errors that kvnode raises deliberately.
+
+    Attributes:
+        reason: The specific cause, or None if there is no ``Reason`` for it.
+    """
+
+    reason: Reason | None = None
+
+    def __init__(self, *args: object, reason: Reason | None = None) -> None:
+        """``reason`` overrides the default of the class."""
+        super().__init__(*args)
+        if reason is not None:
+            self.reason = reason
 
     def __reduce__(self) -> tuple[object, ...]:
         # The default passes the message to __init__, whose parameters differ between subclasses.
@@ -138,6 +201,8 @@ class HistoryIncomplete(Compacted):
 class TimeUnknown(Compacted):
     """The requested time precedes the history."""
 
+    reason = Reason.TIME_UNKNOWN
+
     def __init__(self, oldest: int, newest: int) -> None:
         super().__init__(0, oldest, newest)
         self.args = ("the history begins after that time; GET /log/ shows how far back it reaches",)
@@ -151,8 +216,11 @@ class TransactionFailed(BadRequest):
         permission: The permissions that the token lacks, as in ``PermissionDenied``, or empty.
     """
 
-    def __init__(self, failures: tuple[tuple[int, str], ...]) -> None:
-        super().__init__("; ".join(f"operation {position}: {why}" for position, why in failures))
+    def __init__(
+        self, failures: tuple[tuple[int, str], ...], *, reason: Reason | None = None
+    ) -> None:
+        message = "; ".join(f"operation {position}: {why}" for position, why in failures)
+        super().__init__(message, reason=reason)
         self.failures = failures
         self.permission = ""
 
@@ -184,10 +252,15 @@ class PermissionDenied(BadRequest):
     """
 
     def __init__(
-        self, message: str = "Permission denied", *, lacks: str = "", permission: str = ""
+        self,
+        message: str = "Permission denied",
+        *,
+        lacks: str = "",
+        permission: str = "",
+        reason: Reason | None = None,
     ) -> None:
         """The default message is Consul's, and reveals no details."""
-        super().__init__(message)
+        super().__init__(message, reason=reason)
         self.lacks = lacks
         self.permission = permission
 
@@ -206,15 +279,23 @@ class NotNow(KvnodeError):
 
     took_effect: TookEffect = "no"
 
-    def __init__(self, message: str = "", *, took_effect: TookEffect | None = None) -> None:
-        """``took_effect`` overrides the default of the class."""
-        super().__init__(message or self.__class__.__name__)
+    def __init__(
+        self,
+        message: str = "",
+        *,
+        took_effect: TookEffect | None = None,
+        reason: Reason | None = None,
+    ) -> None:
+        """``took_effect`` and ``reason`` override the defaults of the class."""
+        super().__init__(message or self.__class__.__name__, reason=reason)
         if took_effect is not None:
             self.took_effect = took_effect
 
 
 class NotLeader(NotNow):
     """This node is not the leader. ``leader_id`` is the leader, if this node knows one."""
+
+    reason = Reason.NO_LEADER
 
     def __init__(self, leader_id: str | None = None) -> None:
         super().__init__("not the leader")
@@ -238,6 +319,8 @@ STOPPING = "this node is stopping"
 class NoLeader(NotNow):
     """No leader is known and none was elected before the deadline, or this node cannot serve."""
 
+    reason = Reason.NO_LEADER
+
 
 class Overloaded(NotNow):
     """A queue is full. The request was rejected before anything was appended (RC-67)."""
@@ -254,6 +337,7 @@ class DiskNearlyFull(NotNow):
 class LeadershipLost(NotNow):
     """The entry was appended, but the leader changed before it was known to be committed."""
 
+    reason = Reason.LEADERSHIP_LOST
     took_effect: TookEffect = "unknown"
 
 

@@ -15,7 +15,7 @@ from prometheus_client import CollectorRegistry
 from kvnode.http import openapi
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.routes.table import build_routes
-from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER
+from kvnode.net.error_codes import DESCRIPTIONS, ERROR_HEADER, REASON_DESCRIPTIONS, REASON_HEADER
 from scripts.wrapping import wrap
 
 _GROUPS: Final = {"blocking": {"index", "wait"}, "read modes": {"consistent", "stale", "max_stale"}}
@@ -45,6 +45,16 @@ versions may add codes. Treat an unrecognized code, or an error without the head
 example), like `outcome_unknown`.
 
 | Code | Meaning |
+|---|---|
+"""
+
+_ERROR_REASONS = f"""
+## Error reasons
+
+Some error responses also name their specific cause in `{REASON_HEADER}`. Later versions may add
+reasons, and versions before 0.6.0 send none. Only the code tells whether a write may have taken effect.
+
+| Reason | Meaning |
 |---|---|
 """
 
@@ -80,6 +90,9 @@ def lines() -> Iterator[str]:
     yield from _ERROR_CODES.splitlines()
     for code, description in DESCRIPTIONS.items():
         yield f"| `{code}` | {description} |"
+    yield from _ERROR_REASONS.splitlines()
+    for reason, description in REASON_DESCRIPTIONS.items():
+        yield f"| `{reason}` | {description} |"
 
 
 def _summary(operation: dict[str, Any]) -> str:

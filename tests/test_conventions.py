@@ -109,6 +109,103 @@ def test_peer_methods_are_called_by_their_declarations() -> None:
     assert calls == []
 
 
+MESSAGE_READERS = {
+    "net/error_texts.py": "kvnode and Consul",
+    "backup/archive/container.py": "gzip",
+    "backup/encryption.py": "pyrage",
+    "cli/archives/object_store.py": "obstore",
+    "client/failures.py:_describe_certificate_error": "OpenSSL",
+    "client/holding.py": "CPython, at exit",
+    "disk/rocks/engine.py": "RocksDB",
+    "disk/rocks/errors.py": "RocksDB",
+    "disk/rocks/lock.py": "RocksDB",
+    "gocompat/regexp.py": "RE2",
+    "replica/state/scrubber.py": "RocksDB",
+    "transport/peer_tls.py": "asyncio",
+}
+"""The modules and functions that may match error messages, each with the software that writes those."""
+_MESSAGE = re.compile(
+    r"\b(str|repr)\((\w+\.)*\w*(error|failure|exc|cause|denied|problem)\)|\berror\.args\b"
+    r"|\{\w*error(![rs])?\}"
+)
+_SEARCHES = {"startswith", "endswith", "find", "search", "match", "fullmatch"}
+
+
+def message_branches(function: ast.AST) -> list[int]:
+    """Return the lines that search an error's message, or compare it with a constant."""
+    nodes = list(ast.walk(function))
+    variables = {
+        ast.unparse(node.targets[0])
+        for node in nodes
+        if isinstance(node, ast.Assign) and _MESSAGE.search(ast.unparse(node.value))
+    }
+
+    def is_message(node: ast.AST) -> bool:
+        text = ast.unparse(node).removesuffix(".lower()")
+        return text in variables or bool(_MESSAGE.match(text))
+
+    def is_constant(node: ast.AST) -> bool:
+        return isinstance(getattr(node, "value", None), str) or (
+            ast.unparse(node).rpartition(".")[2].isupper()
+        )
+
+    lines = []
+    for node in nodes:
+        match node:
+            case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[text]) if is_message(text):
+                lines.append(node.lineno)
+            case ast.Compare(left, [ast.Eq() | ast.NotEq()], [right]):
+                if is_message(left) and is_constant(right):
+                    lines.append(node.lineno)
+            case ast.Call(ast.Attribute(owner, method), arguments) if method in _SEARCHES:
+                if any(map(is_message, [owner, *arguments])):
+                    lines.append(node.lineno)
+    return lines
+
+
+@pytest.mark.parametrize(
+    ("code", "is_branch"),
+    [
+        ('"quota" in str(error)', True),
+        ('text = str(error)\n"quota" not in text.lower()', True),
+        ('str(error) == "ACL not found"', True),
+        ("str(error) != errors.STOPPING", True),
+        ('str(error).startswith("not ready")', True),
+        ("_LIMITS.search(str(failure))", True),
+        ("error.reason == Reason.QUOTA_EXCEEDED", False),
+        ("str(error) != self._last_logged", False),
+        ("str(error) not in reported", False),
+    ],
+)
+def test_branch_on_a_message_is_recognized(code: str, is_branch: bool) -> None:
+    assert bool(message_branches(ast.parse(code))) is is_branch
+
+
+@pytest.mark.slow
+def test_no_branch_on_the_message_of_an_error() -> None:
+    """Give the error a ``Reason``. Only a library's errors are matched, by the module that uses it."""
+    branches = []
+    for path in (path for path in MODULES if _MESSAGE.search(path.read_text())):
+        module, source = str(path.relative_to(PACKAGE)), path.read_text()
+        lines = source.splitlines()
+        for node in ast.walk(ast.parse(source)):
+            if not isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                continue
+            is_allowed = {module, f"{module}:{node.name}"} & MESSAGE_READERS.keys()
+            if not is_allowed and any(map(_MESSAGE.search, lines[node.lineno : node.end_lineno])):
+                branches += [f"{module}:{line}" for line in message_branches(node)]
+    assert branches == []
+
+
+def test_web_ui_does_not_branch_on_the_message_of_an_error() -> None:
+    """``reasons.js`` gives each error a reason."""
+    scripts = [path for path in (PACKAGE / "ui").glob("*.js") if ".min." not in path.name]
+    scripts.remove(PACKAGE / "ui/reasons.js")
+    search = r"\b(message|What)\.(includes|startsWith|endsWith|match)\((?!\"\{\")"
+    test = r"\.(test|exec)\([\w.]*(message|What)\)|\b(message|What) [!=]== \""
+    assert found(f"{search}|{test}", scripts) == []
+
+
 def test_the_tests_mirror_the_package() -> None:
     """Each package has a folder ``tests/<package>/``."""
     packages = {path.parent for path in MODULES} - {PACKAGE}

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from kvnode.errors import PermissionDenied
+from kvnode.errors import PermissionDenied, Reason
 from kvnode.store.commands.permissions import Permission
 
 
 def denial_of(permission: Permission, message: str = "Permission denied") -> PermissionDenied:
     """Return the error for a missing permission."""
     return PermissionDenied(message, lacks=str(permission), permission=permission.kind)
+
+
+def acl_not_found(*, lacks: str = "") -> PermissionDenied:
+    """Return Consul's error for an unknown token or ACL object."""
+    return PermissionDenied("ACL not found", lacks=lacks, reason=Reason.ACL_NOT_FOUND)
 
 
 class OperationsDenied(PermissionDenied):

@@ -16,6 +16,7 @@ from typing import Final, final
 
 from kvnode.acl.authorizer import Authorizer, with_cluster_node
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
+from kvnode.acl.errors import acl_not_found
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
 from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed, public_id_of
@@ -173,7 +174,7 @@ class AccessControl:
                 found = self._resolve(hashed(secret))
             self._token_cache[secret] = found
         if found.token.expires and found.token.has_expired(self._replica.wall_clock.now()):
-            raise PermissionDenied("ACL not found")
+            raise acl_not_found()
         return found
 
     def _resolve(self, key: str) -> _Resolved:
@@ -183,7 +184,7 @@ class AccessControl:
             token = next((each for each in self.built_in() if each.secret == key), None)
         # A discarded store has lost the rules that restrict the anonymous token.
         if token is None or (store.is_discarded and key != self._management):
-            raise PermissionDenied("ACL not found")
+            raise acl_not_found()
         warns = self._default_policy == "warn"
         allows = self._default_policy != "deny"
         rules = rules_of(store.engine, token, self._datacenter)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.errors import KvnodeError, NoLeader, NotNow, Overloaded
+from kvnode.errors import KvnodeError, NoLeader, NotNow, Overloaded, Reason
 from kvnode.ports import Done, Scheduler, Timer
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 
@@ -22,6 +22,8 @@ REFRESH_S: Final = 1.0
 
 class StaleAcls(NoLeader):
     """A stale read was rejected because the node's ACLs may be out of date."""
+
+    reason = Reason.ACLS_UNCONFIRMED
 
     def __init__(self) -> None:
         """Start the message with the words that Consul's clients match on."""

@@ -14,7 +14,7 @@ from kvnode.bench.fixtures import INSTANCES, Fixtures
 from kvnode.bench.keys import KeyTracker
 from kvnode.bench.plan import VALUE_BYTES_MIN, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
-from kvnode.client.failures import is_definite_rejection
+from kvnode.net.error_texts import is_definite_rejection
 
 _ANSWERED: Final = RequestOutcome.ANSWERED
 

@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from kvnode import __version__
 from kvnode.cli.streams import finish_output, prepare_streams, print_message
+from kvnode.client.wording import command_line_advice
 
 CONSUL_VERSION = "1.22.0"
 """The version that is printed when invoked as ``consul``. Test suites that start Consul parse it."""
@@ -22,7 +23,8 @@ def main(argv: Sequence[str] | None = None) -> NoReturn:
     words = list(sys.argv[1:] if argv is None else argv)
     prepare_streams()
     try:
-        _run(os.path.basename(sys.argv[0]), words)
+        with command_line_advice():
+            _run(os.path.basename(sys.argv[0]), words)
     except KeyboardInterrupt:
         sys.exit(130)
     except OSError as error:

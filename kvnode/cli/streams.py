@@ -7,15 +7,16 @@ import os
 import re
 import sys
 
-from kvnode.client.wording import for_command_line
 from kvnode.errors import (
+    LEADERLESS,
+    UNABLE_TO_SERVE,
     BadRequest,
     ConnectionRefused,
     KvnodeError,
     NotNow,
     PermissionDenied,
+    Reason,
     TransactionFailed,
-    cannot_serve,
 )
 
 _DEFAULT_ADDRESSES = ("http://127.0.0.1:8500", "http://localhost:8500")
@@ -97,11 +98,10 @@ def write(data: bytes, *, raw: bool = False) -> int | None:
 
 
 def print_message(message: str) -> None:
-    """Print a message on stderr, with the advice of errors in terms of the command line.
+    """Print a message on stderr.
 
     Invalid UTF-8 is escaped, and on a terminal so are control characters.
     """
-    message = for_command_line(message)
     shown = message.encode(errors="surrogateescape").decode(errors="backslashreplace")
     sys.stderr.write((_escape_controls(shown) if sys.stderr.isatty() else shown) + "\n")
     sys.stderr.flush()
@@ -122,26 +122,26 @@ def report(error: KvnodeError, *, offer_stale: bool = False) -> int:
     hint = ""
     if isinstance(error, ConnectionRefused) and error.address in _DEFAULT_ADDRESSES:
         hint = "; is a node running there? kvnode dev starts a local cluster"
-    elif "ACL support disabled" in str(error):
+    elif error.reason == Reason.ACLS_DISABLED:
         hint = "; start every node with --acl-enabled"
     elif isinstance(error, PermissionDenied | TransactionFailed) and error.permission:
         hint = f"; the token lacks {error.permission}; set KVNODE_HTTP_TOKEN or --token-file to another"
     elif isinstance(error, PermissionDenied):
-        hint = _permission_hint(str(error))
-    elif "No cluster leader" in str(error):
+        hint = _permission_hint(error.reason)
+    elif error.reason in LEADERLESS:
         hint = "; kvnode status shows why"
-        if offer_stale and cannot_serve("") not in str(error):
+        if offer_stale and error.reason not in UNABLE_TO_SERVE:
             hint += ", and --stale reads without a leader"
     print_message(f"kvnode: {error}{caveat}{hint}")
     return 2 if isinstance(error, BadRequest) else 1
 
 
-def _permission_hint(message: str) -> str:
-    if "client certificate" in message:
+def _permission_hint(reason: Reason | None) -> str:
+    if reason == Reason.CLIENT_CERTIFICATE_REQUIRED:
         return "; present one with --client-cert and --client-key"
-    if message.startswith("the auth method"):
+    if reason == Reason.LOGIN_DENIED:
         return "; the node logs the reason as access_refused"
-    if message == "ACL not found":
+    if reason == Reason.ACL_NOT_FOUND:
         return "; set KVNODE_HTTP_TOKEN to the SecretID of a token that exists and has not expired"
     return (
         "; set KVNODE_HTTP_TOKEN or --token-file to a token with the permission that the node logs "

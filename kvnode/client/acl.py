@@ -12,7 +12,7 @@ from typing import Any, Final, Literal
 from kvnode.client.network.requester import Requester
 from kvnode.client.results import expecting
 from kvnode.client.routes import make_query, path_segment
-from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.errors import BadRequest, PermissionDenied, Reason
 
 AclKind = Literal["policy", "role", "token", "auth-method", "binding-rule", "templated-policy"]
 
@@ -70,7 +70,7 @@ class Acl:
         try:
             reply = await self.requester.request("GET", path, safe=True, allow_missing=True)
         except PermissionDenied as error:
-            if "ACL not found" not in str(error):
+            if error.reason != Reason.ACL_NOT_FOUND:
                 raise
             # The server reports an unknown caller in the same way. In that case, this raises again.
             await self.acl_self()
@@ -93,7 +93,7 @@ class Acl:
         try:
             return await self._object("PUT", _path(kind, object_id), fields)
         except BadRequest as error:
-            if kind == "templated-policy" and "method PUT not allowed" in str(error):
+            if kind == "templated-policy" and error.reason == Reason.METHOD_NOT_ALLOWED:
                 raise BadRequest(
                     "defining a template requires kvnode 0.5.0 or newer on the server"
                 ) from error

@@ -31,11 +31,10 @@ from kvnode.client.planning.sources import read_key
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
 from kvnode.client.transactions import Transaction
-from kvnode.errors import BadRequest, Conflict, TransactionFailed, ValueTooLarge
+from kvnode.errors import BadRequest, Conflict, Reason, TransactionFailed, ValueTooLarge
 
 _REREADS_MAX: Final = 5
 """A key that changes concurrently more often than this is skipped."""
-_CONFLICTS: Final = ("index is stale", "a session holds the key")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,12 +169,12 @@ class PlanWriter:
             once=True,
         )
         if not parse_boolean(reply.body):
-            raise TransactionFailed(((0, _CONFLICTS[0]),))
+            raise TransactionFailed(((0, "index is stale"),), reason=Reason.CAS_FAILED)
         return reply
 
     async def _shrink(self, group: Sequence[Difference], error: ValueTooLarge) -> None:
         """Adapt to a server with lower limits. Raise the error if smaller requests would fail too."""
-        is_final = "quota" in str(error) or str(error).startswith("Value for key")
+        is_final = error.reason in (Reason.QUOTA_EXCEEDED, Reason.VALUE_TOO_LARGE)
         if is_final or not self._limits.takes(group[0]):
             raise error
         if self._limits is _TRANSACTION and (limits := await self._batch_limits()):
@@ -186,7 +185,7 @@ class PlanWriter:
 
     async def _resolve(self, group: Sequence[Difference], error: TransactionFailed) -> None:
         """Replace or drop the changes of the keys that were written since they were read."""
-        if not all(why.endswith(_CONFLICTS) for _, why in error.failures):
+        if error.reason != Reason.CAS_FAILED:
             reasons = "; ".join(f"{group[at].key}: {why}" for at, why in error.failures)
             lacks = f"; the token lacks {error.permission}" if error.permission else ""
             prefix = (

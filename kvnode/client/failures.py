@@ -7,7 +7,6 @@ only if the connection was never established, or if the server reports it.
 from __future__ import annotations
 
 import os
-import re
 import ssl
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -15,11 +14,18 @@ from functools import partial
 
 from yarl import URL
 
-from kvnode.client.origin import explain, is_foreign_error, is_foreign_success, text_of
+from kvnode.client.origin import (
+    explain,
+    is_foreign_error,
+    is_foreign_success,
+    is_not_found,
+    text_of,
+)
 from kvnode.client.results import parse_failures
 from kvnode.client.routes import Reply, display_url
-from kvnode.client.wording import for_python
+from kvnode.client.wording import advice_for, with_own_advice
 from kvnode.errors import (
+    LEADERLESS,
     BadRequest,
     Compacted,
     ConnectionRefused,
@@ -31,18 +37,22 @@ from kvnode.errors import (
     Overloaded,
     PeerUnreachable,
     PermissionDenied,
+    Reason,
     RemoteProtocolError,
     TookEffect,
+    TransactionFailed,
     ValueTooLarge,
 )
-from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
+from kvnode.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode
+from kvnode.net.error_texts import (
+    code_of_message,
+    history_limits,
+    is_definite_rejection,
+    reason_of_operations,
+    reason_of_response,
+)
 
-_NOT_APPLIED_MESSAGES = ("No cluster leader", "nothing was stored")
-"""Messages that guarantee that a request was not applied. Consul and kvnode return the first when there
-is no leader, and kvnode appends the second to every other definite rejection.
-"""
 _NOT_FORWARDED_STATUSES = (400, 404, 405, 421)
-_UNKNOWN_CHECK = re.compile("Unknown (check|service)|does not have associated TTL")
 _BY_CODE: dict[str, Callable[[str], KvnodeError]] = {
     ErrorCode.NO_LEADER: NoLeader,
     ErrorCode.OVERLOADED: Overloaded,
@@ -102,107 +112,128 @@ def ignoring_rejection(*kinds: type[KvnodeError]) -> Iterator[None]:
 
 def not_connected(error: Exception, url: str) -> PeerUnreachable:
     """Return the error for a connection that could not be established."""
+    reason: Reason | None = None
     if isinstance(error, ssl.CertificateError):
-        why = _describe_certificate_error(error)
+        reason, why = _describe_certificate_error(error)
     elif isinstance(error, ssl.SSLError):
+        reason = Reason.TLS_FAILED
         why = _describe_tls_error(error)
     else:
         # A negative number is a resolver error, which has its own message.
         number = getattr(error, "errno", None) or 0
-        reason = os.strerror(number) if number > 0 else getattr(error, "strerror", None) or error
-        why = f"cannot connect: {reason}"
+        cause = os.strerror(number) if number > 0 else getattr(error, "strerror", None) or error
+        why = f"cannot connect: {cause}"
         if isinstance(error, ConnectionRefusedError):
             # Show the port even if it was implied, because it may be the mistake.
             target = URL(url)
             address = f"{target.scheme}://{target.host_subcomponent}:{target.port}"
             return ConnectionRefused(f"{address}: {why}", address=address)
-    return PeerUnreachable(f"{url}: {why}", took_effect="no")
+    return PeerUnreachable(f"{url}: {why}", took_effect="no", reason=reason)
+
+
+def connection_broke(error: Exception, url: str) -> PeerUnreachable:
+    """Return the error for a connection that failed after the request may have been sent."""
+    # With TLS 1.3, a server rejects a client certificate after the handshake has ended for the client.
+    is_tls = isinstance(error, ssl.SSLError) or isinstance(error.__cause__, ssl.SSLError)
+    return PeerUnreachable(
+        f"{url}: the connection broke: {error}",
+        took_effect="unknown",
+        reason=Reason.TLS_FAILED if is_tls else None,
+    )
 
 
 def error_from_response(
     url: URL, status: int, headers: Mapping[str, str], body: bytes
 ) -> KvnodeError:
     """Translate an error response, other than the 404 of a missing key."""
-    if is_foreign_error(url, Reply(status, headers, body)):
+    reply = Reply(status, headers, body)
+    is_rolled_back = status == 409 and url.path.endswith(("/batch", "/v1/txn"))
+    if is_rolled_back and body.startswith(b"{") and not is_foreign_error(url, reply):
+        return _transaction_failure(reply)
+    reason = reason_of_response(headers, body, url.path)
+    if status == 404 and not is_not_found(*reply):
+        reason = Reason.UNKNOWN_ROUTE
+    error = _classify(url, reply, reason)
+    if reason is not None:
+        error.reason = reason
+    return error
+
+
+def _transaction_failure(reply: Reply) -> TransactionFailed:
+    """Return the error for a transaction or a batch that was rolled back."""
+    error = parse_failures(reply.body)
+    error.permission = reply.headers.get("X-Kvnode-Lacks", "")
+    if REASON_HEADER in reply.headers:
+        error.reason = reason_of_response(reply.headers, reply.body)
+    else:
+        error.reason = reason_of_operations(message for _, message in error.failures)
+    return error
+
+
+def _classify(url: URL, reply: Reply, reason: Reason | None) -> KvnodeError:
+    """Return an error of the class that the response's status, code and reason imply."""
+    status, headers, body = reply
+    if is_foreign_error(url, reply):
         # A proxy may replace a backend's failure with a redirect or a page, after it forwarded the request.
         outcome: TookEffect = "no" if status in _NOT_FORWARDED_STATUSES else "unknown"
-        return ForeignRejection(explain(url, status, headers, body), took_effect=outcome)
-    lacks = headers.get("X-Kvnode-Lacks", "")
-    if status == 409 and url.path.endswith("/batch") and body.startswith(b"{"):
-        return parse_failures(body)
+        return ForeignRejection(explain(url, *reply), took_effect=outcome)
     if status == 409 and url.path.endswith("/v1/txn"):
-        if body.startswith(b"{"):
-            failed = parse_failures(body)
-            failed.permission = lacks
-            return failed
         return OutcomeUnknown(text_of(body))
-    text = for_python(explain(url, status, headers, body))
-    took_effect: TookEffect = "no" if is_definite_rejection(text_of(body)) else "unknown"
+    text = with_own_advice(explain(url, *reply), reason)
     if status == 403:
-        return PermissionDenied(text, permission=lacks)
+        return PermissionDenied(text, permission=headers.get("X-Kvnode-Lacks", ""))
     if status == 413:
         return ValueTooLarge(text)
     if status == 429:
         return Overloaded(text, took_effect="no")
     if status == 410:
-        return _compacted(text)
+        return _compacted(text, reason)
     if status < 500:
         return BadRequest(text)
     code = headers.get(ERROR_HEADER, "")
-    if code == ErrorCode.OUTCOME_UNKNOWN and "leadership lost" in text:
+    if code == ErrorCode.OUTCOME_UNKNOWN and reason == Reason.LEADERSHIP_LOST:
         return LeadershipLost(text)
     if code in _BY_CODE:
         return _BY_CODE[code](text)
     # Consul and older versions of kvnode send no error code.
-    if "No cluster leader" in text:
+    if reason in LEADERLESS:
         return NoLeader(text)
-    if "overloaded" in text:
-        return Overloaded(text, took_effect=took_effect)
-    if "leadership lost" in text:
+    if reason == Reason.LEADERSHIP_LOST:
         return LeadershipLost(text)
-    if (
-        "invalid session" in text.lower()
-        or "missing session" in text
-        or _UNKNOWN_CHECK.search(text)
-    ):
+    took_effect: TookEffect = "no" if is_definite_rejection(text_of(body)) else "unknown"
+    implied_code = code_of_message(text)
+    if implied_code == ErrorCode.OVERLOADED:
+        return Overloaded(text, took_effect=took_effect)
+    if implied_code == ErrorCode.INVALID_REQUEST:
         return BadRequest(text)
     if took_effect == "unknown" and code == ErrorCode.CONFLICT:
         return Rejected(text)
     return NotNow(text, took_effect=took_effect)
 
 
-def _compacted(text: str) -> BadRequest:
-    """Parse the indexes from the error for an index outside the retained history."""
-    old = re.match(r"index (\d+) is compacted: the history begins at (\d+)", text)
-    if old is not None:
-        index, oldest = int(old[1]), int(old[2])
-        error = Compacted(index, oldest, max(index, oldest))
-        error.args = (text,)  # it may name what is missing
-        return error
-    if text.startswith("the history begins after that time"):
-        error = Compacted(0, 0, 0)
-        error.args = (text,)
-        return error
-    ahead = re.match(r"index (\d+) lies in the future: this cluster is at (\d+)", text)
-    if ahead is not None:
-        return Compacted(int(ahead[1]), 0, int(ahead[2]))
-    return BadRequest(text)
+def _compacted(text: str, reason: Reason | None) -> BadRequest:
+    """Return the error for an index or a time outside the retained history."""
+    limits = (0, 0, 0) if reason == Reason.TIME_UNKNOWN else history_limits(text)
+    if limits is None:
+        return BadRequest(text)
+    error = Compacted(*limits)
+    error.args = (text,)  # it may name what is missing
+    return error
 
 
-def is_definite_rejection(text: str) -> bool:
-    """Whether an error message guarantees that the request had no effect."""
-    return any(phrase in text for phrase in _NOT_APPLIED_MESSAGES)
-
-
-def _describe_certificate_error(error: Exception) -> str:
-    """Describe a certificate verification failure and its remedy."""
+def _describe_certificate_error(error: Exception) -> tuple[Reason, str]:
+    """Return the reason of a certificate verification failure, and its description with a remedy."""
     message = getattr(error, "verify_message", "") or str(error)
-    problem, remedy = "is not trusted", "pass its CA with tls=ClientTls(ca_file=...)"
     if "mismatch" in message or "not valid for" in message:
-        problem, remedy = "is for another name", "see tls=ClientTls(server_name=...)"
-    elif "has expired" in message or "not yet valid" in message:
+        reason = Reason.CERTIFICATE_NAME_MISMATCH
+        return reason, f"its certificate is for another name ({message}); {advice_for(reason)}"
+    if "has expired" in message or "not yet valid" in message:
+        reason = Reason.CERTIFICATE_EXPIRED
         remedy = "renew it or its CA, or correct the clock"
-    return f"its certificate {problem} ({message}); {remedy}"
+    else:
+        reason = Reason.CERTIFICATE_UNTRUSTED
+        remedy = advice_for(reason)
+    return reason, f"its certificate is not trusted ({message}); {remedy}"
 
 
 def _describe_tls_error(error: OSError) -> str:

@@ -32,6 +32,7 @@ from kvnode.errors import (
     PeerUnreachable,
 )
 from kvnode.net.backoff import Backoff
+from kvnode.net.error_texts import is_leaderless_comment
 
 if TYPE_CHECKING:  # slow to import
     import aiohttp
@@ -217,7 +218,7 @@ class ChangeFeed:
                     change = self._take(event)
                     if change is not None or event.name == "ready":
                         yield change
-                    elif event.comment.startswith("no leader"):
+                    elif is_leaderless_comment(event.comment):
                         raise NoLeader(f"{display_url(base)}: the node is cut off from the leader")
             raise PeerUnreachable(f"{display_url(base)}: the node closed the change feed")
 

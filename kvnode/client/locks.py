@@ -14,7 +14,6 @@ from __future__ import annotations
 import json
 import math
 import os
-import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -29,7 +28,8 @@ from kvnode.client.keys import Keys
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
 from kvnode.client.routes import Query, Reply, blocking_query, kv_path, milliseconds
-from kvnode.errors import BadRequest, KvnodeError, NotNow, RemoteProtocolError
+from kvnode.errors import BadRequest, KvnodeError, NotNow, Reason, RemoteProtocolError
+from kvnode.net.error_texts import session_ttl_limits
 
 LOCK_KEY: Final = ".lock"
 WAIT_S: Final = 15.0
@@ -41,7 +41,6 @@ LOCK_DELAY_PAUSE_S: Final = 1.0
 _WATCHING: Final[set[Lease]] = set()
 """The leases with a pending read, each of which uses a connection."""
 _Outcome = Literal["held", "taken", "written", "delayed"]
-_TTL_LIMITS: Final = re.compile(r"Invalid Session TTL .* between \[(.+)=(.+)\]")
 
 
 class Lease:
@@ -87,11 +86,13 @@ class Lease:
                 deadline=began + limit_s, try_s=limit_s / 2,
             )  # fmt: skip
         except BadRequest as error:
-            if (limits := _TTL_LIMITS.search(str(error))) is None:
+            limits = session_ttl_limits(str(error))
+            if error.reason != Reason.INVALID_SESSION_TTL or limits is None:
                 raise
             raise BadRequest(
-                f"Invalid Session TTL: {self.ttl_s:g}s is not between {limits[1]} and {limits[2]}; "
-                "the servers' session_ttl_min_s sets the minimum"
+                f"Invalid Session TTL: {self.ttl_s:g}s is not between {limits[0]} and {limits[1]}; "
+                "the servers' session_ttl_min_s sets the minimum",
+                reason=error.reason,
             ) from None
         self.session_id = parse_session(reply.body)
         self.valid_until = began + self.ttl_s

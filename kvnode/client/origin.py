@@ -22,13 +22,13 @@ from yarl import URL
 
 from kvnode.client.results import Answer
 from kvnode.client.routes import Reply, display_url
+from kvnode.errors import Reason
+from kvnode.net.error_texts import names_missing_object, reason_of_response
 
 T = TypeVar("T")
 
 _TITLE = re.compile(r"<(title|h1)[^>]*>(.*?)</\1", re.IGNORECASE | re.DOTALL)
 _TEXT_BYTES_MAX = 2000
-_WANTS_TLS = "Client sent an HTTP request to an HTTPS server."
-"""The response of Go servers, and of kvnode, to plain HTTP on an HTTPS port."""
 _ABOUT_THE_REQUEST = frozenset({401, 403, 407, 413, 414, 429, 431})
 """These statuses reject the caller or its request, and keep their meaning if a proxy sends them."""
 _SERVER_REJECTIONS = frozenset({400, 405, 409, 410, 412, 422})
@@ -64,7 +64,7 @@ def is_foreign_error(url: URL, reply: Reply) -> bool:
         return True
     if status != 404:
         return status not in _SERVER_REJECTIONS
-    if is_not_found(*reply) or body.startswith(b"Invalid URL path"):
+    if is_not_found(*reply) or reason_of_response(headers, body) == Reason.UNKNOWN_ROUTE:
         return False
     # Consul 1.8 sends no body for an unknown route, and Vary with the message about an unknown object.
     return is_core_route(url) or (bool(body) and headers.get("Vary") != "Accept-Encoding")
@@ -94,10 +94,10 @@ def _expected_body(url: URL) -> re.Pattern[bytes] | None:
 
 def is_not_found(status: int, headers: Mapping[str, str], body: bytes) -> bool:
     """Whether kvnode or Consul reports that an object, as opposed to a route, does not exist."""
-    if status != 404 or body.startswith(b"Invalid URL path"):
+    if status != 404 or reason_of_response(headers, body) == Reason.UNKNOWN_ROUTE:
         return False
     is_from_server = "X-Consul-Index" in headers or "X-Kvnode-Node" in headers
-    return is_from_server or body.startswith((b"Session id ", b"Requested policy does not exist"))
+    return is_from_server or names_missing_object(body)
 
 
 def is_success(status: int, headers: Mapping[str, str]) -> bool:
@@ -134,16 +134,14 @@ def text_of(body: bytes) -> str:
 def explain(url: URL, status: int, headers: Mapping[str, str], body: bytes) -> str:
     """Return the message for an error response: the server's own, or one that names the likely cause."""
     text = text_of(body)
-    if text == _WANTS_TLS:
-        return f"{text[:-1]}: use the address {url.with_scheme('https').origin()}"
+    reason = reason_of_response(headers, body)
+    if reason == Reason.HTTPS_REQUIRED:
+        return f"{text.removesuffix('.')}: use the address {url.with_scheme('https').origin()}"
     page = text[:1] == "<" or _is_html(headers)
     if (
         text
         and not page
-        and (
-            status != 404
-            or (has_server_headers(headers) and not text.startswith("Invalid URL path"))
-        )
+        and (status != 404 or (has_server_headers(headers) and reason != Reason.UNKNOWN_ROUTE))
     ):
         return text
     where = display_url(url)

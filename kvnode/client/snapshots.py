@@ -57,7 +57,7 @@ class Snapshots:
             if not has_begun:
                 raise
             raise PeerUnreachable(
-                f"{error}. {_INCOMPLETE}", took_effect=error.took_effect
+                f"{error}. {_INCOMPLETE}", took_effect=error.took_effect, reason=error.reason
             ) from error
         return number_in(response.headers, "X-Consul-Index")
 

@@ -1,65 +1,81 @@
-"""Rewords the advice in error messages for the interface that the user has at hand.
+"""Words the advice in error messages for the interface that the user has at hand.
 
-A server advises in terms of the HTTP API, and those strings are part of its contract. The client raises
-errors in terms of Python, and the command line prints them in terms of its options.
+A server advises in terms of the HTTP API, after the last semicolon of its message. For the reasons listed
+here, the client gives its own advice instead: in terms of Python, or of options if the command line runs it.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
 
+from kvnode.errors import Reason
 
-class Advice(NamedTuple):
-    """One phrase in the words of each interface."""
+_PAGES: Final = "use a longer prefix, or read pages with {}. The setting is list_bytes_max."
+_EITHER: Final = "Must specify either {} with the server's ID or {} with IP:port of peer to remove"
 
-    http: str
-    """Empty if the client itself produces the phrase."""
-    python: str
-    command_line: str
-
-
-ADVICE: Final = (
-    Advice("; ?overwrite replaces it", "; overwrite=True replaces it", "; --overwrite replaces it"),
-    Advice(
-        "ask for a longer prefix, or for pages with ?limit",
-        "use a longer prefix, or read pages with page() or key_page()",
-        "use a longer prefix, or read pages with kvnode kv list --limit",
+ADVICE: Final[dict[Reason, tuple[str, str]]] = {
+    Reason.TARGET_EXISTS: ("overwrite=True replaces it", "--overwrite replaces it"),
+    Reason.LIST_TOO_LARGE: (
+        _PAGES.format("page() or key_page()"),
+        _PAGES.format("kvnode kv list --limit"),
     ),
-    Advice(
-        "GET /log/ shows how far back it reaches",
+    Reason.TIME_UNKNOWN: (
         "log() shows how far back it reaches",
         "kvnode kv log shows how far back it reaches",
     ),
-    *(
-        Advice(http.format(verb), plain, plain)
-        for verb in ("copy", "move")
-        for http, plain in (
-            ("Missing key name: ?{}=<source>", "Missing key name: the source is empty"),
-            ("source and target of ?{} are the same", "the source and the target are the same"),
-        )
+    Reason.SOURCE_EMPTY: (
+        "Missing key name: the source is empty",
+        "Missing key name: the source is empty",
     ),
-    Advice(
-        "either ?id with the server's ID or ?address with IP:port",
-        "either node_id= with the server's ID or address= with IP:port",
-        "either --id with the server's ID or --address with IP:port",
+    Reason.SOURCE_IS_TARGET: (
+        "the source and the target are the same",
+        "the source and the target are the same",
     ),
-    Advice("one of ?id or ?address", "one of node_id= or address=", "one of --id or --address"),
-    Advice("); specify ?id", "); specify node_id=", "); specify --id"),
-    Advice("", "pass its CA with tls=ClientTls(ca_file=...)", "pass its CA with --ca-file"),
-    Advice("", "see tls=ClientTls(server_name=...)", "see --tls-server-name"),
-)
+    Reason.MEMBER_NOT_SPECIFIED: (
+        _EITHER.format("node_id=", "address="),
+        _EITHER.format("--id", "--address"),
+    ),
+    Reason.MEMBER_SPECIFIED_TWICE: (
+        "Must specify only one of node_id= or address=",
+        "Must specify only one of --id or --address",
+    ),
+    Reason.MEMBER_AMBIGUOUS: ("specify node_id=", "specify --id"),
+    Reason.CERTIFICATE_UNTRUSTED: (
+        "pass its CA with tls=ClientTls(ca_file=...)",
+        "pass its CA with --ca-file",
+    ),
+    Reason.CERTIFICATE_NAME_MISMATCH: (
+        "see tls=ClientTls(server_name=...)",
+        "see --tls-server-name",
+    ),
+}
+"""The advice for Python and for the command line."""
+
+_is_command_line = False
 
 
-def for_python(message: str) -> str:
-    """Reword a server's error message for a caller of the Python client."""
-    for advice in ADVICE:
-        if advice.http:
-            message = message.replace(advice.http, advice.python)
-    return message
+@contextmanager
+def command_line_advice() -> Iterator[None]:
+    """Make all clients of this process advise in terms of the command line."""
+    global _is_command_line
+    _is_command_line = True
+    try:
+        yield
+    finally:
+        _is_command_line = False
 
 
-def for_command_line(message: str) -> str:
-    """Reword a message that contains an error of the Python client for a user of the command line."""
-    for advice in ADVICE:
-        message = message.replace(advice.python, advice.command_line)
-    return message
+def advice_for(reason: Reason) -> str:
+    """Return the advice for a reason in ``ADVICE``."""
+    in_python, in_command_line = ADVICE[reason]
+    return in_command_line if _is_command_line else in_python
+
+
+def with_own_advice(message: str, reason: Reason | None) -> str:
+    """Replace the advice in a server's message. A message without a semicolon is replaced entirely."""
+    if reason is None or reason not in ADVICE:
+        return message
+    statement, separator, _ = message.rpartition("; ")
+    return statement + separator + advice_for(reason)

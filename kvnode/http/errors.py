@@ -3,7 +3,7 @@
 Under ``/v1`` the responses are Consul's. Its clients match on status 500 and on the messages, and a 429
 or 503 makes them give up their locks. On kvnode's own routes the status tells the client what to do: 400
 means correct the request, 429 and 503 mean retry, and 504 means check first, because the write may have
-taken effect (RC-58). The ``X-Kvnode-Error`` code is the same on both.
+taken effect (RC-58). The ``X-Kvnode-Error`` code and the reason are the same on both.
 
 Consul's clients depend on these responses:
 
@@ -27,6 +27,7 @@ import structlog
 from kvnode import errors
 from kvnode.acl.errors import OperationsDenied
 from kvnode.catalog.errors import RejectedDefinition
+from kvnode.errors import Reason
 from kvnode.gocompat.go_text import quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import RETRY_AFTER, Response, error_head, json_response, own_text, text
@@ -51,6 +52,12 @@ _REJECTION_CODES: dict[int, ErrorCode] = {
     RefusalReason.NOT_KEPT: ErrorCode.ALREADY_APPLIED,
 }
 """The rejected writes whose status does not imply their error code."""
+_REJECTION_REASONS: dict[int, Reason] = {
+    RefusalReason.TARGET_EXISTS: Reason.TARGET_EXISTS,
+    RefusalReason.SOURCE_LOCKED: Reason.SOURCE_LOCKED,
+    RefusalReason.KEYS_QUOTA: Reason.QUOTA_EXCEEDED,
+    RefusalReason.BYTES_QUOTA: Reason.QUOTA_EXCEEDED,
+}
 
 
 def error_response(error: BaseException, *, v1: bool, write: bool) -> Response:
@@ -62,7 +69,7 @@ def error_response(error: BaseException, *, v1: bool, write: bool) -> Response:
         write: Whether the request could change data. Only then can its outcome be unknown.
     """
     if isinstance(error, ApiError):
-        head = error_head(error.code)
+        head = error_head(error.code, error.reason)
         if v1:
             return text(error.status, str(error), head=head)
         # kvnode's own routes use neither Consul's status 500 for invalid input nor its trailing
@@ -73,7 +80,8 @@ def error_response(error: BaseException, *, v1: bool, write: bool) -> Response:
     if isinstance(error, errors.LimitExceeded):
         return build(429, str(error), head=RETRY_AFTER)
     status, message, retryable = _describe(error, write=write)
-    head = error_head(error_code(error, write=write))
+    reason = error.reason if isinstance(error, errors.KvnodeError) else None
+    head = error_head(error_code(error, write=write), reason)
     if isinstance(error, errors.PermissionDenied) and error.permission:
         head += b"X-Kvnode-Lacks: %b\r\n" % error.permission.encode()
     if isinstance(error, OperationsDenied):
@@ -135,12 +143,12 @@ def _describe(error: BaseException, *, write: bool) -> tuple[int, str, bool]:
             return 504, f"leadership lost while committing log: {_UNKNOWN}", False
         case errors.NotNow() if unknown:
             return 504, f"{_cause(error)}: {_UNKNOWN}", False
-        case errors.NoLeader() if errors.NO_LEADER in str(error):
-            return 503, str(error), True
-        case errors.NoLeader() if str(error) == errors.STOPPING:
-            return 503, errors.cannot_serve("this node is shutting down"), True
-        case errors.NoLeader() | errors.NotLeader():
+        case errors.NoLeader(reason=Reason.NO_LEADER) | errors.NotLeader():
             return 503, errors.NO_LEADER, True
+        case errors.NoLeader(reason=Reason.SHUTTING_DOWN):
+            return 503, errors.cannot_serve("this node is shutting down"), True
+        case errors.NoLeader():
+            return 503, str(error), True
         case errors.Overloaded():
             return 429, f"server overloaded, {_retry_advice(write)}: {error}", True
         case errors.Timeout():
@@ -191,11 +199,13 @@ def key_too_long(length: int, settings: HttpSettings) -> str:
     return f"Key is too long ({length} > {settings.key_bytes_max} bytes). The setting is key_bytes_max."
 
 
-def value_too_large(key: bytes, length: int, settings: HttpSettings) -> str:
-    """Return the error message for a value in a JSON body that exceeds ``value_bytes_max``."""
-    return (
+def value_too_large(key: bytes, length: int, settings: HttpSettings) -> ApiError:
+    """Return the error for a value in a JSON body that exceeds ``value_bytes_max``."""
+    return ApiError(
+        413,
         f"Value for key {quote(key.decode())} is too large "
-        f"({length} > {settings.value_bytes_max} bytes). The setting is value_bytes_max."
+        f"({length} > {settings.value_bytes_max} bytes). The setting is value_bytes_max.",
+        reason=Reason.VALUE_TOO_LARGE,
     )
 
 
@@ -203,7 +213,8 @@ def rejected_write_response(rejection: Refused, command: Command, *, v1: bool) -
     """Build the response for a write that the store rejected because of its current state."""
     status, message = _describe_rejected(rejection, command)
     code = _REJECTION_CODES.get(rejection.reason) or default_code(status)
-    return (text if v1 else own_text)(status, message, head=error_head(code))
+    head = error_head(code, _REJECTION_REASONS.get(rejection.reason))
+    return (text if v1 else own_text)(status, message, head=head)
 
 
 def _describe_rejected(rejection: Refused, command: Command) -> tuple[int, str]:

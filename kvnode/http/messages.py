@@ -13,8 +13,9 @@ from typing import Any, Final, final
 
 import orjson
 
+from kvnode.errors import Reason
 from kvnode.gocompat.go_escapes import html_safe
-from kvnode.net.error_codes import ERROR_HEADER, ErrorCode, default_code
+from kvnode.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode, default_code
 
 VARY: Final = b"Vary: Accept-Encoding\r\nX-Consul-Default-ACL-Policy: allow\r\n"
 """The header lines of every response under ``/v1``."""
@@ -32,9 +33,11 @@ _DEFAULT_ERROR_HEADS: Final = {
 }
 
 
-def error_head(code: ErrorCode) -> bytes:
-    """Return the ``X-Kvnode-Error`` header line for a code."""
-    return _ERROR_HEADS[code]
+def error_head(code: ErrorCode, reason: Reason | None = None) -> bytes:
+    """Return the header lines for an error's code and its reason."""
+    if reason is None:
+        return _ERROR_HEADS[code]
+    return _ERROR_HEADS[code] + f"{REASON_HEADER}: {reason}\r\n".encode()
 
 
 @final

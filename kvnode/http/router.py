@@ -13,15 +13,17 @@ from inspect import iscoroutinefunction
 from typing import Any, Final, NamedTuple, final
 
 from kvnode.acl.permissions import Permission
+from kvnode.errors import Reason
 from kvnode.http.bodies import Stream
 from kvnode.http.conditions import PRECONDITIONS, check_query
-from kvnode.http.messages import VARY, Response, own_text, text
+from kvnode.http.messages import VARY, Response, error_head, own_text, text
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve, unquote
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.limits import Limit
 from kvnode.net.api_error import ApiError
+from kvnode.net.error_codes import ErrorCode
 from kvnode.store.readable import ReadableStore
 
 HandlerResult = Operation | Response | Coroutine[Any, Any, Response | Stream]
@@ -266,7 +268,8 @@ class Router:
         if method == "OPTIONS":
             response = Response(200, (VARY if target.v1 else b"") + allow)
         else:
-            response = text(405, f"method {method} not allowed", head=allow, v1=target.v1)
+            head = allow + error_head(ErrorCode.INVALID_REQUEST, Reason.METHOD_NOT_ALLOWED)
+            response = text(405, f"method {method} not allowed", head=head, v1=target.v1)
         return RouteMatch(target, path, b"", response)
 
     def _verbatim_path(self, method: str, raw_path: bytes) -> bytes | None:
@@ -309,10 +312,14 @@ def _allow(methods: dict[str, _Target], *, v1: bool) -> str:
 
 
 def _unknown(path: bytes) -> Response:
+    head = error_head(ErrorCode.NOT_FOUND, Reason.UNKNOWN_ROUTE)
     if b"/v1/" in path:
-        return text(404, "Invalid URL path: not a recognized HTTP API endpoint\n", v1=False)
+        return text(
+            404, "Invalid URL path: not a recognized HTTP API endpoint\n", head=head, v1=False
+        )
     return text(
         404,
         "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n",
+        head=head,
         v1=False,
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from kvnode.errors import STOPPING, CommitConflict, KvnodeError, MustStop, NoLeader
+from kvnode.errors import CommitConflict, KvnodeError, MustStop
 from kvnode.ports import Hello
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
@@ -16,6 +16,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.service import PeerService
 from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
+from kvnode.replica.unavailable import stopping_error
 
 
 class TransportListener:
@@ -109,7 +110,7 @@ class TransportListener:
     ) -> None:
         """Handle a request from a peer."""
         if self._node.stopped:
-            fail(NoLeader(STOPPING))
+            fail(stopping_error())
         else:
             self._service.handle(sender, method, payload, reply, fail)
 

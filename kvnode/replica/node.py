@@ -10,13 +10,12 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
 from kvnode.errors import (
-    NO_LEADER,
     DiskFailed,
     InvariantBroken,
     KvnodeError,
     MustStop,
+    NoLeader,
     Removed,
-    cannot_serve,
 )
 from kvnode.ports import LogBase
 from kvnode.raft import RaftConfig, RawNode
@@ -27,6 +26,7 @@ from kvnode.replica.methods import Handler, PeerMethod, Request, Response
 from kvnode.replica.node_inputs import Environment, Recovery
 from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
+from kvnode.replica.unavailable import no_leader_error
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import Job, Steps, run_slice
@@ -117,10 +117,9 @@ class NodeContext:
             tracer=self.trace,
         )
 
-    @property
-    def no_leader_message(self) -> str:
-        """The message for a request that finds no leader. It names this node's state if that is why."""
-        return no_leader_message(self.life.name, self.life.reason)
+    def no_leader_error(self) -> NoLeader:
+        """Return the error for a request that finds no leader."""
+        return no_leader_error(self.life.name, self.life.reason)
 
     @property
     def stopped(self) -> bool:
@@ -279,11 +278,3 @@ class NodeContext:
         log = self.raft.log
         membership = log.membership_at(log.commit_index)
         return node_id in membership.removed and membership.member(node_id) is None
-
-
-def no_leader_message(state: str, reason: str) -> str:
-    """Explain why a node knows no leader, from the fields of the same names in its ``Status``."""
-    # A node that starts or joins cannot know better, and scripts that wait for it compare the whole message.
-    if state in ("suspended", "removed", "failed"):
-        return cannot_serve(f"this node is out of service ({reason})")
-    return NO_LEADER

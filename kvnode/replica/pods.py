@@ -8,7 +8,6 @@ Also fetches the value of one key from every pod, which ``/`` displays.
 
 from __future__ import annotations
 
-import errno
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -18,6 +17,7 @@ from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.feature_levels import version_of
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different
+from kvnode.net.error_texts import is_connection_refused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.facade import (
@@ -40,7 +40,6 @@ QUERY_TIMEOUT_S = 1.0
 """The timeout of each round of requests. A listing makes two rounds."""
 
 _Response = tuple[Hello, Response] | None
-_REFUSED = f"[Errno {errno.ECONNREFUSED}]"
 _COUNTS = ("free_bytes", "volume_bytes", "reads", "writes", "errors")
 
 UNREACHABLE = PodStatus(
@@ -180,7 +179,7 @@ def _with_contact(
         return row._replace(contact="connected")
     else:
         return row
-    if _REFUSED in row.error and not is_connected:
+    if is_connection_refused(row.error) and not is_connected:
         is_active = False  # it has just exited, which the leader notices after an election timeout
     if is_active and not row.reachable:
         role = "read-replica" if row.membership == "read-replica" else "follower"

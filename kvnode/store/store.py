@@ -9,7 +9,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Final
 
-from kvnode.errors import AWAITING_DATA, CorruptLog, NoLeader, NotNow
+from kvnode.errors import AWAITING_DATA, CorruptLog, NoLeader, NotNow, Reason
 from kvnode.feature_levels import LEVEL
 from kvnode.scheduling.steps import Steps, finish, free
 from kvnode.store.apply import apply_entries, notify_listeners
@@ -419,7 +419,7 @@ class Store(ReadableStore):
     def require_data(self) -> None:
         """Raise ``NoLeader`` if the data was discarded, for a read that runs later than it was permitted."""
         if self.is_discarded:
-            raise NoLeader(AWAITING_DATA)
+            raise NoLeader(AWAITING_DATA, reason=Reason.AWAITING_DATA)
 
     @property
     def is_new(self) -> bool:

@@ -23,6 +23,7 @@ from kvnode.errors import (
     RemoteProtocolError,
     TookEffect,
 )
+from kvnode.net.error_texts import reason_of_message
 from kvnode.raft.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -273,7 +274,7 @@ def decode_error(raw: tuple[Any, ...]) -> KvnodeError:
 
     An unknown class, or one that means that *the peer* must stop, becomes ``PeerUnreachable``, so that
     a peer's disk failure is never mistaken for a local one. The outcome is unknown unless the peer
-    reported "no".
+    reported "no". The reason is not transmitted, so it is derived from the message.
 
     Raises:
         RemoteProtocolError: The fields have the wrong types.
@@ -283,9 +284,12 @@ def decode_error(raw: tuple[Any, ...]) -> KvnodeError:
     name, message, took_effect, leader_id = raw
     if name == NotLeader.__name__:
         return NotLeader(leader_id or None)
-    if name in _PERMANENT_ERRORS:
-        return _PERMANENT_ERRORS[name](message)
     effect: TookEffect = "no" if took_effect == "no" else "unknown"
-    if name in _NOT_NOW:
-        return _NOT_NOW[name](message, took_effect=effect)
-    return PeerUnreachable(f"the peer failed: {name}: {message}", took_effect=effect)
+    if name in _PERMANENT_ERRORS:
+        error = _PERMANENT_ERRORS[name](message)
+    elif name in _NOT_NOW:
+        error = _NOT_NOW[name](message, took_effect=effect)
+    else:
+        return PeerUnreachable(f"the peer failed: {name}: {message}", took_effect=effect)
+    error.reason = reason_of_message(message) or error.reason
+    return error

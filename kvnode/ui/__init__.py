@@ -5,7 +5,8 @@ needs. The files are plain ES modules, with no framework and no build step. Each
 
 ===========  ==========================================================================================
 Frame        ``app.js`` (entry point and routing), ``page.js``, ``dom.js``, ``timestamps.js``
-Requests     ``api.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``, ``oidc.js``, ``oidc-callback.js``
+Requests     ``api.js``, ``reasons.js``, ``watch.js``, ``permissions.js``, ``sign-in.js``, ``oidc.js``,
+             ``oidc-callback.js``
 Overview     ``overview.js``, ``health.js``, ``members.js``, ``graphs.js``, ``chart.js``
 Tables       ``catalog.js``, ``sessions.js``, ``cluster.js``, ``usage.js``, ``acls.js``, ``acl-editor.js``
 Key list     ``keys.js``, ``previews.js``, ``search.js``, ``deleted.js``, ``folder.js``, ``undo.js``

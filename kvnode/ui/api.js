@@ -3,6 +3,7 @@
 
 import { asContent, asBytes, decodeBase64 } from "./encoding.js";
 import { $ } from "./dom.js";
+import { reasonOf } from "./reasons.js";
 
 const SLOW_MS = 400; // delay before the waiting indicator appears
 const TOKEN = "kvnode-token";
@@ -101,8 +102,8 @@ export const withStale = (path) => (stale && /^(\.\.\/(v1|log|search|batch)|api)
 
 /**
  * Sends a request and returns the response. A `signal` marks a background request, which shows no
- * waiting indicator. Throws for any error status except 404; the error has a `status` if the node
- * responded.
+ * waiting indicator. Throws for any error status except 404; the error has a `status` and a `reason` if
+ * the node responded.
  * @param {string} method
  * @param {string} path
  * @param {{ body?: BodyInit | null, signal?: AbortSignal, token?: string, isRead?: boolean }} options
@@ -123,11 +124,12 @@ export async function apiRequest(method, path, { body, signal, token = secret(),
   const node = response.headers.get("X-Kvnode-Node");
   if (node) $("node").textContent = `served by ${node}`;
   if (!response.ok && response.status !== 404) {
-    const reason = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason");
-    if (isRead && /^(No cluster leader$|this node is out of service)/.test(reason)) drawStale(true);
+    const text = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason") || "";
+    const reason = reasonOf(response, text);
+    if (isRead && (reason === "no_leader" || reason === "out_of_service")) drawStale(true);
     const lacks = response.status === 403 && response.headers.get("X-Kvnode-Lacks");
-    const message = lacks ? `${reason}: your token lacks ${lacks}.` : reason || `The node returned HTTP ${response.status}.`;
-    throw Object.assign(new Error(message), { status: response.status });
+    const message = lacks ? `${text}: your token lacks ${lacks}.` : text || `The node returned HTTP ${response.status}.`;
+    throw Object.assign(new Error(message), { status: response.status, reason });
   }
   if (isRead && !stale && !path.includes("?stale") && response.headers.get("X-Consul-KnownLeader") === "true") drawStale(false);
   return response;

@@ -5,6 +5,7 @@ import { catalogNote, failingFirst, healthText, isDown, isMachine, nodeHash, ser
 import { $, counted } from "./dom.js";
 import { readCluster } from "./members.js";
 import { may } from "./permissions.js";
+import { lacksLeader } from "./reasons.js";
 
 // A problem has a `level`, a `summary` for the indicator, a `text`, a link and optionally a remedy (`action`).
 function clusterProblems({ members = [], up = [], leader, differs, problems = [], warnings = [] }) {
@@ -39,8 +40,8 @@ function catalogProblems(services, nodes) {
 // Updates the indicator, and returns the `cluster`, `services` and `nodes` (each null if unavailable), their
 // `problems`, and whether the token sees everything. The reads are stale, so that they work without a leader.
 export async function loadHealth() {
-  const failures = new Set();
-  const read = (request) => request.catch((error) => { failures.add(error.message); return null; });
+  const failures = new Map(); // by message, so that each is shown once
+  const read = (request) => request.catch((error) => { failures.set(error.message, error); return null; });
   const [cluster, services, nodes] = await Promise.all([
     may.readCluster ? read(readCluster()) : null, read(getJson("api/services?stale").then(failingFirst)),
     read(getJson("api/nodes?stale").then((all) => all.filter(isMachine))),
@@ -49,7 +50,9 @@ export async function loadHealth() {
   if (leader) leaderSeen();
   const problems = [
     ...leader === null ? [] : clusterProblems({ ...cluster, leader }),
-    ...[...failures].filter((text) => leader || leader === null || !text.startsWith("No cluster leader")).map((text) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${text}`, href: "#cluster" })),
+    ...[...failures.values()]
+      .filter((error) => leader || leader === null || !lacksLeader(error))
+      .map(({ message }) => ({ level: "critical", summary: "health unknown", text: `Health is unknown. ${message}`, href: "#cluster" })),
     ...catalogProblems(services ?? [], nodes ?? []),
   ].sort((a, b) => (b.level === "critical") - (a.level === "critical"));
   const isComplete = may.readCluster && !catalogNote();

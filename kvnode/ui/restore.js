@@ -176,14 +176,12 @@ async function write(batch, isTransaction) {
     if (!ok) throw new Error("The node is running an older version. Try again.");
     return [];
   } catch (error) {
-    const { status, message } = failureOf(error);
+    const { status, message, reason } = failureOf(error);
     if (status !== 409 || !message.startsWith("{")) throw error;
     /** @type {{ Errors: { OpIndex: number, What: string }[] }} */
     const { Errors } = JSON.parse(message);
-    const other = Errors.find(
-      ({ What }) => !/(index is stale|a session holds the key)$/.test(What),
-    );
-    if (other) throw new Error(other.What);
+    const messages = new Set(Errors.map(({ What }) => What));
+    if (reason !== "cas_failed") throw new Error([...messages].join("; "));
     return Errors.map(({ OpIndex }) => batch[OpIndex]);
   }
 }

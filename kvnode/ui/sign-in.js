@@ -4,6 +4,7 @@ import { getJson, hashOf, secret, setLocalReads, setSecret } from "./api.js";
 import { $, button, make, redraw } from "./dom.js";
 import { finishLogin, listProviders, revokeLogin, startLogin, writablePrefixes } from "./oidc.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
+import { lacksLeader } from "./reasons.js";
 
 let token = null; // the current token, once the node has described it
 let isSkipped = false; // whether the user chose to continue without a token
@@ -12,10 +13,10 @@ let whenChanged; // see `startSignIn`
 export const ownToken = () => token;
 export const isSigningIn = () => !$("sign-in").hidden;
 
-const isUnknownToken = (error) => error.status === 403 && error.message.includes("ACL not found");
+const isUnknownToken = (error) => error.status === 403 && error.reason === "acl_not_found";
 // A stale read fails for lack of a leader only if ACLs are enabled and the node cannot confirm them. Such a node
 // still serves its members and metrics to a token, so signing in must remain possible.
-const isUnconfirmed = (error) => error.message.startsWith("No cluster leader");
+const isUnconfirmed = lacksLeader;
 
 const showFailure = ({ message }) => { $("provider-problem").textContent = `Signing in failed: ${message}`; };
 

@@ -72,7 +72,7 @@ const CHANGE_BYTES = 90;
 /**
  * Types a caught error. It has a `status` if the node responded.
  * @param {unknown} error
- * @returns {Error & { status?: number }}
+ * @returns {Error & { status?: number, reason?: string }}
  */
 export const failureOf = (error) => (error instanceof Error ? error : new Error(String(error)));
 

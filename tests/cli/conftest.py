@@ -22,6 +22,7 @@ import typer.testing
 from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
+from kvnode.client.wording import command_line_advice
 from tests.support.launcher import Launched, end_with_parent, launch
 from tests.support.waiting import HANG_S, block_until, fetch
 
@@ -143,7 +144,8 @@ def run(cluster_of_one: str) -> Run:
 
     def run(*words: str, stdin: bytes | str = b"") -> Result:
         env = {"KVNODE_HTTP_ADDR": cluster_of_one}
-        return CliRunner().invoke(app, words, input=stdin, env=env)
+        with command_line_advice():  # as in ``main``
+            return CliRunner().invoke(app, words, input=stdin, env=env)
 
     return run
 

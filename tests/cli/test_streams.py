@@ -15,7 +15,7 @@ import pytest
 from kvnode.cli.streams import print_message, report, write
 from kvnode.client import SyncKvnodeClient
 from kvnode.client.failures import not_connected
-from kvnode.errors import NoLeader, PermissionDenied
+from kvnode.errors import BadRequest, NoLeader, PermissionDenied, Reason
 
 KVNODE = f"{sys.executable} -m kvnode"
 
@@ -124,20 +124,26 @@ def test_refused_default_address_suggests_kvnode_dev(
 
 
 @pytest.mark.parametrize(
-    ("refusal", "hint"),
+    ("reason", "hint"),
     [
-        ("a client certificate is required", "--client-cert"),
-        ("the auth method pods denied the login: ACL not found", "the node logs the reason"),
-        ("Permission denied", "--token-file"),
+        (Reason.CLIENT_CERTIFICATE_REQUIRED, "--client-cert"),
+        (Reason.LOGIN_DENIED, "the node logs the reason"),
+        (None, "--token-file"),
     ],
 )
 def test_permission_error_has_the_matching_hint(
-    refusal: str, hint: str, capsys: pytest.CaptureFixture[str]
+    reason: Reason | None, hint: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert report(PermissionDenied(refusal)) == 2
+    assert report(PermissionDenied(reason=reason)) == 2
     stderr_text = capsys.readouterr().err
     hints = ("--client-cert", "--token-file", "the node logs the reason")
     assert [each for each in hints if each in stderr_text] == [hint]
+
+
+@pytest.mark.parametrize("key", ["No cluster leader", "ACL support disabled"])
+def test_key_in_a_message_causes_no_hint(key: str, capsys: pytest.CaptureFixture[str]) -> None:
+    report(BadRequest(f"changed again: {key}"))
+    assert capsys.readouterr().err == f"kvnode: changed again: {key}\n"
 
 
 def test_connection_error_shows_the_implied_port() -> None:

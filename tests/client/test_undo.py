@@ -279,6 +279,16 @@ def intercept_attempts(
     patch.setattr(kv.requester, "_once", once)
 
 
+async def test_request_that_is_too_large_is_split_even_if_the_message_names_a_quota(
+    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    failures = {"/v1/txn": Reply(413, {}, b'request for key "quota" is too large')}
+    intercept_attempts(kv, monkeypatch, lambda url: failures.pop(url.path, None))
+    await kv.apply(await kv.plan(Source.of([("quota", "1"), ("other", "2")]), "shop/"))
+    assert not failures
+    assert set(await state(kv)) == {"shop/quota", "shop/other"}
+
+
 @pytest.mark.parametrize("status", [200, 302, 403, 404, 502, 503, None])
 async def test_plans_work_through_a_proxy_that_passes_only_v1(
     kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch, status: int | None

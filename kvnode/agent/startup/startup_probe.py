@@ -27,9 +27,9 @@ from aiohttp import web
 from kvnode.agent.startup.early_connection import EarlyConnection
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.snapshots import FileSnapshotStore
-from kvnode.errors import NO_LEADER
+from kvnode.errors import NO_LEADER, Reason
 from kvnode.http.server.server import listen
-from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
+from kvnode.net.error_codes import ERROR_HEADER, REASON_HEADER, ErrorCode
 from kvnode.process.event_loop import loop_factory
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
@@ -183,12 +183,14 @@ class StartupProbeServer:
     async def _respond(self, request: web.BaseRequest) -> web.Response:
         path = request.path
         code: ErrorCode | None = None
+        reason: Reason | None = None
         if path == "/health/live":
             status, body = 200, "live\nok   process: opening its data\n"
         elif path.startswith("/v1/"):
             # Consul's clients retry after this message, but release their locks after a 503.
             status, body = 500, NO_LEADER
             code = ErrorCode.NO_LEADER
+            reason = Reason.NO_LEADER
         elif path != "/health" and not path.startswith("/health/"):
             status, body = 503, f"this node is starting ({self._doing}); nothing was stored\n"
             code = ErrorCode.UNAVAILABLE
@@ -196,6 +198,7 @@ class StartupProbeServer:
             seconds = time.monotonic() - self._since
             word = "ready" if path in ("/health", "/health/ready") else "started"
             status, code = 503, ErrorCode.UNHEALTHY
+            reason = Reason.PROBE_FAILED
             body = f"not {word}: started\nFAIL started: {self._doing}, for {seconds:.0f} s now\n"
         headers = {
             "Cache-Control": "no-store",
@@ -205,6 +208,8 @@ class StartupProbeServer:
         }
         if code is not None:
             headers[ERROR_HEADER] = code
+        if reason is not None:
+            headers[REASON_HEADER] = reason
         response = web.Response(status=status, text=body, headers=headers)
         response.force_close()
         return response

@@ -25,7 +25,7 @@ from urllib.parse import parse_qsl, urlsplit
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import fail, print_message
 from kvnode.client.results import parse_object
-from kvnode.errors import PermissionDenied
+from kvnode.errors import PermissionDenied, Reason
 
 _PATH: Final = "/oidc/callback"
 _WAIT_S: Final = 600
@@ -91,7 +91,7 @@ def _post(cluster: Cluster, route: str, fields: Mapping[str, object]) -> dict[st
             lambda kv: kv.requester.request("POST", f"/v1/acl/oidc/{route}", body=body)
         )
     except PermissionDenied as error:
-        if str(error) == "ACL not found":
+        if error.reason == Reason.ACL_NOT_FOUND:
             fail(f"the cluster has no auth method {fields['AuthMethod']}", code=2)
         raise
     return parse_object(reply.body)

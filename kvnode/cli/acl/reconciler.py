@@ -24,11 +24,10 @@ from kvnode.cli.connection import Cluster, expect_requests
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.net.error_texts import unusable_token
 
 is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
 _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
-_UNUSABLE_TOKEN: Final = re.compile(r"\(AccessorID ([0-9A-Fa-f-]{36})\)")
-"""Matches the error for a token that exists but is denied, for example because its template is missing."""
 _NO_OWNER: Final = "acl apply"
 """Marks a token that is matched by its description, so that an unrelated token is never updated."""
 _TEXT_FIELDS: Final = {
@@ -188,8 +187,8 @@ class Reconciler:
                 try:
                     return await kv.acl_self()
                 except PermissionDenied as denied:
-                    named = _UNUSABLE_TOKEN.search(str(denied))
-                    return index.get(("accessor", named[1])) if named else None
+                    accessor = unusable_token(str(denied))
+                    return index.get(("accessor", accessor)) if accessor else None
         if item.get("AccessorID"):
             return index.get(("accessor", item["AccessorID"]))
         return index.get(("description", _description(item)))

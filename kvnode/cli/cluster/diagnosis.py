@@ -9,14 +9,20 @@ from typing import Any, Final
 
 from kvnode.cli.connection import Cluster
 from kvnode.client.routes import base_url
-from kvnode.client.wording import for_command_line
-from kvnode.diagnosis import YIELDED, Diagnosis, Problem, analyze
-from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied
+from kvnode.diagnosis import Diagnosis, Problem, analyze
+from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied, Reason
+from kvnode.net.error_texts import parse_readiness
 from kvnode.scheduling.tasks import running
 
 _ADDRESSES_MAX: Final = 16
-_TLS_WORDS: Final = ("certificate", "speak TLS", "HTTPS server")
-"""Parts of the messages that mean a server responded, but not with the expected TLS setup."""
+_TLS_REASONS: Final = (
+    Reason.CERTIFICATE_UNTRUSTED,
+    Reason.CERTIFICATE_NAME_MISMATCH,
+    Reason.CLIENT_CERTIFICATE_REQUIRED,
+    Reason.HTTPS_REQUIRED,
+    Reason.TLS_FAILED,
+)
+"""The reasons which mean that a server responded, but not with the expected TLS setup."""
 
 
 async def diagnose(cluster: Cluster) -> Diagnosis:
@@ -60,27 +66,23 @@ async def _view(cluster: Cluster) -> Diagnosis:
 
 def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterator[Problem]:
     """Explain the ``report`` of a node's readiness probe, after ``/pods`` failed with ``error``."""
-    if not report.startswith(("ready", "not ready")):
+    readiness = parse_readiness(report)
+    if readiness is None:
         action = "Start the node, or pass the address of another one with --http-addr."
-        if "renew it" in str(error):
+        if error.reason == Reason.CERTIFICATE_EXPIRED:
             action = "The node is running. It reloads a renewed certificate without a restart."
-        elif any(word in str(error) for word in _TLS_WORDS):
+        elif error.reason in _TLS_REASONS:
             action = "The node is running. Check the scheme of --http-addr and the TLS options."
         elif not isinstance(error, ConnectionRefused):
             action = "Check that the node is running, and check --http-addr, DNS and the network."
-        yield Problem(f"{for_command_line(str(error)).rstrip('.')}.", action, is_outage=True)
+        yield Problem(f"{str(error).rstrip('.')}.", action, is_outage=True)
         return
-    # A node stays ready for a while after it has lost its leader.
-    failures = [
-        line.partition(": ")[2]
-        for line in report.splitlines()
-        if line.startswith("FAIL") or "no leader known" in line
-    ]
+    failures = readiness.failures
     if failures:
         action = "Check that a majority of the voters is running and can reach each other."
-        if "is the leader" in report:
+        if readiness.knows_leader:
             action = "The cluster has a leader. Use another node, and read this one's log."
-        if YIELDED in report:
+        if readiness.has_yielded:
             action = "See Two clusters in docs/operations/disaster-recovery.md."
         yield Problem(f"{address}: {'; '.join(failures)}.", action, is_outage=True)
     if failures or isinstance(error, PermissionDenied):

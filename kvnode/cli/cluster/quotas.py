@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, Reason
 
 Limits = dict[str, int]
 """The limits of one quota by their query parameters, ``keys`` and ``bytes``."""
@@ -59,6 +59,6 @@ async def _request(
     except BadRequest as error:
         fail(
             "quotas require a server with kvnode 0.4.0 or newer"
-            if "HTTP 404" in str(error)
+            if error.reason == Reason.UNKNOWN_ROUTE
             else str(error)
         )

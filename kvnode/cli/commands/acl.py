@@ -11,7 +11,7 @@ from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message
 from kvnode.client.routes import path_segment
-from kvnode.errors import PermissionDenied
+from kvnode.errors import PermissionDenied, Reason
 from kvnode.text.decoding import trim
 
 app = typer.Typer(help="Manage ACL policies, roles, tokens and auth methods.", no_args_is_help=True)
@@ -36,7 +36,7 @@ def bootstrap(
     try:
         reply = cluster.call(lambda kv: kv.request("PUT", "/v1/acl/bootstrap", json=body))
     except PermissionDenied as error:
-        if "reset index" not in str(error):
+        if error.reason != Reason.ALREADY_BOOTSTRAPPED:
             raise
         fail(
             f"{error}; a management token exists. If it is lost, write the reset index to the file "

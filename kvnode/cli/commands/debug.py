@@ -28,8 +28,7 @@ from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, fail, finish, print_message
-from kvnode.client.wording import for_command_line
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, Reason
 
 _ROUTES: Final = {
     "ready.txt": "/health/ready",
@@ -83,7 +82,7 @@ def debug(
     files, errors = asyncio.run(_collect(cluster, duration))
     missing = [f"{name}: {reason}" for name, reason in errors.items()]
     if missing:
-        files["errors.txt"] = for_command_line("\n".join(missing)) + "\n"
+        files["errors.txt"] = "\n".join(missing) + "\n"
     descriptor = os.open(archive, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     with os.fdopen(descriptor, "wb") as sink, tarfile.open(fileobj=sink, mode="w:gz") as tar:
         for name, text in files.items():
@@ -125,7 +124,7 @@ async def _collect(cluster: Cluster, duration_s: float) -> tuple[dict[str, str],
                 )
             files[name] = _without_metadata(reply.text) if name == "agent.json" else reply.text
         except KvnodeError as error:
-            is_result = str(error).startswith("not ready")  # the probe's report, with status 503
+            is_result = error.reason == Reason.PROBE_FAILED  # the message is the probe's report
             (files if is_result else errors)[name] = str(error)
 
     async def record_log() -> None:

@@ -17,7 +17,7 @@ from kvnode.cli.acl.login_text import format_prefixes
 from kvnode.cli.connection import Cluster
 from kvnode.cli.inputs import file_bytes, key_values, path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
-from kvnode.errors import PermissionDenied
+from kvnode.errors import PermissionDenied, Reason
 from kvnode.text.decoding import decode_text, trim
 
 _POD_TOKEN: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"  # a path
@@ -88,7 +88,9 @@ def login(
             file.write(token["SecretID"])
         Path(temporary).replace(token_sink_file)
     except PermissionDenied as denied:  # the usual advice, to pass another token, does not apply
-        raise PermissionDenied(f"the auth method {method} gave no token: {denied}") from denied
+        raise PermissionDenied(
+            f"the auth method {method} gave no token: {denied}", reason=Reason.LOGIN_DENIED
+        ) from denied
     finally:
         Path(temporary).unlink(missing_ok=True)
     if output is Output.json:
@@ -124,7 +126,7 @@ def logout(cluster: Cluster, output: OutputOption = Output.text) -> None:
     try:
         cluster.call(lambda kv: kv.logout())
     except PermissionDenied as error:
-        if str(error) != "Permission denied":
+        if error.reason != Reason.NOT_FROM_LOGIN:
             raise
         fail("this token is not from a login; revoke it with kvnode acl token delete", code=2)
     if output is Output.json:

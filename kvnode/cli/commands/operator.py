@@ -20,7 +20,7 @@ from kvnode.cli.output import (
     finish,
 )
 from kvnode.client import KvnodeClient, Member, RaftPeer
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, Reason
 
 app = typer.Typer(
     help="Operate the cluster: membership, upgrades and recovery.", no_args_is_help=True
@@ -94,7 +94,7 @@ def transfer_leader(
         try:
             await kv.transfer_leadership(target.node_id if target else None)
         except KvnodeError as error:
-            if target and target.leader and "no other voter" in str(error):
+            if target and target.leader and error.reason == Reason.NO_OTHER_VOTER:
                 fail(f"nothing was changed: {target.name} is already the leader")
             raise
         with suppress(KvnodeError):  # the transfer has succeeded, so this must not fail the command

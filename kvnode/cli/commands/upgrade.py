@@ -18,7 +18,7 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, Reason
 
 app = typer.Typer(help="Monitor and finalize a rolling upgrade.", no_args_is_help=True)
 
@@ -87,6 +87,6 @@ async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str
     try:
         return await request_object(kv, path, method)  # finalizing is idempotent
     except BadRequest as error:
-        if "HTTP 404" in str(error):
+        if error.reason == Reason.UNKNOWN_ROUTE:
             fail("this node is too old to report upgrades; query an upgraded node with --http-addr")
         fail(str(error))

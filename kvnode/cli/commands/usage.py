@@ -20,7 +20,7 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest, NotNow, PermissionDenied
+from kvnode.errors import BadRequest, NotNow, PermissionDenied, Reason
 
 _COUNTS: Final = {
     "connections": "Connections",
@@ -86,6 +86,6 @@ def _get(cluster: Cluster, path: str, limit: int | None = None) -> Any:
     try:
         return cluster.call(get)
     except BadRequest as error:
-        if "HTTP 404" in str(error):
+        if error.reason == Reason.UNKNOWN_ROUTE:
             fail("kvnode usage requires a server with kvnode 0.4.0 or newer")
         raise

@@ -18,7 +18,8 @@ from kvnode.client.failures import reject_foreign_success
 from kvnode.client.network.destination import Destination
 from kvnode.client.network.requester import Requester
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
+from kvnode.errors import LEADERLESS, KvnodeError, PeerUnreachable, Timeout
+from kvnode.net.error_texts import reason_of_response
 
 
 def continue_with_client(request: FastRequest, first: FastResponse | Failure) -> FastResponse:
@@ -30,7 +31,8 @@ def continue_with_client(request: FastRequest, first: FastResponse | Failure) ->
     left_s = request.deadline - time.monotonic()
     if (
         isinstance(first, FastResponse)
-        and b"No cluster leader" in first.body
+        and first.status >= 500
+        and reason_of_response(CIMultiDict(first.headers.items()), first.body) in LEADERLESS
         and sys.stderr.isatty()
     ):
         reason = first.body.decode(errors="replace").strip()

@@ -20,7 +20,7 @@ from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
 from kvnode.client.transactions import Transaction
 from kvnode.client.write_log import read_log
-from kvnode.errors import BadRequest, KvnodeError, TransactionFailed, ValueTooLarge
+from kvnode.errors import BadRequest, KvnodeError, Reason, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
 
 CONCURRENT_WRITES: Final = 16
@@ -42,7 +42,7 @@ async def read_all(kv: KvnodeClient, prefix: str, mode: Consistency) -> Sequence
     try:
         return await kv.list(prefix, consistency=mode)
     except BadRequest as error:
-        if "list_bytes_max" not in str(error):
+        if error.reason != Reason.LIST_TOO_LARGE:
             raise
         print_message(f"{error}: reading page by page, so the result is not a point-in-time view")
     total = await kv.count(prefix, consistency=mode)

@@ -20,7 +20,7 @@ from kvnode.cli.output import Output, finish, print_message
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.origin import number_in
 from kvnode.client.routes import kv_path, make_query
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, Reason
 
 COPY_KEYS_DEFAULT: Final = 5000
 """The default of the setting ``copy_keys_max``, which a client cannot read."""
@@ -43,7 +43,7 @@ class Transfer(NamedTuple):
         try:
             reply = await kv.requester.request("PUT", kv_path(self.target), query, once=True)
         except BadRequest as error:
-            if "a session holds" not in str(error):
+            if error.reason != Reason.SOURCE_LOCKED:
                 raise
             message = await with_holders(kv, str(error), [self.source], recurse=self.recurse)
             raise BadRequest(message) from error

@@ -17,7 +17,14 @@ from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_boolean, parse_object, parse_results
 from kvnode.client.routes import kv_path, make_query
 from kvnode.client.transactions import Transaction
-from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, TransactionFailed
+from kvnode.errors import (
+    BadRequest,
+    KvnodeError,
+    NotNow,
+    PermissionDenied,
+    Reason,
+    TransactionFailed,
+)
 from kvnode.formats.names import is_addressable
 
 _HISTORY_BYTES_PER_KEY: Final = 90
@@ -49,7 +56,7 @@ async def delete_key(kv: KvnodeClient, key: str, cas: int | None) -> bool:
     try:
         await kv.transaction().delete(key, cas=cas).commit()
     except TransactionFailed as error:
-        if cas is None or "stale" not in str(error):
+        if cas is None or error.reason != Reason.CAS_FAILED:
             raise
         return False
     return True

@@ -14,17 +14,19 @@ from typing import Any
 
 import aiohttp
 
-from kvnode.client.failures import InvalidHttp, not_connected
+from kvnode.client.failures import InvalidHttp, connection_broke, not_connected
 from kvnode.client.network.login import Login
-from kvnode.client.network.transport import PIECE_BYTES, UNKNOWN_TOKEN, Stream
+from kvnode.client.network.transport import PIECE_BYTES, Stream
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import (
     BadRequest,
     ClientClosed,
     KvnodeError,
     PeerUnreachable,
+    Reason,
     Timeout,
 )
+from kvnode.net.error_texts import reason_of_response
 from kvnode.net.keepalive import enable_keepalive, expect_body
 
 
@@ -141,7 +143,9 @@ async def _add_token(
 ) -> aiohttp.ClientResponse:
     secret = request.headers["X-Consul-Token"] = await login.token(request.url)
     response = await send(request)
-    if response.status != 403 or await response.read() != UNKNOWN_TOKEN:
+    if response.status != 403:
+        return response
+    if reason_of_response(response.headers, await response.read()) != Reason.ACL_NOT_FOUND:
         return response
     login.forget(secret)
     if isinstance(request.body, aiohttp.AsyncIterablePayload):
@@ -181,7 +185,7 @@ def from_exception(error: Exception, url: str) -> KvnodeError:
             | aiohttp.ClientOSError()
             | aiohttp.ServerDisconnectedError()
         ):
-            return PeerUnreachable(f"{url}: the connection broke: {error}", took_effect="unknown")
+            return connection_broke(error, url)
         case _:
             return InvalidHttp(f"{url}: {error}")
 

@@ -22,7 +22,7 @@ from kvnode.client.failures import error_from_response, reject_foreign_success
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied
+from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, Reason
 from kvnode.text.decoding import decode_text
 
 SERVICE_ACCOUNT: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"
@@ -116,7 +116,10 @@ class Login:
         except KvnodeError as error:
             failure = error
         if isinstance(failure, PermissionDenied):
-            raise PermissionDenied(f"the auth method {self._method} denied the login: {failure}")
+            raise PermissionDenied(
+                f"the auth method {self._method} denied the login: {failure}",
+                reason=Reason.LOGIN_DENIED,
+            )
         if isinstance(failure, NotNow):
             failure.took_effect = "no"  # the caller's request was not sent
         raise failure

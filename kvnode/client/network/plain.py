@@ -24,13 +24,14 @@ from yarl import URL
 from kvnode import __version__
 from kvnode.client.concurrency import runtime
 from kvnode.client.concurrency.scope import Expired
-from kvnode.client.failures import InvalidHttp, not_connected
+from kvnode.client.failures import InvalidHttp, connection_broke, not_connected
 from kvnode.client.network.channel import Channel, connect
 from kvnode.client.network.login import Login
 from kvnode.client.network.resolver import resolve
-from kvnode.client.network.transport import UNKNOWN_TOKEN, Stream
+from kvnode.client.network.transport import Stream
 from kvnode.client.routes import Outgoing, Reply
-from kvnode.errors import PeerUnreachable, Timeout
+from kvnode.errors import PeerUnreachable, Reason, Timeout
+from kvnode.net.error_texts import reason_of_response
 
 _IDLE_S: Final = 15.0
 """An idle connection is not reused after this time, because a proxy may be about to close it."""
@@ -93,7 +94,8 @@ class PlainPool:
                     self._store_cookies(request.url, exchange.headers)
                 if self._login is not None and response.status == 403:
                     exchange.unread = await response.read_all()
-                    if exchange.unread == UNKNOWN_TOKEN:
+                    reason = reason_of_response(response.headers, exchange.unread)
+                    if reason == Reason.ACL_NOT_FOUND:
                         self._login.forget(token)
                         if not is_last:
                             continue
@@ -238,9 +240,7 @@ class _Exchange:
         except OSError as error:
             if _is_from_signal_handler(error):
                 raise
-            raise PeerUnreachable(
-                f"{origin}: the connection broke: {error}", took_effect="unknown"
-            ) from error
+            raise connection_broke(error, origin) from error
         except ValueError as error:
             raise InvalidHttp(f"{origin}: invalid HTTP response: {error!s:.200}") from error
 

@@ -7,7 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from yarl import URL
 
@@ -35,6 +35,7 @@ from kvnode.errors import (
     NotNow,
     PeerUnreachable,
     PermissionDenied,
+    Reason,
     RemoteProtocolError,
     Timeout,
 )
@@ -222,13 +223,15 @@ class Requester:
         once = once and self._idempotent
         headers = {"Idempotency-Key": uuid.uuid4().hex} if once else {}
         backoff = Backoff(_PAUSE_S, _PAUSE_MAX_S)
-        unreachable, outcome_unknown, reason = 0, False, ""
+        unreachable, outcome_unknown = 0, False
+        cause: _Cause | None = None
         first_query, started = query, time.monotonic()
         while True:
             number, left_s = self._preferred, deadline - time.monotonic()
             url = route_url(self.bases[number], path, query)
-            request = Outgoing(method, url, body, headers)
-            attempt = self._once(request, min(left_s, try_s) if self._stalls else left_s)
+            attempt = self._once(
+                Outgoing(method, url, body, headers), min(left_s, try_s) if self._stalls else left_s
+            )
             if self._stalls and retry and (safe or (once and self._is_kvnode is not False)):
                 attempt = self._stalls[number].watch(attempt, wait_s * 17 / 16)
             try:
@@ -245,7 +248,7 @@ class Requester:
                 unreachable += isinstance(error, PeerUnreachable)
                 if method == "GET":
                     error.took_effect = "no"
-                reason = _carry_reason(error, reason)
+                cause = _carry_cause(error, cause)
                 if unreachable >= len(self.bases) and (safe or not outcome_unknown):
                     self._raise_unless_outage(url, error)
                 if not retry or (
@@ -290,7 +293,7 @@ class Requester:
             return
         if self._doubts_address and self._is_kvnode is None:
             kind = BadRequest if isinstance(error, BadRequest) else RemoteProtocolError
-            raise kind(str(error)) from None
+            raise kind(str(error), reason=error.reason) from None
         if not is_core_route(url):
             raise error
 
@@ -364,13 +367,23 @@ class Requester:
         return reply
 
 
-def _carry_reason(error: NotNow, earlier: str) -> str:
-    """Return the most informative failure so far, and append it to a timeout's message."""
+class _Cause(NamedTuple):
+    """An earlier failure of a request. The exception itself would form a cycle with the request's frame."""
+
+    message: str
+    reason: Reason | None
+
+
+def _carry_cause(error: NotNow, earlier: _Cause | None) -> _Cause | None:
+    """Return the most informative failure so far, and add its message and reason to a timeout."""
     if isinstance(error, Timeout):
-        if earlier:
-            error.args = (f"{error}; before that, {earlier}",)
+        if earlier is not None:
+            error.args = (f"{error}; before that, {earlier.message}",)
+            error.reason = earlier.reason
         return earlier
-    return earlier if earlier and isinstance(error, PeerUnreachable) else str(error)
+    if earlier is not None and isinstance(error, PeerUnreachable):
+        return earlier
+    return _Cause(str(error), error.reason)
 
 
 def _shorten_wait(

@@ -14,8 +14,6 @@ from kvnode.client.origin import is_success
 from kvnode.client.routes import Outgoing, Reply
 
 PIECE_BYTES: Final = 256 << 10
-UNKNOWN_TOKEN: Final = b"ACL not found"
-"""The body of the response with status 403 to a token that has expired or was revoked."""
 
 
 class Stream(NamedTuple):

@@ -13,7 +13,7 @@ from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, expecting, parse_pair, parse_pairs
 from kvnode.client.routes import kv_path, make_query, next_after
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, Reason
 
 HIDDEN: Final = "ACLs may hide keys from the token"
 RENAMED: Final = "its name may not be valid UTF-8"
@@ -103,7 +103,7 @@ async def sees_all(requester: Requester, prefix: str) -> bool:
     try:
         reply = await requester.request("GET", "/v1/acl/token/self", safe=True)
     except BadRequest as error:
-        return "ACL support disabled" in str(error)
+        return error.reason == Reason.ACLS_DISABLED
     with expecting("an ACL token", reply.body, is_shown=False):
         # A deny rule of another policy or role would take precedence.
         token = json.loads(reply.body)

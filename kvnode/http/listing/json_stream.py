@@ -8,7 +8,7 @@ from io import BytesIO
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, Reason
 from kvnode.http.messages import dump_json, indented, prettify
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
@@ -51,6 +51,7 @@ class Body:
         "_bytes_max",
         "_count",
         "_new",
+        "_reason",
         "_text",
         "layout",
         "next_after",
@@ -59,8 +60,10 @@ class Body:
         "summary",
     )
 
-    def __init__(self, bytes_max: int, layout: Layout, advice: str) -> None:
-        """Start an empty body. ``advice`` is added to the error message if it exceeds ``bytes_max``."""
+    def __init__(
+        self, bytes_max: int, layout: Layout, advice: str, reason: Reason | None = None
+    ) -> None:
+        """Start an empty body. If it exceeds ``bytes_max``, the error has the ``advice`` and ``reason``."""
         self.layout = layout
         self.size = 0
         self.next_after: bytes | None = None
@@ -68,6 +71,7 @@ class Body:
         self.stride = 8
         self._bytes_max = bytes_max
         self._advice = advice
+        self._reason = reason
         self._count = 0
         self._new: list[bytes] = []
         self._text = BytesIO()
@@ -88,7 +92,8 @@ class Body:
         if self.size > self._bytes_max:
             raise BadRequest(
                 f"The list is larger than {self._bytes_max} bytes; {self._advice}. "
-                "The setting is list_bytes_max."
+                "The setting is list_bytes_max.",
+                reason=self._reason,
             )
         layout = self.layout
         if layout.pretty:

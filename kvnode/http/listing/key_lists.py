@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from kvnode.acl.filtered_store import reads_any_below
 from kvnode.acl.viewers import key_viewer
+from kvnode.errors import Reason
 from kvnode.http.kv_serializers import entry_json, timed_entry_json
 from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.messages import json_string
@@ -52,7 +53,12 @@ class KeyListQuery(NamedTuple):
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """Return an empty body and the steps that fill it."""
         layout = PRETTY_ARRAY if self.pretty else ARRAY
-        body = Body(bytes_max, layout, "ask for a longer prefix, or for pages with ?limit")
+        body = Body(
+            bytes_max,
+            layout,
+            "ask for a longer prefix, or for pages with ?limit",
+            Reason.LIST_TOO_LARGE,
+        )
         # A list may start after an ACL change, so this must use the rules of its own view.
         if not reads_any_below(view, self.prefix):
             body.summary = UNREADABLE

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from kvnode.acl.filtered_store import authorizer_of, reads_any_below, unfiltered
 from kvnode.acl.rules import Access
-from kvnode.errors import ValuePurged
+from kvnode.errors import Reason, ValuePurged
 from kvnode.http.listing.json_stream import ARRAY, PRETTY_ARRAY, Body
 from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery, PageFiller
 from kvnode.http.messages import json_string
@@ -71,7 +71,12 @@ class PastListQuery(NamedTuple):
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """Return an empty body and the steps that fill it."""
         layout = PRETTY_ARRAY if self.listed.pretty else ARRAY
-        body = Body(bytes_max, layout, "ask for a longer prefix, or for pages with ?limit")
+        body = Body(
+            bytes_max,
+            layout,
+            "ask for a longer prefix, or for pages with ?limit",
+            Reason.LIST_TOO_LARGE,
+        )
         body.stride = 1
         if not reads_any_below(view, self.listed.prefix):
             body.summary = UNREADABLE

@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
+from kvnode.acl.errors import acl_not_found
 from kvnode.acl.lookup import (
     MANAGEMENT,
     READ_ONLY,
@@ -39,7 +40,7 @@ from kvnode.acl.models import (
     token_rows,
 )
 from kvnode.auth.enforcer import AccessControl
-from kvnode.errors import PermissionDenied
+from kvnode.errors import PermissionDenied, Reason
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
 from kvnode.http.conditions import reject
@@ -175,8 +176,10 @@ class AclRoutes:
             # A configured management token counts as a bootstrap.
             is_done = done is not None or len(self._access.built_in()) > 1
             if is_done and not self._is_reset(index):
-                reason = f"ACL bootstrap no longer allowed (reset index: {index})"
-                raise PermissionDenied(f"Permission denied: {reason}")
+                raise PermissionDenied(
+                    f"Permission denied: ACL bootstrap no longer allowed (reset index: {index})",
+                    reason=Reason.ALREADY_BOOTSTRAPPED,
+                )
             self._check_unused(engine, token.row_id, secret)
             return AclChange(
                 [*token_rows(token), AclPut(*BOOTSTRAP, b"")],
@@ -203,7 +206,7 @@ class AclRoutes:
         """Read the token that the request was sent with."""
         secret = request.secret
         if not secret:
-            raise PermissionDenied("ACL not found")
+            raise acl_not_found()
         return self._rows.read(
             request,
             lambda _: self._access.token(secret),
@@ -307,7 +310,7 @@ class AclRoutes:
         def plan(engine: Engine) -> AclChange:
             existing = self._find_token(engine, accessor)
             if existing is None:
-                raise PermissionDenied("ACL not found")
+                raise acl_not_found()
             description = acl_requests.read_clone_description(fields, engine, existing)
             token = existing._replace(
                 row_id=created.row_id,
@@ -366,7 +369,10 @@ class AclRoutes:
 
     def _read_policy(self, request: Request, find_it: Callable[[Engine], Policy | None]) -> Read:
         return self._rows.read(
-            request, find_it, lambda _, policy: policy_json(policy), ApiError(404, _NO_POLICY)
+            request,
+            find_it,
+            lambda _, policy: policy_json(policy),
+            ApiError(404, _NO_POLICY, reason=Reason.ACL_NOT_FOUND),
         )
 
     def write_policy(self, request: Request) -> Coroutine[Any, Any, Response]:

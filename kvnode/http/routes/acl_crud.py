@@ -20,6 +20,7 @@ import structlog
 from kvnode import limits
 from kvnode.acl import sizes
 from kvnode.acl.advice import literal_warning, overlap_warning
+from kvnode.acl.errors import acl_not_found
 from kvnode.acl.filtered_store import require_permissions
 from kvnode.acl.lookup import each_login_token, find_all, read_rules
 from kvnode.acl.models import (
@@ -35,7 +36,6 @@ from kvnode.acl.models import (
     put,
 )
 from kvnode.auth.enforcer import AccessControl
-from kvnode.errors import PermissionDenied
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, dump_json, json_response
 from kvnode.http.operations import (
@@ -139,7 +139,7 @@ class AclRows:
             engine = self._replica.store.engine
             found = find(engine)
             if found is None:
-                raise missing or PermissionDenied("ACL not found")
+                raise missing or acl_not_found()
             return ReadResult(self._current_index(), dump_json(show(engine, found)))
 
         return Read(options, respond, self._watch(options))

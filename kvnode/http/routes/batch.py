@@ -7,19 +7,21 @@ from typing import Any
 
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.errors import Reason
 from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns, quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.large_bodies import if_large
-from kvnode.http.messages import JSON_TYPE, Response, dump_json
+from kvnode.http.messages import JSON_TYPE, Response, dump_json, error_head
 from kvnode.http.operations import Read, Request, Write
 from kvnode.http.parameters import DC, IDEMPOTENCY_KEY
 from kvnode.http.router import Route, declare
 from kvnode.http.routes.kv_parameters import check_ttl
 from kvnode.limits import BATCH_BODY, BATCH_KEYS
 from kvnode.net.api_error import ApiError
+from kvnode.net.error_codes import ErrorCode
 from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome
@@ -89,7 +91,7 @@ class BatchRoutes:
         if not isinstance(is_deleted, bool) or (is_deleted and len(item) > 3):
             raise ValueError(f"{quote(name)}: Delete is a boolean, and takes only Key and Index")
         if len(value) > settings.value_bytes_max:
-            raise ApiError(413, errors.value_too_large(key, len(value), settings))
+            raise errors.value_too_large(key, len(value), settings)
         ttl_ns = check_ttl(parse_duration_ns(ttl), ttl, settings) if ttl else 0
         return KeyWrite(
             key, fields.uint("Index"), None if is_deleted else value, fields.uint("Flags"), ttl_ns
@@ -107,4 +109,5 @@ def _written(command: KvBatch, result: Result) -> Response:
         {"OpIndex": op, "What": "a session holds the key" if reason == held else "index is stale"}
         for op, reason, _ in outcome.errors
     ]
-    return Response(409, JSON_TYPE, dump_json({"Errors": failures}))
+    head = JSON_TYPE + error_head(ErrorCode.CONFLICT, Reason.CAS_FAILED)
+    return Response(409, head, dump_json({"Errors": failures}))

@@ -18,7 +18,7 @@ import asyncio
 from functools import partial
 from typing import Final, NamedTuple
 
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, Reason
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response, error_head
 from kvnode.http.operations import Request
@@ -153,7 +153,9 @@ def _report(word: str, checks: list[ProbeCheck]) -> Response:
     body = "\n".join(lines) + "\n"
     head = TEXT_TYPE + b"Cache-Control: no-store\r\n"
     if failed:
-        return Response(503, head + error_head(ErrorCode.UNHEALTHY), body.encode())
+        return Response(
+            503, head + error_head(ErrorCode.UNHEALTHY, Reason.PROBE_FAILED), body.encode()
+        )
     return Response(200, head, body.encode())
 
 

@@ -14,6 +14,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 from urllib.parse import quote_from_bytes
 
+from kvnode.errors import Reason
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
 from kvnode.http.conditions import REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
@@ -322,9 +323,11 @@ def _parse_copy(
     reject(options, REVISIONS | SELECTORS if tree else REVISIONS)
     source = parameter.raw(options)
     if not source:
-        raise ApiError(400, f"Missing key name: ?{verb}=<source>")
+        raise ApiError(400, f"Missing key name: ?{verb}=<source>", reason=Reason.SOURCE_EMPTY)
     if source == key:
-        raise ApiError(400, f"source and target of ?{verb} are the same")
+        raise ApiError(
+            400, f"source and target of ?{verb} are the same", reason=Reason.SOURCE_IS_TARGET
+        )
     if not key and not tree:
         raise ApiError(400, "Missing key name")
     if body:

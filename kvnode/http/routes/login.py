@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode import limits
+from kvnode.acl.errors import acl_not_found
 from kvnode.acl.lookup import binding_rule_rows, find, find_all
 from kvnode.acl.models import (
     BIND_TYPES,
@@ -31,7 +32,7 @@ from kvnode.auth.method_config import (
 )
 from kvnode.auth.selectors import parse_selector
 from kvnode.auth.users import login_accessor
-from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.errors import BadRequest, PermissionDenied, Reason
 from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import format_duration, quote
@@ -112,12 +113,12 @@ class LoginRoutes:
     def logout(self, request: Request) -> Read:
         """Delete the request's token, which must have been created by a login."""
         if not request.secret:
-            raise PermissionDenied("ACL not found")
+            raise acl_not_found()
 
         def plan(_: Engine) -> AclChange:
             token = self._access.token(request.secret)
             if not token.auth_method:
-                raise PermissionDenied(lacks="a token from a login")
+                raise PermissionDenied(lacks="a token from a login", reason=Reason.NOT_FROM_LOGIN)
             return AclChange((), rows_of(token), lambda _: True)
 
         return self._rows.change(plan)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.acl.rules import Access
-from kvnode.errors import BadRequest
+from kvnode.errors import BadRequest, Reason
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.conditions import SELECTORS
@@ -143,9 +143,14 @@ class OperatorRoutes:
                 400,
                 "Must specify either ?id with the server's ID or ?address with IP:port of peer "
                 "to remove",
+                reason=Reason.MEMBER_NOT_SPECIFIED,
             )
         if len(given) > 1:
-            raise ApiError(400, "Must specify only one of ?id or ?address")
+            raise ApiError(
+                400,
+                "Must specify only one of ?id or ?address",
+                reason=Reason.MEMBER_SPECIFIED_TWICE,
+            )
         node_id = self._find(*given[0]).node_id
         readmit_s = (_READMIT_AFTER.parse(options) or 0) / 1e9
         if not 0 <= readmit_s <= READMIT_S_MAX:
@@ -163,7 +168,7 @@ class OperatorRoutes:
         try:
             await wait_for(partial(self._replica.transfer_leadership, target))
         except BadRequest as error:  # there is no other voter, which Consul reports with 500
-            raise ApiError(500, str(error)) from error
+            raise ApiError(500, str(error), reason=error.reason) from error
         return json_response({"Success": True})
 
     def _find(self, what: str, wanted: str) -> MemberStatus:
@@ -174,7 +179,11 @@ class OperatorRoutes:
             return found[0]
         if found:  # an old and a new incarnation of the same node
             ids = ", ".join(member.node_id for member in found)
-            raise ApiError(500, f'{what} "{wanted}" matches several members ({ids}); specify ?id')
+            raise ApiError(
+                500,
+                f'{what} "{wanted}" matches several members ({ids}); specify ?id',
+                reason=Reason.MEMBER_AMBIGUOUS,
+            )
         raise ApiError(500, f'{what} "{wanted}" was not found in the Raft configuration')
 
     # -- autopilot ----------------------------------------------------------------------------------

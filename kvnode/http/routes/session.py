@@ -14,7 +14,7 @@ from kvnode.acl.rules import Access
 from kvnode.catalog import advice
 from kvnode.catalog.field_rules import SESSION, FieldChecker
 from kvnode.catalog.ownership import Addressee
-from kvnode.errors import PermissionDenied
+from kvnode.errors import PermissionDenied, Reason
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns
 from kvnode.http import idempotency
@@ -276,7 +276,11 @@ def _parse_create(body: bytes, settings: HttpSettings, *, via_cluster: bool) -> 
         raise ApiError(500, f"Session TTL '{ttl}' invalid: {error}") from error
     if ttl_ns and not settings.session_ttl_min_ns <= ttl_ns <= TTL_MAX_NS:
         bounds = f"{format_duration(settings.session_ttl_min_ns)}={format_duration(TTL_MAX_NS)}"
-        raise ApiError(500, f"Invalid Session TTL '{ttl_ns}', must be between [{bounds}]")
+        raise ApiError(
+            500,
+            f"Invalid Session TTL '{ttl_ns}', must be between [{bounds}]",
+            reason=Reason.INVALID_SESSION_TTL,
+        )
     return SessionCreate(
         str(uuid.uuid4()),
         name,

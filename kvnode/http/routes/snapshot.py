@@ -67,7 +67,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.futures import catch_up, wait_for
-from kvnode.replica.node import no_leader_message
+from kvnode.replica.unavailable import no_leader_error
 from kvnode.store.engine import Engine
 from kvnode.store.view import View
 
@@ -137,7 +137,8 @@ class SnapshotRoutes:
         status = self._replica.status()
         if status.leader_id is None:
             # Fail immediately, unlike other routes, which wait for a leader.
-            raise ApiError(500, no_leader_message(status.state, status.reason), ErrorCode.NO_LEADER)
+            error = no_leader_error(status.state, status.reason)
+            raise ApiError(500, str(error), ErrorCode.NO_LEADER, reason=error.reason)
 
     # -- saving ---------------------------------------------------------------------------------
 

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from kvnode import limits
 from kvnode.acl import sizes
 from kvnode.acl.authorizer import Authorizer
+from kvnode.acl.errors import acl_not_found
 from kvnode.acl.lookup import binding_rule_rows, find, rules_of
 from kvnode.acl.models import AuthMethod, BindingRule, Grants, Person, Token, from_row
 from kvnode.auth import bindings, explanation
@@ -128,7 +129,7 @@ class TokenIssuer:
         await catch_up(self._replica)
         method = find(self._replica.store.engine, AuthMethod, name)
         if method is None:
-            raise PermissionDenied("ACL not found", lacks="an auth method of this name")
+            raise acl_not_found(lacks="an auth method of this name")
         return method
 
     @contextmanager

@@ -27,6 +27,7 @@ from kvnode.catalog.field_rules import (
     reject_unknown,
 )
 from kvnode.catalog.serializers import Json, check_json, node_json, service_json
+from kvnode.errors import Reason
 from kvnode.gocompat.go_json import JsonFields, kind_of, load
 from kvnode.gocompat.go_text import quote
 from kvnode.http import errors
@@ -36,13 +37,14 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import ARRAY, Body, Layout
-from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, prettify
+from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, error_head, prettify
 from kvnode.http.operations import RESULT_TOO_LARGE, Listing, Read, Request, Write
 from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.router import Route
 from kvnode.http.routes.session_ids import canonical
 from kvnode.net.api_error import ApiError
+from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import ReadView
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
@@ -70,6 +72,7 @@ _READ_HEAD: Final = (
 _READ_TAIL: Final = b',"Index":0,"LastContact":%d,"KnownLeader":%b,"ConsistencyLevel":""'
 _RESULTS: Final = b'{"Results":['
 _NO_RESULTS: Final = b'{"Results":null,'
+_STALE_INDEX: Final = (TxnErrorReason.STALE_SET, TxnErrorReason.STALE_DELETE)
 _UNSLICED_PAIRS_MAX: Final = 128
 """A response with more entries is encoded in steps."""
 _PAIRS_PER_STEP: Final = 8
@@ -223,7 +226,7 @@ class _TxnBuilder:
         )
         settings = self._settings
         if len(value) > settings.value_bytes_max:
-            raise ApiError(413, errors.value_too_large(key, len(value), settings))
+            raise errors.value_too_large(key, len(value), settings)
         if key.startswith(b"/"):
             raise ApiError(
                 400,
@@ -312,6 +315,8 @@ class _TxnBuilder:
 def _written(encoder: _TxnEncoder, result: Result) -> Response | Steps[Response]:
     outcome, head = result.value, _WRITE_HEAD % result.index
     assert isinstance(outcome, TxnOutcome), "a transaction returns a TxnOutcome"
+    if outcome.errors and all(error.reason in _STALE_INDEX for error in outcome.errors):
+        head += error_head(ErrorCode.CONFLICT, Reason.CAS_FAILED)
     if len(outcome.pairs) <= _UNSLICED_PAIRS_MAX:
         return _response(head, encoder.body(outcome, b""))
     return _large_response(head, encoder, outcome)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from kvnode.errors import Reason
 from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
 from kvnode.http.parameters import DC, Parameter
@@ -58,7 +59,7 @@ def _no_node(_request: Request) -> Response:
 
 def disabled(_request: Request) -> Response:
     """Return Consul's "ACL support disabled" error."""
-    raise ApiError(401, "ACL support disabled")
+    raise ApiError(401, "ACL support disabled", reason=Reason.ACLS_DISABLED)
 
 
 def _acl(is_enabled: bool, request: Request) -> Response:
@@ -66,5 +67,7 @@ def _acl(is_enabled: bool, request: Request) -> Response:
     if request.rest.partition(b"/")[0] not in _ACL_PARTS:
         return Response(404, VARY)
     if is_enabled:
-        raise ApiError(404, "Invalid URL path: not a recognized HTTP API endpoint")
+        raise ApiError(
+            404, "Invalid URL path: not a recognized HTTP API endpoint", reason=Reason.UNKNOWN_ROUTE
+        )
     return disabled(request)

@@ -12,13 +12,13 @@ from typing import Final, final
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.users import identity_of
-from kvnode.errors import LimitExceeded
+from kvnode.errors import LimitExceeded, Reason
 from kvnode.http import errors
 from kvnode.http.admission import LARGE_RESPONSE_BYTES, AdmissionControl
 from kvnode.http.bodies import Stream, Upload
 from kvnode.http.conditions import reject_headers
 from kvnode.http.context import HttpSettings
-from kvnode.http.messages import TEXT_TYPE, Response, prettified
+from kvnode.http.messages import TEXT_TYPE, Response, error_head, prettified
 from kvnode.http.operations import Request
 from kvnode.http.parameters import CONDITIONAL_HEADERS
 from kvnode.http.query_options import parse_options, secret_of
@@ -31,6 +31,7 @@ from kvnode.http.server.headers import RequestHead, is_blocking
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.usage import READS, REJECTED, WRITES, Usage
+from kvnode.net.error_codes import ErrorCode
 from kvnode.store.encoding.records import named
 
 _WRITES: Final = frozenset({"PUT", "POST", "DELETE"})
@@ -43,7 +44,7 @@ _SMALL_USER_REQUESTS: Final = 16
 _NOBODY: Final = Usage("")
 _NO_CERTIFICATE: Final = Response(
     403,
-    TEXT_TYPE,
+    TEXT_TYPE + error_head(ErrorCode.PERMISSION_DENIED, Reason.CLIENT_CERTIFICATE_REQUIRED),
     b"a client certificate is required (signed by a CA in --tls-ca-file); nothing was stored\n",
 )
 

@@ -45,7 +45,7 @@ _UNSENT_POLL_S = 0.01
 """The interval at which shutdown checks for unsent responses."""
 _PLAIN_HTTP_RESPONSE = (
     b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n"
-    b"X-Kvnode-Error: invalid_request\r\n\r\n"
+    b"X-Kvnode-Error: invalid_request\r\nX-Kvnode-Error-Reason: https_required\r\n\r\n"
     b"Client sent an HTTP request to an HTTPS server.\n"
 )
 """The response of Go's server, and thus Consul's, to plain HTTP on a TLS port."""

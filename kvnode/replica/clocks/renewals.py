@@ -25,10 +25,8 @@ from typing import Any, Final, NamedTuple
 import msgpack
 
 from kvnode.errors import (
-    STOPPING,
     BadRequest,
     KvnodeError,
-    NoLeader,
     NotLeader,
     Overloaded,
     RemoteProtocolError,
@@ -43,6 +41,7 @@ from kvnode.replica.methods import Audience, PeerMethod, array_of, tuple_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.batching import Arrivals
 from kvnode.replica.requests.confirmations import Confirmations
+from kvnode.replica.unavailable import stopping_error
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import Session
@@ -141,7 +140,7 @@ class Renewals:
         if not is_session_id(session_id):
             error = BadRequest("a session ID must have 36 characters")
         elif not node.life.may_serve:
-            error = NoLeader(STOPPING)
+            error = stopping_error()
         elif self.count >= node.settings.waiting_requests_max:
             error = Overloaded("too many renewals are waiting on this node")
         if error is not None:
@@ -290,7 +289,7 @@ class Renewals:
                 self._finish(renewal, None, failure)
         if self._node.stopped:
             for renewal in to_retry:
-                self._finish(renewal, None, NoLeader(STOPPING))
+                self._finish(renewal, None, stopping_error())
             return
         self._waiting.extendleft(reversed(to_retry))
         if to_retry:  # they are about to be resent, so no sweep would ever find them in the queue
@@ -318,7 +317,7 @@ class Renewals:
         expired = [renewal for renewal in self._waiting if renewal.deadline <= now]
         if expired:
             self._waiting = deque([r for r in self._waiting if r.deadline > now])
-        error: KvnodeError = NoLeader(self._node.no_leader_message)
+        error: KvnodeError = self._node.no_leader_error()
         if self._node.raft.leader_id is not None:
             error = Timeout("the leader did not respond in time", took_effect="no")
         for renewal in expired:
@@ -327,10 +326,10 @@ class Renewals:
     def fail_all(self) -> None:
         """Fail all waiting renewals because the node is stopping."""
         while self._confirmed:
-            self._confirmed.popleft().done(None, NoLeader(STOPPING))
+            self._confirmed.popleft().done(None, stopping_error())
         waiting, self._waiting = self._waiting, deque()
         for renewal in waiting:
-            self._finish(renewal, None, NoLeader(STOPPING))
+            self._finish(renewal, None, stopping_error())
 
 
 def _encode_for_peer(found: list[Any] | None) -> list[Any] | None:

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 from kvnode.errors import (
     AWAITING_DATA,
-    STOPPING,
     KvnodeError,
     NoLeader,
     NotNow,
+    Reason,
     ValueTooLarge,
 )
 from kvnode.ports import Done, Hello
@@ -23,6 +23,7 @@ from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
 from kvnode.replica.requests.use import UseRecorder
+from kvnode.replica.unavailable import stopping_error
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import Command
@@ -178,9 +179,9 @@ class Intake:
     def _admit(self, request: WriteRequest | ReadRequest) -> None:
         error: KvnodeError
         if not self._node.life.may_serve:
-            error = NoLeader(STOPPING)
+            error = stopping_error()
         elif not self._node.life.has_data:
-            error = NoLeader(AWAITING_DATA)
+            error = NoLeader(AWAITING_DATA, reason=Reason.AWAITING_DATA)
         else:
             try:
                 self._pending.admit(request)
@@ -195,6 +196,6 @@ class Intake:
 def _completing_read(node: NodeContext, done: Done[ReadView], view: ReadView) -> Steps[None]:
     yield  # wait for an iteration with time budget left
     if not node.life.has_data:
-        done(None, NoLeader(AWAITING_DATA))
+        done(None, NoLeader(AWAITING_DATA, reason=Reason.AWAITING_DATA))
     else:
         done(view, None)

@@ -12,8 +12,6 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from kvnode.errors import (
-    NO_LEADER,
-    STOPPING,
     KvnodeError,
     LeadershipLost,
     NoLeader,
@@ -22,6 +20,7 @@ from kvnode.errors import (
     Timeout,
 )
 from kvnode.raft.types import Index, Term
+from kvnode.replica.unavailable import stopping_error
 from kvnode.store.commands.acl import RULES_CHANGED
 from kvnode.store.commands.base import Command, unwrap
 from kvnode.store.commands.kv import KvSet
@@ -191,7 +190,7 @@ class PendingRequests:
             NoLeader: The node is stopping. The request was not admitted.
         """
         if self._closed:
-            raise NoLeader(STOPPING)
+            raise stopping_error()
         if queued and (self.count >= self._count_max or self.bytes >= self._bytes_max):
             raise Overloaded("too many requests are waiting on this node")
         self.count += 1
@@ -284,7 +283,7 @@ class PendingRequests:
             if request not in self._open:
                 continue
             if self._closed:
-                self.finish(request, None, NoLeader(STOPPING))
+                self.finish(request, None, stopping_error())
                 continue
             request.stage = QUEUED
             self._has_local_only |= request.local_only
@@ -384,7 +383,7 @@ class PendingRequests:
         committed: int = 0,
         *,
         has_leader: bool = False,
-        no_leader: str = NO_LEADER,
+        no_leader: Callable[[], NoLeader] = NoLeader,
     ) -> None:
         """Fail the requests whose deadline has passed.
 
@@ -393,7 +392,7 @@ class PendingRequests:
         result however long that takes.
 
         ``has_leader`` selects the error for a queued request: a timeout or overload instead of
-        ``NoLeader``, whose message is ``no_leader``.
+        the one that ``no_leader`` returns.
         """
         if now < self._earliest:
             return
@@ -430,7 +429,7 @@ class PendingRequests:
         self._proposed.clear()
         self._awaiting_store.clear()
         for request in list(self._open):
-            error: KvnodeError = NoLeader(STOPPING)
+            error: KvnodeError = stopping_error()
             if request.stage == IN_LOG or _is_sent_write(request):
                 error = LeadershipLost("this node stopped before the write was confirmed")
             self.finish(request, None, error)
@@ -476,7 +475,9 @@ def _after_uncertain_attempt(
     return None, Timeout(message, took_effect="unknown")
 
 
-def _timeout(request: PendingRequest, no_leader: str, *, has_leader: bool) -> KvnodeError:
+def _timeout(
+    request: PendingRequest, no_leader: Callable[[], NoLeader], *, has_leader: bool
+) -> KvnodeError:
     """Return the error for a request that timed out, which depends on its stage."""
     if request.stage == IN_LOG:
         message = "the write was not confirmed in time; its outcome is unknown"
@@ -489,4 +490,4 @@ def _timeout(request: PendingRequest, no_leader: str, *, has_leader: bool) -> Kv
         return Timeout("the leader was not confirmed in time", took_effect="no")
     if has_leader:
         return Timeout("the leader did not process the request in time", took_effect="no")
-    return NoLeader(no_leader)
+    return no_leader()

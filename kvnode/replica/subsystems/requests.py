@@ -50,7 +50,10 @@ class Requests:
 
     def sweep(self, now: float) -> None:
         """Fail the requests whose deadline has passed."""
-        raft, message = self._node.raft, self._node.no_leader_message
+        raft = self._node.raft
         self.pending.sweep(
-            now, raft.log.commit_index, has_leader=raft.leader_id is not None, no_leader=message
+            now,
+            raft.log.commit_index,
+            has_leader=raft.leader_id is not None,
+            no_leader=self._node.no_leader_error,
         )

@@ -5,9 +5,10 @@ from __future__ import annotations
 from yarl import URL
 
 from kvnode.client.failures import error_from_response
-from kvnode.errors import NoLeader
+from kvnode.errors import NoLeader, Reason
 from kvnode.http.errors import error_response
 from kvnode.replica.lifecycle import Event
+from kvnode.transport.codec import decode_error, encode_error
 from tests.support.cluster import Cluster, Completion, Machine
 
 
@@ -62,3 +63,13 @@ def test_real_loss_of_the_leader_has_the_message_of_consul() -> None:
     cluster.machines[1].kill()
     cluster.until(lambda: cluster.machines[2].replica.raft.leader_id is None)
     assert messages(cluster, cluster.machines[2]) == {"No cluster leader"}
+
+
+def test_reason_of_the_leader_reaches_a_follower() -> None:
+    cluster = Cluster(3).found()
+    cluster.led_by(0)
+    done = Completion()
+    cluster.machines[1].replica.transfer_leadership(cluster.machines[0].replica.node.raft.id, done)
+    cluster.until(lambda: bool(done.calls))
+    assert done.error.reason == Reason.NO_OTHER_VOTER
+    assert decode_error(encode_error(done.error)).reason == Reason.NO_OTHER_VOTER

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from yarl import URL
 
 from kvnode import errors
 from kvnode.client.failures import error_from_response
-from kvnode.net.error_codes import ERROR_HEADER, ErrorCode
+from kvnode.net.error_codes import ERROR_HEADER, REASON_DESCRIPTIONS, ErrorCode
 from scripts.route_docs import lines
 from tests.suites.conformance.wire import Kv
 from tests.support.replicas import ObservedReplica
@@ -72,6 +74,16 @@ async def test_successful_response_has_no_code(kv: Kv) -> None:
 def test_manual_lists_every_code() -> None:
     page = "\n".join(lines())
     assert [code for code in ErrorCode if f"| `{code}` |" not in page] == []
+
+
+def test_manual_lists_every_reason() -> None:
+    page = "\n".join(lines())
+    client_page = (Path(__file__).parents[3] / "docs/reference/python.md").read_text()
+    for reason in errors.Reason:
+        if reason in REASON_DESCRIPTIONS:
+            assert f"| `{reason}` |" in page
+        else:
+            assert f"`{reason.name}`" in client_page
 
 
 @pytest.mark.parametrize(

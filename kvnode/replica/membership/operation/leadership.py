@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
+from kvnode.errors import MembershipRefused, NotLeader, Reason, Timeout
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId, Term
 from kvnode.replica.methods import Audience, PeerMethod, Request, Response
@@ -27,7 +27,7 @@ class Leadership:
         node = self._node
         leader = node.raft.leader_id
         if leader is None or leader == node.raft.id:
-            node.scheduler.call_soon(done, None, NoLeader(node.no_leader_message))
+            node.scheduler.call_soon(done, None, node.no_leader_error())
             return
         node.peers.call(leader, method, payload, node.stall_timeout_s, done)
 
@@ -51,7 +51,9 @@ class Leadership:
         if target is None and others:
             target = max(others, key=raft.match_index)
         if target is None or target not in raft.membership.voters or target == raft.id:
-            error = MembershipRefused("there is no other voter to transfer leadership to")
+            error = MembershipRefused(
+                "there is no other voter to transfer leadership to", reason=Reason.NO_OTHER_VOTER
+            )
             node.scheduler.call_soon(done, None, error)
             return
         if target not in others:  # the attempt would block writes for an election timeout (RC-80)

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from kvnode.errors import KvnodeError, LevelTooLow, NoLeader
+from kvnode.errors import KvnodeError, LevelTooLow
 from kvnode.feature_levels import LEVEL, level_of, release_of, version_of
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
@@ -199,7 +199,7 @@ class Upgrade:
         level = node.store.level()
         supported = [self._supported_level(member) for member in node.raft.membership.members]
         if not supported:
-            node.scheduler.call_soon(done, None, NoLeader(node.no_leader_message))
+            node.scheduler.call_soon(done, None, node.no_leader_error())
             return
         wanted = min(supported)
         if wanted <= level:
