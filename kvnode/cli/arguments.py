@@ -57,14 +57,14 @@ class Command(_PlainHelp, TyperCommand):
     """Options that, given with a number, make the second argument unnecessary."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Sort the words, then parse them."""
+        """Separate the options from the other words, then parse them."""
         given = self._split(ctx, args)
         number = args[-1].partition("=")[2].lstrip("+-") if args else ""
-        is_enough = given.doubtful in self.enough and number.isdecimal()
-        if self.any_text and given.doubtful and not is_enough:
+        is_enough = given.ambiguous_option in self.enough and number.isdecimal()
+        if self.any_text and given.ambiguous_option and not is_enough:
             _usage_error(
                 ctx,
-                f"is {given.doubtful} an option or the value? Put -- before a value that begins "
+                f"is {given.ambiguous_option} an option or the value? Put -- before a value that begins "
                 "with a dash, or put the option before the key; '' is an empty value",
             )
         arities = [p.nargs for p in self.get_params(ctx) if p.param_type_name == "argument"]
@@ -104,7 +104,7 @@ class Group(_PlainHelp, TyperGroup):
     """A group of ``Command`` objects. The group's own options precede the command's name."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Sort the words, then parse them."""
+        """Separate the options from the other words, then parse them."""
         if not args and self.no_args_is_help:
             typer.echo(ctx.get_help())
             raise typer.Exit(2)
@@ -127,8 +127,8 @@ def _usage_error(context: Any, message: str) -> NoReturn:
     fail(f"{message} ({context.command_path} --help)", code=2)
 
 
-def sort_arguments_of(app: typer.Typer) -> None:
-    """Apply these rules to every command and group of an application, nested ones included."""
+def install_argument_parsing(app: typer.Typer) -> None:
+    """Make every command and group of an application a ``Command`` or ``Group``, nested ones included."""
     app.info.cls = Group
     for command in app.registered_commands:
         if not (command.cls and issubclass(command.cls, Command)):
@@ -136,4 +136,4 @@ def sort_arguments_of(app: typer.Typer) -> None:
     for group in app.registered_groups:
         group.cls = Group
         if group.typer_instance is not None:
-            sort_arguments_of(group.typer_instance)
+            install_argument_parsing(group.typer_instance)

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.arguments import sort_arguments_of
+from kvnode.cli.arguments import install_argument_parsing
 from kvnode.cli.connection import add_cluster_options
 
 _PARTS: Final = {
@@ -144,7 +144,7 @@ def _finalize_app(app: typer.Typer) -> typer.Typer:
     app.command("agent", add_help_option=False)(_agent)
     app.command("version")(_version)
     add_cluster_options(app)
-    sort_arguments_of(app)
+    install_argument_parsing(app)
     return app
 
 

@@ -38,7 +38,7 @@ class SplitWords(NamedTuple):
 
     options: list[str]
     arguments: list[str]
-    doubtful: str
+    ambiguous_option: str
     """An option that is the only word after the first argument, and so may be meant as a value; or
     empty.
     """

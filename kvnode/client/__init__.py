@@ -26,7 +26,7 @@ Guarantees:
 - All errors are from ``kvnode.errors``. No ``aiohttp`` exception escapes this package.
 
 ``client.changes(prefix)`` follows a change feed (``feed``, ``events``). Whenever a stream ends, it
-resumes from its position at the next address, without gaps or duplicates.
+resumes from its position at the next address, without omissions or duplicates.
 
 Undo, rollback and import share one mechanism (``undo``): ``planning/`` reads two states, ``differences``
 compares them, and ``applying`` writes the result with compare-and-set.

@@ -52,6 +52,11 @@ class Applied:
     indexes: tuple[int, ...]
     """The index of each write, for ``plan_undo``. Consul reports none."""
 
+    @property
+    def incomplete_prefixes(self) -> Mapping[str, str]:
+        """An alias of ``gaps``: prefixes with keys that ACLs hide or that the history has dropped."""
+        return self.gaps
+
 
 Progress = Callable[[Applied, int], object]
 """Receives the effect so far, and the number of keys that are left."""
@@ -235,7 +240,7 @@ class PlanWriter:
         return Applied(
             **effects,
             skipped=dict(self._skipped),
-            gaps=self._plan.gaps,
+            gaps=self._plan.incomplete_prefixes,
             indexes=tuple(self._indexes),
         )
 

@@ -32,6 +32,11 @@ class Source:
     has_ttls: bool = True
     """False for a file, which cannot express TTLs. They are not compared then."""
 
+    @property
+    def incomplete_prefixes(self) -> Mapping[str, str]:
+        """An alias of ``gaps``: prefixes with keys that ACLs hide or that the history has dropped."""
+        return self.gaps
+
     @classmethod
     def of(cls, items: Iterable[tuple[str, bytes | str] | tuple[str, bytes | str, int]]) -> Source:
         """Return a complete source without TTLs. Each item is a name, a value and optionally flags."""
@@ -48,8 +53,10 @@ class Source:
         """Return why a key's state is unknown, or an empty string if it is known."""
         if name in self.pairs:
             return ""
-        gaps = (reason for gap, reason in self.gaps.items() if name.startswith(gap))
-        return self.missing.get(name) or next(gaps, "")
+        reasons = (
+            why for prefix, why in self.incomplete_prefixes.items() if name.startswith(prefix)
+        )
+        return self.missing.get(name) or next(reasons, "")
 
     def doubt(self, name: str) -> str:
         """An alias of ``unknown_reason``."""
@@ -111,6 +118,11 @@ class Plan:
     """The moves that an undo or a rollback reverts. See ``split_moves``."""
 
     @property
+    def incomplete_prefixes(self) -> Mapping[str, str]:
+        """An alias of ``gaps``: prefixes with keys that ACLs hide or that the history has dropped."""
+        return self.gaps
+
+    @property
     def split_moves(self) -> tuple[int, ...]:
         """The indexes of the moves of which the plan reverts only one half, which may leave neither copy."""
         written = {change.key for change in self.changes + self.conflicts}
@@ -159,10 +171,11 @@ def compare(old: Source, new: Source, *, prune: bool = True) -> Plan:
             skipped[old.prefix + name] = reason
         elif not is_same(before, after, with_ttl=with_ttl):
             changes.append(Difference(old.prefix + name, before, after))
+    incomplete = {**old.incomplete_prefixes, **new.incomplete_prefixes}
     return Plan(
         changes=tuple(changes),
         skipped=skipped,
-        gaps={old.prefix + gap: reason for gap, reason in {**old.gaps, **new.gaps}.items()},
+        gaps={old.prefix + name: reason for name, reason in incomplete.items()},
         unchanged=len(names) - len(changes) - len(skipped),
     )
 

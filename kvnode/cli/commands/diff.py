@@ -75,7 +75,7 @@ def diff(
     print_changes(plan, output)
     print_omissions(plan, "cannot compare")
     print_message(f"{counted_keys(len(plan.changes))} different, {plan.unchanged} equal")
-    raise typer.Exit(1 if plan.changes else 2 if plan.skipped or plan.gaps else 0)
+    raise typer.Exit(1 if plan.changes else 2 if plan.skipped or plan.incomplete_prefixes else 0)
 
 
 def _diff_key(cluster: Cluster, key: str, old: str | None, new: str | None, output: Output) -> None:

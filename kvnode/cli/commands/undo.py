@@ -77,7 +77,7 @@ def undo(
     spans = [_span(part) for part in writes.split(",")]
     plan = call_on_history(cluster, prefix, lambda kv: kv.plan_undo(spans, prefix))
     if not (plan.changes or plan.conflicts or plan.skipped or plan.unchanged):
-        keys = "key that this token can read" if plan.gaps else "key"
+        keys = "key that this token can read" if plan.incomplete_prefixes else "key"
         where = f" under {prefix}" if prefix else ""
         fail(
             f"nothing to undo: the history shows no {keys}{where} as changed at {writes}; see kvnode kv log"
@@ -85,7 +85,7 @@ def undo(
     plan = _with_choices(plan, on_conflict, skip_expired=skip_expired)
     if not force:
         check_scope(plan, prefix, dry_run=dry_run)
-    if plan.gaps.get(prefix) == HIDDEN:
+    if plan.incomplete_prefixes.get(prefix) == HIDDEN:
         _suggest_prefix(cluster, plan, writes, prefix)
     restore(cluster, plan, prefix, on_conflict, output, dry_run=dry_run)
 

@@ -62,7 +62,8 @@ async def read_as_of(kv: KvnodeClient, prefix: str, as_of: Moment) -> Sequence[K
     """Return all pairs that were under a prefix, or raise ``BadRequest`` with what the history lacks."""
     source = await read_past(kv.requester, prefix, as_of)
     if unknown := [
-        f"{prefix}{name}: {why}" for name, why in {**source.missing, **source.gaps}.items()
+        f"{prefix}{name}: {why}"
+        for name, why in {**source.missing, **source.incomplete_prefixes}.items()
     ]:
         more = f"; and {len(unknown) - 5} more" if len(unknown) > 5 else ""
         raise BadRequest(

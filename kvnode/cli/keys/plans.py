@@ -138,8 +138,11 @@ def print_omissions(outcome: Plan | Applied, verb: str = "skipped") -> None:
     """Name on stderr the keys and prefixes that were left out."""
     lines = [f"{verb} {key}: {reason}" for key, reason in sorted(outcome.skipped.items())]
     _print_some(lines, f"{verb} {{}} more; --output json names all")
-    gaps = [f"incomplete under {key or 'the root'}: {why}" for key, why in outcome.gaps.items()]
-    _print_some(gaps, "incomplete under {} more prefixes; --output json names all")
+    incomplete = [
+        f"incomplete under {key or 'the root'}: {why}"
+        for key, why in outcome.incomplete_prefixes.items()
+    ]
+    _print_some(incomplete, "incomplete under {} more prefixes; --output json names all")
 
 
 def _print_some(lines: list[str], more: str) -> None:
@@ -272,7 +275,7 @@ def restore(
 
 def exit_if_incomplete(applied: Applied) -> None:
     """Exit with 3 if anything was left out, except for the keys that the user has chosen to skip."""
-    if applied.gaps or any(
+    if applied.incomplete_prefixes or any(
         reason not in (CHANGED_AGAIN, EXPIRED) for reason in applied.skipped.values()
     ):
         raise typer.Exit(INCOMPLETE)

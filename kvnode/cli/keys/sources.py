@@ -110,7 +110,9 @@ def read_location(
         problem = f"the source {location.argument!r} has no keys"
         if advice := _advice_on_typo(location):
             fail(f"{problem}; {advice}", code=2)
-        print_message(f"kvnode: warning: {problem}{' that can be read' if source.gaps else ''}")
+        print_message(
+            f"kvnode: warning: {problem}{' that can be read' if source.incomplete_prefixes else ''}"
+        )
     return source
 
 

@@ -77,7 +77,7 @@ class Requester:
         self._idempotent = idempotent
         self._detecting = runtime.OneAtATime()
         self._logs_retries = True
-        self._doubts_address = False
+        self._is_address_unverified = False
         """Whether a foreign response means a wrong address, not an outage, until the cluster responds."""
         self._is_outage_logged = False
         self.bases: list[URL] = []
@@ -139,7 +139,7 @@ class Requester:
             patient=self._patient,
             idempotent=False,
         )
-        probe._doubts_address = True
+        probe._is_address_unverified = True
         try:
             await probe.request(
                 "GET", "/v1/status/leader", [("stale", "")], safe=True, retry=retry,
@@ -155,7 +155,7 @@ class Requester:
         This suits the command line, which sends few requests and reports failures itself. Its user may have
         mistyped the address, so a foreign response is an outage only after the cluster has responded.
         """
-        self._doubts_address = True
+        self._is_address_unverified = True
         self._logs_retries = False
         self._plain = self._pools.new_plain(keep_alive=False)
 
@@ -291,7 +291,7 @@ class Requester:
         """End the retries if a foreign response probably results from a wrong address or a blocked route."""
         if not isinstance(error, ForeignResponse):
             return
-        if self._doubts_address and self._is_kvnode is None:
+        if self._is_address_unverified and self._is_kvnode is None:
             kind = BadRequest if isinstance(error, BadRequest) else RemoteProtocolError
             raise kind(str(error), reason=error.reason) from None
         if not is_core_route(url):
@@ -363,7 +363,7 @@ class Requester:
             reject_foreign_success(request.url, reply)
             self._is_kvnode = False
         elif "X-Consul-Index" in reply.headers:
-            self._doubts_address = False  # Consul has reported a missing key
+            self._is_address_unverified = False  # Consul has reported a missing key
         return reply
 
 

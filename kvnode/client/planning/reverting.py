@@ -64,7 +64,7 @@ class RevertPlanner:
     def __init__(self, requester: Requester, prefix: str, excluded: Sequence[str] = ()) -> None:
         self._requester = requester
         self._prefix = prefix
-        self._gaps: dict[str, str] = {}
+        self._incomplete_prefixes: dict[str, str] = {}
         self._excluded = excluded
         self._moves: list[Move] = []
 
@@ -75,7 +75,7 @@ class RevertPlanner:
         past = await read_past(self._requester, self._prefix, as_of)
         plan = without_locks(compare(self._included(present), self._included(past)))
         if not await sees_all(self._requester, self._prefix):
-            plan = replace(plan, gaps={**plan.gaps, self._prefix: HIDDEN})
+            plan = replace(plan, gaps={**plan.incomplete_prefixes, self._prefix: HIDDEN})
         if plan.changes:
             await self._read_moves(await self._moves_since(as_of), plan)
         return await self._with_hazards(plan, {})
@@ -95,7 +95,7 @@ class RevertPlanner:
             source,
             pairs=included(source.pairs),
             missing=included(source.missing),
-            gaps=included(source.gaps),
+            gaps=included(source.incomplete_prefixes),
         )
 
     async def _moves_since(self, since: Moment) -> Sequence[Write]:
@@ -193,7 +193,7 @@ class RevertPlanner:
                 changes=tuple(changes),
                 conflicts=tuple(conflicts),
                 skipped=skipped,
-                gaps=self._gaps,
+                gaps=self._incomplete_prefixes,
                 unchanged=len(effects) - len(changes) - len(conflicts) - len(skipped),
             )
         )
@@ -207,7 +207,7 @@ class RevertPlanner:
             log = await read_log(self._requester, self._prefix, since, math.inf, span.stop)
             lists_all = len(log.writes) == span.stop - span.start
             if log.is_filtered and not lists_all:
-                self._gaps[self._prefix] = HIDDEN
+                self._incomplete_prefixes[self._prefix] = HIDDEN
             if not (log.is_complete or lists_all):
                 return await self._effects_between(since, min(span.stop - 1, log.index), log.writes)
             indexes = [write.index for write in reversed(log.writes)]
@@ -231,7 +231,7 @@ class RevertPlanner:
                 page = json.loads(reply.body)
                 effects = [_effect(item) for item in page["Changes"]]
                 if page["IsFiltered"] and not page.get("IsWhole"):
-                    self._gaps[self._prefix] = HIDDEN
+                    self._incomplete_prefixes[self._prefix] = HIDDEN
             for effect in effects:
                 yield effect
             if (after := next_after(reply)) is None:
@@ -243,7 +243,7 @@ class RevertPlanner:
         """Compare two past states, because a list of the retained writes would pass for all writes."""
         before, after = [await read_past(self._requester, self._prefix, at) for at in (first, last)]
         present, found = await read_present(self._requester, self._prefix), compare(before, after)
-        self._gaps |= found.gaps
+        self._incomplete_prefixes |= found.incomplete_prefixes
         await self._read_moves(retained, found)
         effects, unknown = {}, [(key, why, why) for key, why in found.skipped.items()]
         for key, old, new in (*found.changes, *unknown):

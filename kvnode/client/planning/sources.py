@@ -60,7 +60,9 @@ async def read_key(requester: Requester, key: str) -> KVPair | None:
 
 async def read_past(requester: Requester, prefix: str, as_of: Moment) -> Source:
     """Read the keys that the token can see, as they were and as far as the history has them."""
-    pairs, missing, gaps, after, point = {}, {}, {}, None, moment_parameter(as_of)
+    pairs, missing, incomplete = {}, {}, {}
+    after = None
+    point = moment_parameter(as_of)
     while True:
         query = make_query(
             recurse=True, ttl=True, partial=True, as_of=point, limit=_PAST_PAGE, after=after
@@ -69,24 +71,24 @@ async def read_past(requester: Requester, prefix: str, as_of: Moment) -> Source:
         with expecting("pairs", reply.body, is_shown=False):
             for item in json.loads(reply.items):
                 if "Prefix" in item:
-                    gaps[item["Prefix"][len(prefix) :].partition("\ufffd")[0]] = _TRIMMED_KEYS
+                    incomplete[item["Prefix"][len(prefix) :].partition("\ufffd")[0]] = _TRIMMED_KEYS
                 elif isinstance(state := parse_state(item), str):
                     missing[item["Key"][len(prefix) :]] = state
                 elif state is not None:
                     pairs[state.key[len(prefix) :]] = state
         if (after := next_after(reply)) is None:
-            return Source(prefix=prefix, pairs=pairs, missing=missing, gaps=gaps)
+            return Source(prefix=prefix, pairs=pairs, missing=missing, gaps=incomplete)
         point = str(number_in(reply.headers, "X-Consul-Index"))
 
 
 async def read_source(requester: Requester, prefix: str, as_of: Moment | None) -> Source:
-    """Read a prefix. It has a gap unless the token certainly sees all of it."""
+    """Read a prefix. It counts as incomplete unless the token certainly sees all of it."""
     source = await (
         read_present(requester, prefix) if as_of is None else read_past(requester, prefix, as_of)
     )
     if await sees_all(requester, prefix):
         return source
-    return replace(source, gaps={**source.gaps, "": HIDDEN})
+    return replace(source, gaps={**source.incomplete_prefixes, "": HIDDEN})
 
 
 async def read_log_page(requester: Requester, prefix: str, **query: int) -> dict[str, Any]:
