@@ -30,6 +30,8 @@ def ignore_corruption(_error: CorruptLog) -> None:
 def translate(error: Exception, what: str) -> MustStop:
     """Translate a RocksDB error. Its kind can only be recognized from its message."""
     text = str(error)
+    if isinstance(error, CorruptLog):
+        return CorruptLog(f"{what}: {text}")
     if "lock hold by" in text or "While lock file" in text:
         return DirectoryInUse(f"{what}: {text}")
     if "No space left on device" in text or "quota exceeded" in text or "disk is full" in text:

@@ -13,9 +13,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from rocksdict import Options, Rdict
 
 from kvnode.config import Config
 from kvnode.disk.rocks.engine import RocksEngine
+from kvnode.errors import CorruptLog
 from kvnode.scheduling.steps import finish
 from kvnode.store import store as store_module
 from kvnode.store.commands.base import Command
@@ -167,3 +169,27 @@ def test_batches_wait_for_a_sweep_only_if_space_is_short(
     assert store.engine.is_settled == is_settled
     apply(store, KvSet(b"small", b""))
     assert store.engine.is_settled, "a sweep that frees too little does not block deletes"
+
+
+def test_merge_in_several_batches_rewrites_every_row(tmp_path: Path) -> None:
+    config = Config(write_buffer_bytes=2 * CONFIG.write_buffer_bytes)
+    with closing(Store(RocksEngine(tmp_path / "state", config, create=True))) as store:
+        for command in (*locks(30), END):
+            apply(store, command)
+        assert store.engine.has_patches
+        finish(store.settling())
+        assert not store.engine.has_patches
+        assert rows(store) == rows_after(*locks(30), END)
+
+
+def test_patch_without_its_row_is_corruption(store: Store) -> None:
+    apply(store, END)
+    store.close()
+    database = Rdict(str(store.engine.path), Options(raw_mode=True))
+    del database[b"k89"]
+    database.close()
+    reported: list[CorruptLog] = []
+    engine = RocksEngine(store.engine.path, CONFIG, create=False, on_corrupt=reported.append)
+    with closing(engine), pytest.raises(CorruptLog, match="does not match its patch") as raised:
+        engine.get(b"k89")
+    assert reported == [raised.value]
