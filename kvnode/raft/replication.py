@@ -269,8 +269,6 @@ def advance_commit(core: Core) -> bool:
     Returns whether the commit index advanced. See Raft §5.4.2, fig. 8, and RC-21.
     """
     voters = core.membership.voters
-    if not voters:
-        return False
     match_index = {node: core.progress[node].match_index for node in voters if node != core.id}
     # The leader counts itself only up to its last synced entry (RC-4).
     match_index[core.id] = core.log.stable_index

@@ -204,10 +204,8 @@ class Store(ReadableStore):
         abandoned before the commit, nothing has changed.
 
         The batch ends with the entry that takes it above ``rows_max`` rows. Later entries get no
-        result.
+        result. ``entries`` must not be empty.
         """
-        if not entries:
-            return []
         if not self.engine.is_settled:
             yield from self.settling()
         meta = self.meta
