@@ -8,13 +8,19 @@ import pytest
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.filtered_store import AclFilteredStore
+from kvnode.acl.models import Policy, put
 from kvnode.acl.rules import Access, Rule
+from kvnode.acl.viewers import service_viewer
+from kvnode.errors import PermissionDenied
+from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.history import Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.sessions import SessionCreate
-from kvnode.store.encoding.records import KV, RELEASE, TOMBSTONES, key_range
+from kvnode.store.encoding.records import KV, RELEASE, RETAINED, REVISIONS, TOMBSTONES, key_range
+from kvnode.store.encoding.retention import retained_key
 from kvnode.store.engine import Rows
 from kvnode.store.store import Store
+from tests.store.applying import apply
 from tests.store.memory import MemoryEngine
 
 LETTERS = (b"\0", b"\1", b"a", b"b", b"\xfe", b"\xff")
@@ -151,3 +157,41 @@ def test_hidden_changes_count_toward_the_page_limit() -> None:
     engine.rows = 0
     part = seen.changes(Position(1, None), rows_max=10)
     assert (part.found, part.complete, engine.rows) == ((), False, 11)
+
+
+def reader_of_a(store: Store) -> AclFilteredStore:
+    rules = [Rule("key", "a/", True, Access.READ)]
+    return AclFilteredStore(store, Authorizer(rules, default_allow=False), "x")
+
+
+def test_no_table_reveals_a_hidden_key_or_an_acl_row() -> None:
+    store = Store(MemoryEngine())
+    apply(store, TrimHistory(0), AclWrite(0, (put(Policy("hidden", "hidden")),)))
+    for key in (b"a/shown", b"b/hidden"):
+        apply(store, KvSet(key, key * 200), KvSet(key, key), KvDelete(key), KvSet(key, key))
+        store.engine.write([(retained_key(0, 1, key), b"")])
+    visible = list(reader_of_a(store).engine.scan(b"", None))
+    assert {KV, REVISIONS, RETAINED} <= {raw[:1] for raw, _ in visible if b"a/shown" in raw}
+    assert not [row for row in visible if b"hidden" in b"".join(row)]
+
+
+def test_earlier_value_of_a_hidden_key_is_denied() -> None:
+    store = Store(MemoryEngine())
+    apply(store, TrimHistory(0), KvSet(b"a/x", b"old"), KvSet(b"b/x", b"old"), KvSet(b"a/x", b""))
+    assert reader_of_a(store).as_of(b"a/x", 3).value == b"old"
+    with pytest.raises(PermissionDenied):
+        reader_of_a(store).as_of(b"b/x", 3)
+
+
+@pytest.mark.parametrize("other_rules", [0, 1000])
+def test_tokens_with_different_access_to_a_service_share_no_cached_list(other_rules: int) -> None:
+    store = Store(MemoryEngine())
+    common = [Rule("service", f"s{number}", False, Access.READ) for number in range(other_rules)]
+    common.append(Rule("node", "", True, Access.READ))
+    viewers = set()
+    for access in (Access.READ, Access.DENY):
+        authorizer = Authorizer(
+            [*common, Rule("service", "web", False, access)], default_allow=False
+        )
+        viewers.add(service_viewer(AclFilteredStore(store, authorizer, access.name), "web"))
+    assert len(viewers) == 2

@@ -12,17 +12,25 @@ from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.errors import OperationsDenied
 from kvnode.acl.permissions import authorize_operations, visible
 from kvnode.acl.rules import Access, Rule
+from kvnode.auth.audit import Caller
+from kvnode.auth.enforcer import AccessControl
 from kvnode.catalog.local_health import LocalHealth
-from kvnode.errors import NoLeader
+from kvnode.config import Config
+from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.replica.facade import Consistency
 from kvnode.store import catalog_reads
+from kvnode.store.commands.base import DECLARATIONS
 from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.cluster_node import CLUSTER_NODE
+from kvnode.store.commands.handover import TakeBack
+from kvnode.store.commands.kv import KvSet, ReapTombstones
 from kvnode.store.commands.permissions import to_register
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.store.applying import apply
 from tests.store.memory import MemoryEngine
 
 PATH = "/v1/catalog/register"
@@ -233,3 +241,32 @@ async def test_isolated_node_notes_only_authorized_ttl_updates(start: Any) -> No
     for secret, status in ((other, 200), (MANAGEMENT, 503)):
         await client.request("PUT", "/v1/agent/check/fail/service:yours", b"", secret)
         assert (await client.request("GET", "/v1/agent/health/service/id/yours")).status == status
+
+
+@pytest.mark.parametrize(
+    ("resource", "name", "is_allowed"),
+    [
+        ("service", "web", True),
+        ("node", "n1", True),
+        ("service", "id", False),
+        ("node", "n2", False),
+    ],
+)
+def test_taking_a_service_back_requires_write_on_it_or_on_the_member(
+    resource: str, name: str, is_allowed: bool
+) -> None:
+    store = Store(MemoryEngine())
+    service = Service(CLUSTER_NODE, "id", "web", former_node="n1")
+    apply(store, Register(CLUSTER_NODE, Node("", CLUSTER_NODE, "10.0.0.1"), service))
+    assert store.catalog().service(CLUSTER_NODE, "id")
+    authorizer = Authorizer([Rule(resource, name, False, Access.WRITE)], default_allow=False)
+    needs = DECLARATIONS[TakeBack].permissions(TakeBack("n1", "id"), store.engine)
+    assert all(map(authorizer.grants, needs)) is is_allowed
+
+
+async def test_no_token_may_send_a_command_that_only_nodes_propose(acl_client: AclClient) -> None:
+    config = Config(acl_enabled=True, acl_initial_management=MANAGEMENT)
+    access = AccessControl(acl_client.node.replica, config)
+    assert access.permit(Caller(MANAGEMENT), KvSet(b"a", b""), is_caught_up=True)
+    with pytest.raises(PermissionDenied):
+        access.permit(Caller(MANAGEMENT), ReapTombstones(1), is_caught_up=True)

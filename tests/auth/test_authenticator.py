@@ -14,8 +14,10 @@ from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 from structlog.testing import capture_logs
 
 from kvnode import limits
+from kvnode.acl.models import AuthMethod, put
 from kvnode.auth import jwts
 from kvnode.auth.fetch import redacted
+from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca, make_certificate
 from tests.acl.logins import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
 from tests.support.ports import free_ports
@@ -163,3 +165,44 @@ async def test_key_of_another_type_is_skipped(acl_client):
         await acl_client.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
         for key, algorithm in zip(keys, ("RS256", "EdDSA", "ES256"), strict=True):
             assert (await login(acl_client, signed(key, algorithm))).status == 200
+
+
+async def test_token_review_that_does_not_confirm_the_audience_is_rejected(acl_client, serve):
+    """An API server whose authenticator ignores audiences accepts a token for any service."""
+    documents = {}
+    url, _ = await serve(documents)
+    config = {"Host": url, "CACert": make_ca().cert.decode(), "ServiceAccountJWT": "mine"}
+    await prepare(
+        acl_client, config | {"BoundAudiences": ["kv"]}, "", "team-red", Type="kubernetes"
+    )
+    for audiences, expected in [(None, 403), (["api"], 403), (["kv"], 200)]:
+        documents[REVIEWS] = {
+            "status": {"authenticated": True, "user": USER, "audiences": audiences}
+        }
+        assert (await login(acl_client, "pod")).status == expected
+
+
+async def test_empty_jwt_fails_the_login(acl_client):
+    await prepare(acl_client, CONFIG, "", "team-red")
+    assert "missing jwt" in (await login(acl_client, "")).text
+
+
+@pytest.mark.parametrize("algorithm", ["none", "HS256"])
+async def test_method_with_an_unsafe_algorithm_accepts_no_login(acl_client, algorithm):
+    """The API rejects such a method, but a restore can store it."""
+    await prepare(acl_client, CONFIG)
+    config = CONFIG | {"JWTSupportedAlgs": ["ES256", algorithm]}
+    body = json.dumps({"Config": config}).encode()
+    rejected = await acl_client.request("PUT", "/v1/acl/auth-method/m", body)
+    assert "Invalid supported algorithm" in rejected.text
+    stored = AuthMethod("m", "jwt", config=json.dumps(config))
+    acl_client.node.replica.apply(AclWrite(2**40, (put(stored),)))
+    response = await login(acl_client, signed())
+    assert (response.status, 'auth method "m" is invalid' in response.text) == (500, True)
+
+
+async def test_certificate_supplies_the_key_that_verifies_a_jwt(acl_client):
+    pair = make_certificate(make_ca(), "issuer", ["127.0.0.1"])
+    await prepare(acl_client, CONFIG | {"JWTValidationPubKeys": [pair.cert.decode()]})
+    assert (await login(acl_client, signed(pair.key))).status == 200
+    assert "no known key" in (await login(acl_client, signed())).text

@@ -176,3 +176,21 @@ async def test_stored_selector_above_the_regex_limits_still_selects(acl_client):
     stored = BindingRule("r", "m", "service", "web", selector=selector)
     acl_client.node.replica.apply(AclWrite(2**40, (put(stored),)))
     assert (await login(acl_client, signed())).status == 200
+
+
+async def test_stored_selector_that_cannot_be_parsed_fails_the_login(acl_client):
+    """The rule might bind a role with deny rules, so the other rules must not apply alone."""
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
+    await acl_client.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
+    stored = BindingRule("r", "m", "role", "restricted", selector="value.team ==")
+    acl_client.node.replica.apply(AclWrite(2**40, (put(stored),)))
+    response = await login(acl_client, signed())
+    assert (response.status, "error in the binding rule r" in response.text) == (500, True)
+
+
+async def test_boolean_claim_is_selected_by_its_json_spelling(acl_client):
+    await acl_client.make("auth-method", Name="m", Type="jwt", Config=MAPPED)
+    rule = {"BindType": "service", "BindName": "web", "Selector": "value.x == true"}
+    await acl_client.make("binding-rule", AuthMethod="m", **rule)
+    assert (await login(acl_client, signed(x=True))).status == 200
+    assert (await login(acl_client, signed(x=False))).status == 403

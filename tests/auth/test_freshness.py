@@ -32,6 +32,7 @@ async def test_node_without_a_leader_accepts_tokens_for_a_limited_time(
     assert await send("/v1/status/leader?stale") == 200
     assert await send("/v1/snapshot?stale", MANAGEMENT) == 200, "the last way to save the data"
     assert await send("/v1/snapshot?stale", manager) == 200
+    assert await send("/v1/snapshot?stale", "unknown") == 500
     assert await send(PATHS[0], manager) == 500, "only the snapshot is exempt"
     rejected = await acl_client.request("GET", "/v1/snapshot?stale", secret=secret)
     assert rejected.body.startswith(b"No cluster leader")

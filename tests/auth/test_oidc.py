@@ -220,12 +220,19 @@ async def test_invalid_id_token_gives_an_error_and_no_token(site: Site) -> None:
         ({"exp": 1000}, "expired"),
         ({"exp": None}, "exp"),
         ({"sub": None}, "sub"),
+        ({"sub": ""}, "'sub'"),
+        ({"sub": "ada\nroot"}, "'sub'"),
         ({"sub": "s" * 256}, "subject of an ID token"),
     ):
         site.provider.claims = valid | claims
         await site.assert_fails(500, message, **await site.begin())
     site.provider.claims = valid | {"aud": [CLIENT_ID, "other"], "azp": CLIENT_ID}
     await site.sign_in()
+
+
+async def test_access_token_alone_does_not_sign_a_person_in(site: Site) -> None:
+    site.provider.token_error = (200, {"access_token": "access"})
+    await site.assert_fails(500, "has no ID token", **await site.begin())
 
 
 async def test_bound_audience_does_not_replace_the_client_id(site: Site) -> None:

@@ -10,7 +10,7 @@ import pytest
 from kvnode.acl.models import Token
 from kvnode.auth import revocation
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 
 RULES = 'operator = "read" key_prefix "" { policy = "read" }'
 
@@ -132,3 +132,16 @@ async def test_monitor_with_audit_events_ends_when_only_agent_read_remains(tenan
         await tenant.acl_client.make(f"policy/{tenant.policy['ID']}", Name="p", Rules=rules)
         tenant.log.lines.put_nowait(b"late\n")
         assert await monitor.readexactly(7) == b"\r\n0\r\n\r\n"
+
+
+async def test_check_that_takes_several_steps_reaches_every_token(tenant, monkeypatch):
+    monkeypatch.setattr(revocation, "_ROWS_PER_STEP", 1)
+    monitors = []
+    async with asyncio.timeout(HANG_S):
+        for _ in range(3):
+            tenant.token = await tenant.acl_client.make("token", Roles=[{"Name": "r"}])
+            monitors.append(await tenant.get("/v1/agent/monitor"))
+            await monitors[-1].readuntil(b"first\n")
+        await tenant.revoke("role", monkeypatch)
+        for monitor in monitors:
+            await monitor.readuntil(b"0\r\n\r\n")
