@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import random
+from unittest import mock
 
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from kvnode.disk import log_format
 from kvnode.disk.files import SECTOR
 from kvnode.disk.log_format import (
     ALIGN,
@@ -167,3 +169,18 @@ def test_arbitrary_bytes_never_crash_the_reader(noise: bytes) -> None:
     data = HEADER.encode() + noise.ljust(HEADER.size - SECTOR, b"\0")
     with contextlib.suppress(CorruptLog):
         assert not scan(data, HEADER, "f").frames
+
+
+@pytest.mark.interpreted
+def test_segment_of_a_newer_format_is_rejected() -> None:
+    with mock.patch.object(log_format, "FORMAT", log_format.FORMAT + 1):
+        sector = HEADER.encode()
+    with pytest.raises(CorruptLog, match="this version reads"):
+        SegmentHeader.decode(sector, "s")
+
+
+def test_frame_that_ends_with_the_file_is_read() -> None:
+    entries = [Entry(Index(100), Term(1), EntryKind.COMMAND, b"v")]
+    header = HEADER._replace(size=SECTOR + frame_bytes(1, 1))
+    found = scan(header.encode() + encode_frame(header.seed, SECTOR, entries), header, "s")
+    assert (found.frames, found.torn) == ([entries], False)

@@ -247,6 +247,36 @@ def test_missing_segment_is_detected_at_any_position(victim: int) -> None:
         read(disk)
 
 
+def test_segments_with_exchanged_names_are_corrupt() -> None:
+    disk, _, _ = filled()
+    first, second, *_ = sorted(segments(disk))
+    contents = disk.contents()
+    disk.overwrite(first, contents[second])
+    disk.overwrite(second, contents[first])
+    with pytest.raises(CorruptLog, match="holds segment"):
+        read(disk)
+
+
+def test_segment_with_a_mangled_name_is_not_skipped() -> None:
+    disk, _, _ = filled()
+    disk.rename(max(segments(disk)), "/d/copy.seg")
+    with pytest.raises(CorruptLog, match="not a valid segment name"):
+        read(disk)
+
+
+@pytest.mark.parametrize(
+    ("foreign", "problem"),
+    [(base(9), "ends at 3, before its base"), (base(2, term=2), "follows one of term 2")],
+)
+def test_base_of_another_log_is_corrupt(foreign: LogBase, problem: str) -> None:
+    disk, log = fresh()
+    log.append([entry(1), entry(2), entry(3)])
+    own = decode_base(disk.contents()["/d/base"], "/d/base")
+    disk.overwrite("/d/base", encode_base(own._replace(base=foreign)))
+    with pytest.raises(CorruptLog, match=problem):
+        read(disk)
+
+
 def test_all_segments_missing_is_not_an_empty_log() -> None:
     """RC-50."""
     disk, log, _ = filled()

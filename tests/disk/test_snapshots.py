@@ -168,3 +168,19 @@ def test_round_trip_on_the_real_file_system(tmp_path: Path) -> None:
     found = FileSnapshotStore(OsFileSystem(), f"{tmp_path}/snapshots").complete()
     assert found is not None
     assert list(store.read(found[1])) == chunks
+
+
+def test_empty_chunk_does_not_end_the_snapshot() -> None:
+    """On disk, a length of 0 announces the trailer."""
+    _, store = fresh()
+    receive(store, [b"a", b"", b"b"])
+    assert list(store.read(store.complete()[1])) == [b"a", b"b"]
+
+
+def test_corrupt_chunk_length_is_rejected_before_it_is_read() -> None:
+    disk, store = fresh()
+    receive(store, [b"first chunk"])
+    length_at = disk.contents()[PATH].index(b"first chunk") - 8
+    disk.flip_in_place(PATH, 8 * (length_at + 3) + 6)
+    with pytest.raises(CorruptLog, match="impossible length"):
+        list(store.read(store.complete()[1]))

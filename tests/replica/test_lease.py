@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.errors import DiskFailed
 from kvnode.feature_levels import LEVEL
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
@@ -109,3 +110,13 @@ def test_lease_ends_before_leadership_is_transferred() -> None:
     leader = found.machines[0]
     leader.replica.raft.transfer_leadership(found.machines[1].record.node_id)
     assert not leader.replica.requests.lease.holds()
+
+
+def test_follower_that_cannot_store_its_promise_stops_without_making_it() -> None:
+    found = Cluster(3, read_mode="lease").found()
+    failure = DiskFailed("I/O error")
+    for follower in found.machines[1:]:
+        follower.identity.promise = lambda _ms, done: done(failure)
+    leader = found.led_by(0)
+    found.until(lambda: all(follower.fatal is failure for follower in found.machines[1:]))
+    assert not is_served_locally(found, leader, Consistency.DEFAULT)

@@ -9,9 +9,11 @@ import pytest
 from kvnode.scheduling.steps import finish
 from kvnode.store.cache import read_cache
 from kvnode.store.cache.read_cache import PART_BYTES_MAX, DataVersion, ReadCache
+from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvDelete, KvSet
+from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.lists.reading import list_version, read_list
-from kvnode.store.lists.sources import Keys
+from kvnode.store.lists.sources import Instances, Keys
 from kvnode.store.store import Store
 from tests.store.applying import apply
 from tests.store.memory import MemoryEngine
@@ -82,3 +84,26 @@ def test_large_response_does_not_keep_later_ones_out() -> None:
     cache.keep(version, "oversized", "oversized", PART_BYTES_MAX)
     found = [cache.find(version, key) for key in ("large", "small", "oversized")]
     assert found == [None, "small", None]
+
+
+@pytest.mark.parametrize("services", [1, 300])
+def test_changed_node_invalidates_the_lists_of_all_its_services(services: int) -> None:
+    store = Store(MemoryEngine())
+    apply(store, Register("n", Node("", "n", "10.0.0.1")))
+    apply(
+        store,
+        *[Register("n", service=Service("n", f"s{n:03}", f"s{n:03}")) for n in range(services)],
+    )
+    source = Instances(
+        f"s{services - 1:03}", False, lambda instance, _: (instance.node.address, 8), None
+    )
+
+    def addresses() -> list[str]:
+        found: list[str] = []
+        with closing(store.view()) as view:
+            finish(read_list(view, "", source, found.append))
+        return found
+
+    assert addresses() == ["10.0.0.1"]
+    apply(store, Register("n", Node("", "n", "10.0.0.2")))
+    assert addresses() == ["10.0.0.2"]

@@ -89,6 +89,14 @@ async def test_check_that_no_node_runs_is_reported_and_deregisters_nothing(dereg
         await until(lambda: servers.status(unknown, "n2") == "passing" and not monitor.warning)
 
 
+async def test_instance_of_an_unreachable_node_is_not_deregistered(servers, deregister_s):
+    """No other node can tell whether the instance has recovered."""
+    name = await servers.register(2, "critical", node="n2", interval_ns=10**18)
+    servers.cluster.isolate(servers.machines[2])
+    await asyncio.sleep(deregister_s + 3)
+    assert servers.status(name, "n2") == "critical"
+
+
 async def test_instance_is_not_deregistered_before_its_first_probe(servers, deregister_s):
     names = [await servers.register(number, "critical", interval_ns=10**18) for number in (0, 1)]
     await asyncio.sleep(deregister_s + 3)

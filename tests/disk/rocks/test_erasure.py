@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 from random import Random
 
@@ -83,6 +84,32 @@ def test_erasure_waits_for_a_later_reader_that_retains_the_old_file(engine: Rock
     usable = 1 << 30
     with closing(engine.snapshot()):
         assert Obstacle.READER in steps
+        assert has_secret(engine)
+    list(steps)
+    assert not has_secret(engine)
+
+
+def test_erasure_does_not_skip_a_slice_that_lacks_space(engine: RocksEngine) -> None:
+    engine.compact(b"k", b"l")
+    engine.write([(b"k300", b"new")])
+    usable = 10 * BUFFER_BYTES
+    steps = engine.erasing(RANGES, lambda: usable)
+    assert None in steps, "the first slice is compacted"
+    usable = 0
+    assert Obstacle.SPACE in steps
+    assert has_secret(engine)
+    usable = 10 * BUFFER_BYTES
+    assert Obstacle.SPACE not in steps
+    assert not has_secret(engine)
+
+
+def test_erasure_waits_for_a_scan_that_retains_a_replaced_file(engine: RocksEngine) -> None:
+    engine.compact(b"k", b"l")
+    engine.write([(b"k300", b"new")])
+    with closing(engine.scan(b"k", b"l")) as rows:
+        next(rows)
+        steps = erasing(engine)
+        assert len(list(islice(steps, 200))) == 200
         assert has_secret(engine)
     list(steps)
     assert not has_secret(engine)

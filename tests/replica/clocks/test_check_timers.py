@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+import pytest
+
 from kvnode.ports import Done
 from kvnode.replica.clocks.check_timers import SCAN_BATCH_MAX, CheckTimers
 from kvnode.store.apply import NOTIFICATIONS_PER_STEP
 from kvnode.store.changes import CheckChange
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Register, UpdateCheck
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
+from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
@@ -116,3 +120,34 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
         now += 1
         clock.tick()
     assert expired == names[:-1]
+
+
+@pytest.mark.parametrize("recovers", [False, True])
+def test_service_that_recovers_during_the_verification_is_not_deregistered(recovers: bool) -> None:
+    now = 100.0
+    proposed: list[Command] = []
+    verifications: list[Callable[[bool], None]] = []
+    store = Store(MemoryEngine())
+    clock = FakeLeaderClock(lambda: now)
+    timers = CheckTimers(
+        store,
+        clock,
+        lambda command, _done: proposed.append(command),
+        lambda: store.applied_index,
+        lambda _check, done: verifications.append(done),
+    )
+    store.listeners[CheckChange] = timers.changed
+    definition = CheckDefinition(deregister_ns=60 * 10**9)
+    check = CHECK._replace(status="critical", service_id="web", type="tcp", definition=definition)
+    store.apply_batch(
+        [(1, Register("n", Node("", "n", "10.0.0.1"), Service("n", "web", "web"), (check,)))]
+    )
+    clock.lead(timers)
+    for _ in range(62):
+        now += 1.0
+        clock.tick()
+    if recovers:
+        store.apply_batch([(2, UpdateCheck("n", "c", "tcp", "passing", ""))])
+    (report_failure,) = verifications
+    report_failure(True)
+    assert [type(command) for command in proposed] == ([] if recovers else [Deregister])

@@ -4,14 +4,21 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.feature_levels import LEVEL
 from kvnode.store import store as store_module
-from kvnode.store.commands.base import Command
+from kvnode.store.commands.base import DECLARATIONS, Command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.cluster_node import CLUSTER_NODE
+from kvnode.store.commands.handover import HandOver
 from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.sessions import SessionDestroy
+from kvnode.store.commands.sessions import SessionDestroy, dependencies_of
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
+from kvnode.store.store import Store
 from tests.replica.clocks.sessions import A, B, create, renew, submit
+from tests.store.applying import apply
+from tests.store.memory import MemoryEngine
 from tests.support.cluster import Cluster, Machine
 
 pytestmark = pytest.mark.slow
@@ -89,3 +96,45 @@ def test_early_renewals_do_not_make_other_sessions_expire(monkeypatch: pytest.Mo
     assert all(renewal.value for renewal in renewals[:-40])
     release(cluster, leader)
     assert leader.replica.store.session(A) is not None
+
+
+SHARED = Service(CLUSTER_NODE, "web", "web")
+COPY = SERVICE._replace(via_cluster=True)
+
+
+def is_end_predicted(store: Store, command: Command) -> bool:
+    """Apply a command that invalidates session A, and return whether its declaration predicted that."""
+    predicted = DECLARATIONS[type(command)].ends_sessions(command, store.engine)
+    session = store.session(A)
+    apply(store, command)
+    assert store.session(A) is None
+    return not set(predicted).isdisjoint(dependencies_of(session))
+
+
+def bound_to(service: Service) -> Store:
+    """Return a store in which session A depends on a check of the service."""
+    store = Store(MemoryEngine())
+    apply(store, RaiseLevel(LEVEL), Register("host", NODE), Register(CLUSTER_NODE))
+    apply(
+        store, Register(service.node, service=service, checks=(CHECK._replace(node=service.node),))
+    )
+    apply(store, create(A, node=service.node, node_checks=("a",)))
+    return store
+
+
+def test_registration_with_the_cluster_may_end_a_session_on_a_members_copy() -> None:
+    store = bound_to(COPY)
+    apply(store, HandOver("host"))
+    assert is_end_predicted(store, Register(CLUSTER_NODE, service=SHARED))
+
+
+def test_deregistration_from_the_cluster_may_end_a_session_on_a_members_copy() -> None:
+    store = bound_to(COPY)
+    apply(store, Register(CLUSTER_NODE, service=SHARED), HandOver("host"))
+    assert is_end_predicted(store, Deregister(CLUSTER_NODE, "web"))
+
+
+def test_registration_with_a_member_may_end_a_session_on_the_clusters_instance() -> None:
+    store = bound_to(SHARED)
+    apply(store, Register("host", service=SERVICE))
+    assert is_end_predicted(store, Register("host", service=COPY))

@@ -64,6 +64,22 @@ def test_each_session_end_has_its_own_timestamp(node: DelayTracker) -> None:
     assert [node.delays.is_running(key) for key in (b"a", b"b", b"c")] == [False, False, True]
 
 
+def test_later_delay_on_a_key_outlasts_the_reaping_of_the_earlier_one(node: DelayTracker) -> None:
+    node.lock_and_destroy_session(b"a")
+    earlier = node.store.applied_index
+    node.now += 20
+    node.lock_and_destroy_session(b"a")
+    node.apply(ReapLockDelays(earlier))
+    assert node.delays.is_running(b"a")
+
+
+def test_delay_runs_before_the_store_has_reported_the_session_end(node: DelayTracker) -> None:
+    del node.store.listeners[SessionChange]
+    node.now += 100
+    node.lock_and_destroy_session(b"a")
+    assert node.delays.is_running(b"a")
+
+
 def test_longest_delay_is_one_minute(node: DelayTracker) -> None:
     node.lock_and_destroy_session(b"a", delay_ns=3600 * SECOND)
     node.now += 59.9

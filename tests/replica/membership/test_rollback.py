@@ -11,6 +11,7 @@ import pytest
 from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.errors import CorruptLog, VolumeRolledBack
 from kvnode.replica.facade import Consistency
+from kvnode.replica.membership.joining.rollback import KNOWN_MAX
 from tests.support.cluster import Cluster, Machine
 from tests.support.disk import DATA
 from tests.support.mistakes import image, restore
@@ -112,3 +113,16 @@ def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: Cluster) -> None
     completions: list[Any] = []
     machine.replica.read(Consistency.STALE, lambda *found: completions.append(found))
     assert machine.replica.stopped
+
+
+def test_many_strangers_do_not_displace_the_runs_of_members(cluster: Cluster) -> None:
+    machine = cluster.machines[2]
+    old = image(machine)
+    restart(cluster, machine)
+    for other in cluster.machines[:2]:
+        for number in range(KNOWN_MAX):
+            other.transport.handler.on_peer_hello(
+                machine.transport.hello._replace(node_id=f"stranger{number}")
+            )
+    restore(machine, old)
+    assert_stopped(cluster, machine)

@@ -14,8 +14,9 @@ from kvnode.replica.membership.joining.second_cluster_search import SecondCluste
 from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.requests.service import PeerService
+from kvnode.replica.requests.use import is_tentative
 from kvnode.replica.subsystems.membership import Members
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
 from tests.support.mistakes import (
     bootstrap_alone,
     established,
@@ -230,3 +231,38 @@ def test_node_of_another_cluster_cannot_join() -> None:
 @pytest.mark.parametrize("payload", [None, [], ["id"] * 13])
 def test_malformed_standing_is_rejected(payload: Any) -> None:
     assert "malformed standing" in str(request_across_clusters("standing", payload).error)
+
+
+def test_standing_that_describes_a_third_cluster_is_rejected() -> None:
+    stronger = Standing(
+        "third", False, True, True, False, True, False, True, 3, 99, True, True, True
+    )
+    assert "malformed standing" in str(request_across_clusters("standing", stronger).error)
+
+
+@pytest.mark.parametrize(
+    ("sender", "winner", "yields"),
+    [(0, "other", True), (1, "other", False), (0, CLUSTER, False), (0, None, False)],
+)
+def test_follower_yields_only_to_another_cluster_that_its_leader_names(
+    sender: int, winner: str | None, yields: bool
+) -> None:
+    cluster = established()
+    follower = cluster.machines[2]
+    follower.serve(cluster.machines[sender].transport.hello, "superseded", winner)
+    cluster.run(0.1)
+    assert bool(follower.events("cluster_superseded")) is yields
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_recovered_node_of_an_earlier_version_is_tentative_until_a_client_writes(
+    has_written: bool,
+) -> None:
+    """A tentative cluster yields to its predecessor, which discards its writes."""
+    cluster = established(level=2)
+    kill(*cluster.machines[1:])
+    survivor = cluster.machines[0]
+    recover(survivor)
+    cluster.until(lambda: survivor.replica.is_leader)
+    write_many(survivor, b"new", int(has_written))
+    assert is_tentative(survivor.replica.node, CLUSTER) is not has_written

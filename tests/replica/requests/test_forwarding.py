@@ -368,6 +368,14 @@ def test_unknown_outcome_is_resolved_by_a_retry(
     assert completion.effect == "unknown", "the first attempt may have been executed"
 
 
+def test_write_that_a_deposed_leader_may_have_appended_is_not_sent_again(setup: Setup) -> None:
+    completion = setup.write()
+    setup.flush()
+    setup.wire.respond([["not_leader", "not the leader", "unknown"]])
+    assert (type(completion.error), completion.effect) == (LeadershipLost, "unknown")
+    assert not setup.pending.writes
+
+
 def test_write_is_not_retried_if_few_idempotency_keys_are_retained(setup: Setup) -> None:
     completion = repeatable(setup, keys_max=1000)
     setup.flush()

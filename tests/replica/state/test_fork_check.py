@@ -10,6 +10,7 @@ import pytest
 from kvnode.errors import CorruptLog, StateDiverged
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.joining.rollback import RollbackDetector
+from kvnode.replica.state import fork_check
 from kvnode.replica.state.fork_check import ForkCheck, contradicts
 from tests.support.cluster import Cluster, Machine
 from tests.support.mistakes import established, image, kill, restart, restore, serving, write_many
@@ -128,3 +129,17 @@ def test_newest_copy_stops_if_older_copies_form_a_quorum() -> None:
     restore(n2, newest)
     n2.kill()
     assert_only_the_minority_stops(cluster, n2)
+
+
+def test_follower_serves_no_read_while_the_leader_gives_no_verdict() -> None:
+    """Only a leader of an earlier version is accepted for its read index alone."""
+    cluster, ahead = rolled_back(elections=1, new_writes=40)
+    with (
+        mock.patch.object(fork_check, "contradicts", return_value=False),
+        mock.patch.object(
+            fork_check, "compare_with_committed", return_value=fork_check.Agreement.MAY_LAG
+        ),
+    ):
+        ahead.start()
+        assert serving(cluster, 1.0) == cluster.machines[:2]
+        assert ahead.fatal is None

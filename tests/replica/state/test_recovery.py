@@ -25,7 +25,7 @@ from kvnode.raft.types import (
     Term,
 )
 from kvnode.replica.codec import encode
-from kvnode.replica.state.incoming_snapshot import load_snapshot
+from kvnode.replica.state.incoming_snapshot import DISCARDED, LOADED, load_snapshot, write_marker
 from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
@@ -316,3 +316,23 @@ def test_crash_between_any_two_disk_operations_is_recovered(first: str, power_lo
         if finished:
             break
     assert done > 5, "the installation has more than five steps"
+
+
+def volume_with_marker(marker: bytes) -> Volume:
+    """Return a volume whose process died after it wrote a marker, with the old state still current."""
+    volume = Volume(0, LOGS["short"])
+    write_marker(FileSnapshotStore(volume.disk, "/d/snapshots"), META, marker)
+    return volume
+
+
+def test_state_that_was_about_to_be_discarded_is_kept_and_loses_its_marker() -> None:
+    volume = volume_with_marker(DISCARDED)
+    _, recovery = volume.recover()
+    assert (recovery.store.applied_index, recovery.entries) == (2, volume.log)
+    assert not recovery.store.is_discarded
+    assert FileSnapshotStore(volume.disk, "/d/snapshots").complete() is None
+
+
+def test_loaded_snapshot_whose_state_is_missing_is_corruption() -> None:
+    with pytest.raises(CorruptLog, match="snapshot at index 10 is missing"):
+        volume_with_marker(LOADED).recover()

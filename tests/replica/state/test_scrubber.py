@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from kvnode.errors import CorruptLog
+from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.replica.membership.operation.unfit_leader import UnfitLeaderMonitor
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.store.commands.kv import KvSet
@@ -65,3 +65,27 @@ def test_two_corrupt_voters_of_three_keep_running() -> None:
         corrupt(machine)
     cluster.run(5)
     assert not any(machine.fatal for machine in cluster.machines)
+
+
+def test_error_that_says_nothing_about_the_data_starts_no_repair() -> None:
+    cluster = start()
+    cluster.run(1)
+    machine = cluster.machines[1]
+    machine.worker.submit_error = DiskFailed("Too many open files")
+    cluster.until(lambda: machine.events("scrub_failed"))
+    machine.worker.submit_error = None
+    scrubber = machine.replica.storage.scrubber
+    passes = scrubber.passes
+    cluster.until(lambda: scrubber.passes > passes)
+    assert (machine.fatal, machine.events("corruption_found")) == (None, [])
+
+
+def test_repair_waits_while_there_is_no_leader() -> None:
+    cluster = start()
+    *others, machine = cluster.machines
+    for other in others:
+        other.kill()
+    corrupt(machine)
+    cluster.run(15)
+    assert machine.events("corruption_found")
+    assert machine.fatal is None

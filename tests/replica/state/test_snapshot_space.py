@@ -7,9 +7,9 @@ from itertools import count
 
 import pytest
 
-from kvnode.errors import CorruptLog, DiskNearlyFull, NoLeader
+from kvnode.errors import CorruptLog, DiskNearlyFull, NoLeader, Overloaded
 from kvnode.raft import replication
-from kvnode.raft.messages import PreVoteReply, VoteReply
+from kvnode.raft.messages import Heartbeat, InstallSnapshot, PreVoteReply, VoteReply
 from kvnode.raft.types import LogId
 from kvnode.replica.facade import Consistency
 from kvnode.replica.listener import TransportListener
@@ -257,3 +257,30 @@ def test_restore_is_rejected_if_an_agent_lacks_space(through: int) -> None:
         cluster.machines[through].replica.await_restore_prepared(3.0, completion)
         cluster.run(1.0)
         assert (completion.calls, type(completion.error)) == (1, error)
+
+
+def test_offer_of_a_former_leader_discards_nothing() -> None:
+    cluster, leader, late = nearly_full()
+    leader.kill()
+    cluster.isolate(late)
+    offer = [late.replica.raft.term - 1, *leader.replica.raft.log.last, 70_000]
+    response = late.serve(leader.transport.hello, "offer_snapshot", offer)
+    cluster.until(lambda: response.calls)
+    assert isinstance(response.error, Overloaded)
+    assert late.replica.store.get(b"large")
+
+
+def test_snapshot_that_is_not_installed_leaves_the_marker_of_the_discarded_state() -> None:
+    """Without the marker, the next start would report lost data or install an abandoned snapshot."""
+    cluster, leader, late = nearly_full()
+    raft = late.replica.raft
+
+    def depose_the_sender(_message: InstallSnapshot) -> None:
+        leader.kill()
+        raft.step(Heartbeat(cluster.machines[1].name, raft.id, raft.term + 1, 0, 0))
+
+    late.replica.node.events.snapshot_received.insert(0, depose_the_sender)
+    cluster.until(lambda: not leader.is_up and not late.replica.node.life.is_loading)
+    cut_power(late)
+    assert late.replica.store.is_discarded
+    cluster.until(lambda: caught_up(cluster.machines[1], late))

@@ -17,6 +17,7 @@ from kvnode.errors import (
     Overloaded,
     PeerUnreachable,
 )
+from kvnode.ports import Hello
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
@@ -473,3 +474,47 @@ def test_status_reports_the_progress_of_a_snapshot() -> None:
     replica.storage.receiver.end(sender, ok=False, done=completions.append)
     cluster.run(0.1)
     assert replica.status().reason == ""
+
+
+def test_silent_stream_of_a_deposed_leader_is_dropped(receiving: Receiving) -> None:
+    r = receiving
+    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
+    r.cluster.run(0.5)
+    assert r.chunk(0) is None, "the stream of the current leader is kept"
+    raft = r.node.replica.raft
+    raft.step(Heartbeat(NodeId("n1"), raft.id, Term(r.term + 1), Index(0), 0))
+    r.cluster.run(0.5)
+    assert "no snapshot of this sender" in str(r.chunk(0))
+
+
+def test_suspended_node_neither_begins_nor_installs_a_snapshot() -> None:
+    """Its data may be the only copy of some writes."""
+    cluster, leader, late = behind()
+    applied = late.replica.store.applied_index
+    cluster.network.heal()
+    late.replica.node.events.snapshot_received.insert(
+        0, lambda _: late.replica.node.suspend("forked")
+    )
+    cluster.until(lambda: late.replica.node.life.is_suspended)
+    cluster.run(1.0)
+    assert late.replica.store.applied_index == applied
+    assert late.snapshots.complete() is None
+    raft = leader.replica.raft
+    meta = SnapshotMeta(raft.log.last, raft.membership)
+    assert not late.transport.handler.on_snapshot_begin(leader.transport.hello, raft.term, meta)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("level", [2, 3], ids=["spooled", "direct"])
+def test_snapshot_with_another_index_than_announced_stops_the_node(level: int) -> None:
+    cluster, _, late = behind(level=level)
+    begin = late.transport.handler.on_snapshot_begin
+
+    def misannounced(sender: Hello, term: int, meta: SnapshotMeta) -> bool:
+        return begin(sender, term, meta._replace(last=LogId(meta.last.index - 1, meta.last.term)))
+
+    late.transport.handler.on_snapshot_begin = misannounced
+    cluster.network.heal()
+    cluster.until(lambda: late.fatal)
+    assert isinstance(late.fatal, InvariantBroken)
+    assert "at index" in str(late.fatal)

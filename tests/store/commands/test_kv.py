@@ -7,7 +7,7 @@ import pytest
 from kvnode.store.changes import KeyChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from kvnode.store.encoding.records import KVPair
+from kvnode.store.encoding.records import KV, KVPair, key_range
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.checks import check
@@ -193,3 +193,16 @@ def test_extreme_flags_keys_and_values_are_kept(store: Store) -> None:
     apply(store, KvSet(b"", b""))
     assert store.get(b"\x00\xff" * 100) == KVPair(b"\x00\xff" * 100, big, 2**64 - 1, 1, 1, 0, "")
     assert store.get(b"") == KVPair(b"", b"", 0, 2, 2, 0, "")
+
+
+@pytest.mark.parametrize("count", [3, 1000])
+def test_keys_written_after_their_tree_was_deleted_in_the_same_batch_survive(
+    store: Store, count: int
+) -> None:
+    """The engine skips the range of a large deleted tree in later scans."""
+    old = [KvSet(b"t/%04d" % number, b"old") for number in range(2000)]
+    new = [KvSet(b"t/%04d" % number, b"new") for number in range(count)]
+    store.apply_batch(list(enumerate(old, 1)))
+    store.apply_batch(list(enumerate([KvDeleteTree(b"t/"), *new], store.applied_index + 1)))
+    found = [raw[1:] for raw, _ in store.engine.scan(*key_range(KV, b"t/"))]
+    assert found == [command.key for command in new]
