@@ -624,3 +624,17 @@ async def test_slow_disk_gets_no_housekeeping_between_writes(
     assert core.syncs == before + 5
     assert not disk.exists("/d/raft/spare.tmp")
     journal.close()
+
+
+async def test_compaction_after_a_roll_removes_the_entries_from_disk(
+    journal: ThreadJournal, disk: Blocked
+) -> None:
+    disk.may_go_on.set()
+    calls = Calls()
+    journal.save(TERM_1, [entry(1, data=b"a purged value")], calls.done(0))
+    journal.roll(calls.done(1))
+    journal.compact(base(1), calls.done(2))
+    await calls.wait(3)
+    assert not journal.is_compaction_postponed()
+    journal.close()
+    assert not any(b"a purged value" in data for data in disk.contents().values())

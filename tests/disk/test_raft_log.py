@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import random
+from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.disk.base_file import BaseRecord, decode_base, encode_base
+from kvnode.disk.files import SECTOR
 from kvnode.disk.log_format import ENTRY_BYTES_MAX
 from kvnode.disk.raft_log import SegmentedLog
 from kvnode.disk.spare_segment import SEGMENT_BYTES_MIN, STEP_BYTES
@@ -450,3 +452,19 @@ def test_no_spare_is_made_on_a_nearly_full_disk() -> None:
         log.prepare()
     log.append([entry(1)])
     assert read(disk)[1] == [entry(1)]
+
+
+def test_short_read_of_a_segment_is_not_the_end_of_the_log() -> None:
+    disk, log = fresh()
+    log.append([entry(1)])
+    file_type = type(disk.open(segments(disk)[0]))
+    pread = file_type.pread
+    with (
+        mock.patch.object(
+            file_type,
+            "pread",
+            lambda file, size, offset: pread(file, SECTOR if size > 8 * SECTOR else size, offset),
+        ),
+        pytest.raises(CorruptLog, match="could be read"),
+    ):
+        read(disk)

@@ -55,3 +55,11 @@ def test_truncated_segment_is_corruption(tmp_path: Path, extents: Extents) -> No
 def test_segment_that_is_compacted_meanwhile_is_ignored(tmp_path: Path, extents: Extents) -> None:
     listings = iter([{f"{tmp_path}/raft/deleted.seg": 2 * SECTOR} | extents(), extents()])
     assert scrub(tmp_path, listings.__next__) == scrub(tmp_path, extents)
+
+
+def test_frame_that_extends_past_the_synced_end_is_corruption(
+    tmp_path: Path, extents: Extents
+) -> None:
+    shorter = {path: end - SECTOR for path, end in extents().items()}
+    with pytest.raises(CorruptLog, match="is incomplete"):
+        scrub(tmp_path, lambda: shorter)

@@ -21,7 +21,7 @@ from kvnode.store.commands.sessions import KvLock, ReapLockDelays, SessionCreate
 from kvnode.store.commands.use import USE_KEY, read_use
 from kvnode.store.encoding import records
 from kvnode.store.encoding.catalog import Node
-from kvnode.store.encoding.history import revision_key
+from kvnode.store.encoding.history import change_key, decode_inline, encode_inline, revision_key
 from kvnode.store.encoding.retention import (
     STATE_KEY,
     decode_retained,
@@ -29,6 +29,7 @@ from kvnode.store.encoding.retention import (
     encode_retained,
     retained_key,
 )
+from kvnode.store.revisions import RevisionReader
 from kvnode.store.store import Store
 from tests.store.applying import apply
 from tests.store.memory import MemoryEngine
@@ -154,3 +155,20 @@ def test_missing_row_that_another_refers_to_is_reported(
 ) -> None:
     with pytest.raises(CorruptLog):
         use(rewritten(store, prefix, lambda _raw, _record: None))
+
+
+@pytest.mark.parametrize("has_cycle", [False, True])
+def test_broken_chain_of_revisions_is_reported(has_cycle: bool) -> None:
+    """A revision that refers to itself would otherwise keep the reader in a loop."""
+    store = Store(MemoryEngine())
+    apply(store, TrimHistory(0), *[KvSet(b"key", b"%d" % number) for number in range(3)])
+    raw = change_key(4, b"key")
+    cause, _, _, stamp = decode_inline(raw, store.engine.get(raw))
+    own_record = store.engine.get(records.KV + b"key")
+    store.engine.write([(raw, encode_inline(raw, cause, own_record, stamp) if has_cycle else None)])
+    problem = "has a newer record" if has_cycle else "lacks the change"
+    with pytest.raises(CorruptLog, match=problem):
+        RevisionReader(store.engine).state_after(b"key", 2)
+    if has_cycle:
+        with pytest.raises(CorruptLog, match=problem):
+            store.as_of(b"key", 2)

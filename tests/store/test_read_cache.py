@@ -107,3 +107,13 @@ def test_changed_node_invalidates_the_lists_of_all_its_services(services: int) -
     assert addresses() == ["10.0.0.1"]
     apply(store, Register("n", Node("", "n", "10.0.0.2")))
     assert addresses() == ["10.0.0.2"]
+
+
+def test_list_that_outgrows_the_cache_is_read_completely() -> None:
+    folder = Folder()
+    item = bytes(PART_BYTES_MAX // 110)
+    folder.source = Keys(b"a/", lambda _raw, _record: item)
+    assert folder.read()[0] == 100
+    apply(folder.store, *[KvSet(b"a/new%d" % number, b"") for number in range(20)])
+    assert [folder.read()[0], folder.read()[0]] == [120, 120]
+    assert folder.store.cache.bytes < PART_BYTES_MAX

@@ -349,6 +349,7 @@ def test_inconsistent_restore_is_dropped_on_all_nodes() -> None:
     cluster, leader = used()
     assert submit(cluster, leader, pieces([key_row(b"b"), key_row(b"a")])) == [True, None]
     assert submit(cluster, leader, pieces([key_row(b"b"), key_row(b"b")], 1)) == [True, True, None]
+    assert submit(cluster, leader, pieces([session_row("too short")])) == [True, None]
     assert_converged(cluster)
     assert all(map(old, cluster.machines))
     assert all(m.replica.store.staging() is None for m in cluster.machines)
