@@ -46,6 +46,12 @@ async def read_body(reader: asyncio.StreamReader, head: bytes) -> bytes:
     return body
 
 
+def verify_contains(proof: str, body: bytes) -> None:
+    """Raise `HarnessError` unless a response's body contains one of the lines of ``proof``."""
+    if not any(line in body for line in proof.encode().splitlines()):
+        raise HarnessError(f"unexpected response: {body[:200]!r}")
+
+
 async def _load(
     port: int,
     requests: Iterable[bytes],

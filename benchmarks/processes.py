@@ -146,6 +146,11 @@ class Process:
         text = Path(f"/proc/{self._child.pid}/stat").read_text()
         return parse_stat_kernel_ticks(text) / _TICKS_PER_SECOND
 
+    def written_bytes(self) -> int:
+        """Return the bytes that the process has caused to be written to storage."""
+        _, _, rest = Path(f"/proc/{self._child.pid}/io").read_text().partition("\nwrite_bytes:")
+        return int(rest.split()[0])
+
     def memory(self) -> Memory:
         return parse_status(Path(f"/proc/{self._child.pid}/status").read_text())
 

@@ -7,7 +7,7 @@ import json
 import re
 import sys
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from statistics import fmean
 from typing import Any
@@ -15,9 +15,10 @@ from typing import Any
 if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from benchmarks.fixed_rate_tables import TABLES, table_rows
 from benchmarks.loads import LOADS
 from benchmarks.plot import Bar, plot
-from benchmarks.stats import Cell, Sample, median_of, ratio
+from benchmarks.stats import Cell, Measurement, Sample, median_of, ratio
 from benchmarks.systems import ROOT
 
 RESULTS = ROOT / "benchmarks/results"
@@ -33,6 +34,9 @@ TITLES = {
     "everyday": "Everyday requests, 32 connections",
     "secure": "With TLS and ACLs, 32 connections",
 }
+_OVERVIEW = "Peak throughput"
+"""The title of the section with the conditions and the plot of the latest run of throughput suites."""
+_ORDER = [*(table.title for table in TABLES.values()), _OVERVIEW, *TITLES.values()]
 
 
 def samples_of(results: Mapping[str, Any]) -> list[Sample]:
@@ -75,30 +79,83 @@ def _table(samples: Sequence[Sample], cells: Sequence[Cell], systems: Sequence[s
     if cells[0].suite == "sustained":
         columns["Peak MiB of a node"] = ("memory_mib", 0)
     heading += columns
-    rows = [heading, ["---", *["---:"] * (len(heading) - 1)]]
+    rows = [heading]
     for cell in cells:
         figures = [medians(cell, *column) for column in columns.values()]
         rows.append([_label(cell), *(ratio_to(cell, peer) for peer in peers), *figures])
-    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+    return _markdown_table(rows)
 
 
-def _conditions(results: Mapping[str, Any]) -> str:
+def _markdown_table(rows: Sequence[Sequence[str]]) -> str:
+    heading, *body = rows
+    alignment = ["---", *["---:"] * (len(heading) - 1)]
+    return "\n".join(f"| {' | '.join(row)} |" for row in (heading, alignment, *body))
+
+
+def _wrap(text: str) -> str:
+    return textwrap.fill(text, width=130, break_on_hyphens=False, break_long_words=False)
+
+
+def _conditions(results: Mapping[str, Any], programs: Iterable[str], other_cores: float) -> str:
+    """Return the command, the versions of ``programs``, and a description of the machine."""
     facts, arguments = results["facts"], results["arguments"]
     command = f'make bench BENCH_ARGS="{arguments}"' if arguments else "make bench"
-    versions = ", ".join(f"{NAMES.get(name, name)} {of}" for name, of in facts["versions"].items())
-    others = fmean([sample.other_cores for sample in samples_of(results)] or [0])
-    return textwrap.fill(
-        f"The latest run was `{command}`: {versions}. The machine has "
+    versions = ", ".join(f"{NAMES.get(name, name)} {facts['versions'][name]}" for name in programs)
+    return (
+        f"`{command}`: {versions}. The machine has "
         f"{facts['cores']} cores ({facts['processor']}), Linux {facts['kernel']}, Python "
         f"{facts['python']}, and {facts['file_system']} with a median `fdatasync` of "
-        f"{facts['fdatasync_ms']['p50']} ms. Other processes used {others:.2f} cores on average.",
-        width=130,
-        break_on_hyphens=False,
+        f"{facts['fdatasync_ms']['p50']} ms. Other processes used {other_cores:.2f} cores on average."
     )
 
 
-def _sections(results: Mapping[str, Any]) -> dict[str, str]:
-    """Return the text of each measured suite by its title."""
+def _failures(results: Mapping[str, Any], suite: str | None) -> list[str]:
+    """Return the paragraphs that list the failures of a fixed-rate suite or, with None, all others."""
+    items = []
+    for failure in results["failures"]:
+        prefix = failure.partition(",")[0]
+        if suite == (prefix if prefix in TABLES else None):
+            items.append(f"- {' '.join(failure.split())}")
+    return ["These measurements failed and are excluded:", "\n".join(items)] if items else []
+
+
+def _fixed_rate_sections(results: Mapping[str, Any]) -> dict[str, str]:
+    """Return the text of each measured fixed-rate suite by its title. Each states its own conditions."""
+    everything = [Measurement(**row) for row in results.get("measurements", [])]
+    sections = {}
+    for suite, table in TABLES.items():
+        measurements = [each for each in everything if each.suite == suite]
+        if not measurements:
+            continue
+        systems = [name for name in NAMES if any(each.system == name for each in measurements)]
+        order = " / ".join(NAMES[system] for system in systems)
+        caption = f"Figures are for {order}: {table.length.format(**results)}."
+        if len(systems) > 1:
+            caption += " The ratio in bold is Consul's figure divided by kvnode's; above 1, kvnode is better."
+        other_cores = fmean(each.figures["other_cores"] for each in measurements)
+        conditions = _conditions(results, systems, other_cores)
+        parts = [
+            _wrap(caption),
+            _markdown_table(table_rows(table, measurements, systems)),
+            _wrap(f"Measured at commit {results['facts']['commit']} with {conditions}"),
+            *_failures(results, suite),
+        ]
+        sections[table.title] = "\n\n".join(parts)
+    return sections
+
+
+def _overview(results: Mapping[str, Any], image: str) -> str:
+    """Return the conditions of the throughput suites, their failures, and the plot in the file ``image``."""
+    other_cores = fmean(sample.other_cores for sample in samples_of(results))
+    conditions = _conditions(results, results["facts"]["versions"], other_cores)
+    parts = [_wrap(f"The latest throughput run was {conditions}"), *_failures(results, None)]
+    if image:
+        parts.append(f"![The ratios of the latest throughput run]({image})")
+    return "\n\n".join(parts)
+
+
+def _throughput_sections(results: Mapping[str, Any]) -> dict[str, str]:
+    """Return the text of each measured throughput suite by its title."""
     samples, sections = samples_of(results), {}
     for title, (cells, systems) in _suites(samples).items():
         length = f"the median of {results['rounds']} x {results['seconds']:g} s"
@@ -112,19 +169,16 @@ def _sections(results: Mapping[str, Any]) -> dict[str, str]:
 
 
 def markdown(results: Mapping[str, Any], image: str = "", earlier: str = "") -> str:
-    """Return the conditions of a run, its failures, the plot in the file ``image``, and the tables.
+    """Return the sections of a run. ``image`` is the name of the file with the plot.
 
-    The tables in ``earlier``, a previous return value, are retained unless the run measured their suite.
+    The sections in ``earlier``, a previous return value, are retained unless the run measured their suite.
     """
-    parts = [_conditions(results)]
-    if failures := [f"- {' '.join(failure.split())}" for failure in results["failures"]]:
-        parts += ["These measurements failed and are excluded:", "\n".join(failures)]
-    if image:
-        parts.append(f"![The throughput ratios of the latest run]({image})")
     sections = dict(re.findall(r"(?ms)^### ([^\n]+)\s+(.*?)\s*(?=^###|\Z)", earlier))
-    sections |= _sections(results)
-    parts += [f"### {title}\n\n{sections[title]}" for title in TITLES.values() if title in sections]
-    return "\n\n".join(parts)
+    sections |= _fixed_rate_sections(results)
+    if results["samples"]:
+        sections[_OVERVIEW] = _overview(results, image)
+        sections |= _throughput_sections(results)
+    return "\n\n".join(f"### {title}\n\n{sections[title]}" for title in _ORDER if title in sections)
 
 
 def svg(results: Mapping[str, Any]) -> str:
@@ -142,11 +196,12 @@ def svg(results: Mapping[str, Any]) -> str:
 
 
 def write_page(results: Mapping[str, Any], page: Path) -> None:
-    """Replace the generated part of ``page``, and the plot next to it."""
+    """Replace the generated part of ``page``, and the plot next to it if the run measured throughput."""
     before, rest = page.read_text().split(BEGIN)
     earlier, after = rest.split(END)
     image = page.with_suffix(".svg")
-    image.write_text(svg(results))
+    if results["samples"]:
+        image.write_text(svg(results))
     generated = markdown(results, image.name, earlier)
     page.write_text(f"{before}{BEGIN}\n\n{generated}\n\n{END}{after}")
 

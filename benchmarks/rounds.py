@@ -25,13 +25,19 @@ def progress(text: str) -> None:
     print(f"{time.monotonic() - _STARTED:6.1f} {text}", file=sys.stderr, flush=True)
 
 
+def in_turn(clusters: Sequence[Cluster], number: int) -> list[Cluster]:
+    """Return the clusters in the order of round ``number``. Each round begins with the next one."""
+    first = number % len(clusters)
+    return [*clusters[first:], *clusters[:first]]
+
+
 def measure_cell(
     clusters: Sequence[Cluster], cell: Cell, rounds: int, seconds: float
 ) -> Iterator[Sample | str]:
     """Yield a sample for each round and cluster, or the reason why the measurement is void."""
     for number in range(rounds):
-        serial, first = next(_SERIALS), number % len(clusters)
-        for cluster in (*clusters[first:], *clusters[:first]):
+        serial = next(_SERIALS)
+        for cluster in in_turn(clusters, number):
             name = f"{cell.suite}, {cell.load}, {cell.connections} connections, {cluster.name}"
             try:
                 sample = _measure(cluster, cell, number, serial, seconds)
@@ -59,8 +65,7 @@ def _measure(cluster: Cluster, cell: Cell, number: int, serial: int, seconds: fl
     client_s = _own_cpu_s() - client_s
     other_s = max(0.0, machine_busy_s() - busy_s - (nodes_s[2] - nodes_s[0]) - client_s)
     other_cores = other_s / (time.monotonic() - started)
-    if cluster.leader() != leader:
-        raise HarnessError("the leader changed during the measurement")
+    verify_leader(cluster, leader)
     if cell.load == "put":
         verify_written(cluster.values(leader), serial, result.responses, cell.connections)
     return Sample(
@@ -93,6 +98,12 @@ def wait_until_idle(cluster: Cluster) -> None:
         time.sleep(_IDLE_POLL_S)
         if sum(cluster.cpu_s()) - before < _IDLE_CORES * _IDLE_POLL_S:
             return
+
+
+def verify_leader(cluster: Cluster, leader: int) -> None:
+    """Raise `HarnessError` unless the node ``leader`` still leads."""
+    if cluster.leader() != leader:
+        raise HarnessError("the leader changed during the measurement")
 
 
 def verify_written(values: Sequence[bytes], serial: int, acknowledged: int, in_flight: int) -> None:

@@ -22,11 +22,15 @@ if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import facts, report
+from benchmarks.fixed_rate import run_fleet, run_latency
+from benchmarks.fixed_rate_tables import TABLES
+from benchmarks.fleet import address_fleet, direct_fleet
+from benchmarks.latency import paces
 from benchmarks.loads import KEYS, LOADS, PRODUCTION_LOADS, SINGLE_LOADS
 from benchmarks.processes import HarnessError
 from benchmarks.rounds import measure_cell, progress, wait_until_idle
-from benchmarks.stats import Cell, Sample
-from benchmarks.systems import ROOT, SYSTEMS, Cluster, running
+from benchmarks.stats import Cell, Measurement, Sample
+from benchmarks.systems import ROOT, SYSTEMS, Cluster, LoadBalancedKvnode, running
 from benchmarks.watchers import raise_file_limit
 
 _CONNECTIONS = {"health-500": 4, "filter-500": 4, "list-10000": 4, "http-1.0": 16}
@@ -42,7 +46,7 @@ SUITES = {
     "everyday": [Cell("everyday", load, 32) for load in SINGLE_LOADS if load not in ("put", "get")],
     "secure": [Cell("secure", load, 32) for load in SINGLE_LOADS],
 }
-"""etcd takes part in `keys` only."""
+"""The throughput suites. etcd takes part in `keys` only. `TABLES` names the fixed-rate suites."""
 
 _CLUSTERS: list[tuple[dict[str, bool], list[str]]] = [
     ({}, ["sustained", "production"]),
@@ -68,15 +72,34 @@ def _names(allowed: Collection[str]) -> Callable[[str], list[str]]:
     return parse
 
 
+def _counts(text: str) -> list[int]:
+    parts = [part.strip() for part in text.split(",")]
+    if not all(part.isdecimal() and int(part) > 0 for part in parts):
+        raise argparse.ArgumentTypeError("expected positive integers, such as 200,600")
+    return sorted(set(map(int, parts)))
+
+
 def parse_options(argv: Sequence[str]) -> argparse.Namespace:
     """Parse the command line. On invalid options, print the usage and exit with code 2."""
     parser = argparse.ArgumentParser(prog="benchmarks/run.py", description=__doc__)
     started = datetime.now(UTC).strftime("%Y-%m-%dT%H%M%SZ")
     add = parser.add_argument
-    for flag, names in (("--systems", SYSTEMS), ("--suites", SUITES), ("--only", LOADS)):
-        add(flag, type=_names(names), default=list(names), help=f"some of {', '.join(names)}")
-    add("--seconds", type=float, default=5, help="duration of each measurement; default 5")
-    add("--rounds", type=int, help="default 3")
+    suites = [*TABLES, *SUITES]
+    for flag, names in (("--systems", SYSTEMS), ("--suites", suites), ("--only", LOADS)):
+        add(flag, type=_names(names), help=f"some of {', '.join(names)}")
+    add("--seconds", type=float, default=5, help="duration of a throughput round; default 5")
+    add("--rounds", type=int, help="default 3; a fleet runs once")
+    for flag, default, meaning in (
+        ("--fleet-sizes", "200,600", "numbers of applications in the suite fleet"),
+        ("--fleet-address-sizes", "200,2000", "numbers of applications in the suite fleet-address"),
+        ("--latency-rates", "50,300", "requests per second in the suite latency"),
+    ):
+        add(flag, type=_counts, default=default, help=f"{meaning}; default {default}")
+    for flag, meaning in (
+        ("--fleet-seconds", "duration of a fleet's rest, and of its deployment"),
+        ("--latency-seconds", "duration of a latency round"),
+    ):
+        add(flag, type=float, default=20, help=f"{meaning}; default 20")
     add("--quick", action="store_true", help="one round, with an almost empty history")
     add("--by-lease", action="store_true", help="run kvnode with read_mode = lease")
     add("--data-dir", type=Path, default=ROOT / ".cache/bench", help="on the disk under test")
@@ -85,12 +108,18 @@ def parse_options(argv: Sequence[str]) -> argparse.Namespace:
     options = parser.parse_args(argv)
     if options.rounds is None:
         options.rounds = 1 if options.quick else 3
-    if min(options.seconds, options.rounds) <= 0:
-        parser.error("--seconds and --rounds must be positive")
+    if min(options.seconds, options.fleet_seconds, options.latency_seconds, options.rounds) <= 0:
+        parser.error("durations and --rounds must be positive")
+    options.systems = options.systems or list(SYSTEMS)
+    if options.suites is None:  # --only selects loads of the throughput suites
+        options.suites = list(SUITES) if options.only else suites
     options.cells = [
-        cell for suite in options.suites for cell in SUITES[suite] if cell.load in options.only
+        cell
+        for suite in options.suites
+        for cell in SUITES.get(suite, [])
+        if cell.load in (options.only or LOADS)
     ]
-    if not options.cells:
+    if options.only and not options.cells:
         parser.error("the selected suites contain none of the selected loads")
     return options
 
@@ -99,26 +128,73 @@ def _takes_part(system: str, cell: Cell) -> bool:
     return system != "etcd" or cell.suite == "keys"
 
 
-def benchmark(options: argparse.Namespace, systems: Sequence[str]) -> Iterator[Sample | str]:
-    """Yield the samples of the selected cells, and the description of each failure."""
+def benchmark(
+    options: argparse.Namespace, systems: Sequence[str]
+) -> Iterator[Measurement | Sample | str]:
+    """Yield the results of the selected suites, and the description of each failure."""
+    with_consul_api = [name for name in systems if name != "etcd"]
+    yield from _fleet_suites(options, with_consul_api)
+    if "latency" in options.suites:
+        yield from _latency_suite(options, with_consul_api)
+    yield from _throughput_suites(options, systems)
+
+
+def _fleet_suites(
+    options: argparse.Namespace, systems: Sequence[str]
+) -> Iterator[Measurement | str]:
+    create: Callable[[Path], Cluster]
+    if "fleet" in options.suites:
+        for fleet in map(direct_fleet, options.fleet_sizes):
+            for name in systems:
+                create = partial(SYSTEMS[name], by_lease=options.by_lease)
+                yield run_fleet("fleet", create, options.data_dir, fleet, options.fleet_seconds)
+    if "fleet-address" in options.suites and "kvnode" in systems:
+        create = partial(LoadBalancedKvnode, by_lease=options.by_lease)
+        for fleet in map(address_fleet, options.fleet_address_sizes):
+            yield run_fleet("fleet-address", create, options.data_dir, fleet, options.fleet_seconds)
+
+
+def _latency_suite(
+    options: argparse.Namespace, systems: Sequence[str]
+) -> Iterator[Measurement | str]:
+    with ExitStack() as stack:
+        clusters, failures = _start_seeded(stack, options, systems, {})
+        yield from (f"latency, {failure}" for failure in failures)
+        if clusters:
+            selected = paces(options.latency_rates)
+            yield from run_latency(clusters, selected, options.rounds, options.latency_seconds)
+
+
+def _start_seeded(
+    stack: ExitStack, options: argparse.Namespace, systems: Sequence[str], settings: dict[str, Any]
+) -> tuple[list[Cluster], list[str]]:
+    """Start and seed a cluster of each system. Return the clusters, and a description of each failure."""
+    clusters: list[Cluster] = []
+    failures: list[str] = []
+    for name in systems:
+        progress(f"starting {name}")
+        create = partial(SYSTEMS[name], **settings, by_lease=options.by_lease)
+        try:
+            cluster = stack.enter_context(running(create, options.data_dir))
+            fill_history = name == "kvnode" and not options.quick
+            cluster.seed(_HISTORY_WRITES if fill_history else KEYS)
+            wait_until_idle(cluster)
+            clusters.append(cluster)
+        except (HarnessError, OSError) as error:
+            progress(f"FAILED {name}: {error}")
+            failures.append(f"{name} did not start: {error}")
+    return clusters, failures
+
+
+def _throughput_suites(
+    options: argparse.Namespace, systems: Sequence[str]
+) -> Iterator[Sample | str]:
     for settings, suites in _CLUSTERS:
         cells = [cell for suite in suites for cell in options.cells if cell.suite == suite]
+        needed = [name for name in systems if any(_takes_part(name, cell) for cell in cells)]
         with ExitStack() as stack:
-            clusters: list[Cluster] = []
-            for name in systems:
-                if not any(_takes_part(name, cell) for cell in cells):
-                    continue
-                progress(f"starting {name}")
-                create = partial(SYSTEMS[name], **settings, by_lease=options.by_lease)
-                try:
-                    cluster = stack.enter_context(running(create, options.data_dir))
-                    fill_history = name == "kvnode" and not options.quick
-                    cluster.seed(_HISTORY_WRITES if fill_history else KEYS)
-                    wait_until_idle(cluster)
-                    clusters.append(cluster)
-                except (HarnessError, OSError) as error:
-                    progress(f"FAILED {name}: {error}")
-                    yield f"{name} did not start: {error}"
+            clusters, failures = _start_seeded(stack, options, needed, settings)
+            yield from failures
             for cell in cells:
                 rounds, seconds = options.rounds, options.seconds
                 if cell.suite == "sustained":
@@ -135,7 +211,7 @@ def main(argv: Sequence[str]) -> int:
     versions = {name: version for name in options.systems if (version := SYSTEMS[name].version())}
     for name in sorted(set(options.systems) - set(versions)):
         progress(f"{name} is not installed and is skipped; see benchmarks/download.sh")
-    if not versions or shutil.which("wrk") is None:
+    if not versions or (options.cells and shutil.which("wrk") is None):
         progress("wrk is not installed" if versions else "none of the systems is installed")
         return 1
     options.data_dir.mkdir(parents=True, exist_ok=True)
@@ -144,7 +220,10 @@ def main(argv: Sequence[str]) -> int:
         "rounds": options.rounds,
         "seconds": options.seconds,
         "sustained_seconds": options.seconds * _SUSTAINED_FACTOR,
+        "fleet_seconds": options.fleet_seconds,
+        "latency_seconds": options.latency_seconds,
         "facts": facts.gather(options.data_dir, versions),
+        "measurements": [],
         "samples": [],
         "failures": [],
     }
@@ -156,6 +235,8 @@ def main(argv: Sequence[str]) -> int:
         for outcome in benchmark(options, list(versions)):
             if isinstance(outcome, str):
                 results["failures"].append(outcome)
+            elif isinstance(outcome, Measurement):
+                results["measurements"].append(outcome._asdict())
             else:
                 results["samples"].append(outcome._asdict())
     finally:

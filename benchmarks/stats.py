@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from statistics import median
 from typing import NamedTuple
+
+from benchmarks.processes import HarnessError
+
+Figures = dict[str, float]
+"""The results of a fixed-rate load. Each name ends with the unit."""
 
 
 class Throughput(NamedTuple):
@@ -57,8 +63,18 @@ class Sample(NamedTuple):
     """Peak resident memory of the largest node."""
 
 
+class Measurement(NamedTuple):
+    """A valid measurement of one fixed-rate load on one system."""
+
+    suite: str
+    load: str
+    system: str
+    round: int
+    figures: Figures
+
+
 class Ratio(NamedTuple):
-    """kvnode's throughput divided by another system's, over all rounds."""
+    """A comparison with another system over all rounds. Above 1, kvnode is better."""
 
     median: float
     least: float
@@ -77,6 +93,33 @@ def ratio(samples: Iterable[Sample], cell: Cell, peer: str) -> Ratio | None:
             rounds.setdefault(sample.round, {})[sample.system] = sample.per_s
     found = [of["kvnode"] / of[peer] for of in rounds.values() if "kvnode" in of and peer in of]
     return Ratio(median(found), min(found), max(found)) if found else None
+
+
+def cost_ratio(measurements: Iterable[Measurement], figure: str) -> Ratio | None:
+    """Return Consul's figure divided by kvnode's, for the measurements of one load.
+
+    The result is None if no round has both figures, or if kvnode's is always zero.
+    """
+    rounds: dict[int, dict[str, float]] = {}
+    for measurement in measurements:
+        rounds.setdefault(measurement.round, {})[measurement.system] = measurement.figures[figure]
+    ratios = [
+        costs["consul"] / costs["kvnode"]
+        for costs in rounds.values()
+        if "consul" in costs and costs.get("kvnode")
+    ]
+    return Ratio(median(ratios), min(ratios), max(ratios)) if ratios else None
+
+
+def percentile(values: Sequence[float], share: float) -> float:
+    """Return the smallest value that is at least as large as ``share`` of the values.
+
+    Raises:
+        HarnessError: There are no values.
+    """
+    if not values:
+        raise HarnessError("the measurement is too short to have a percentile")
+    return sorted(values)[math.ceil(len(values) * share) - 1]
 
 
 def median_of(samples: Iterable[Sample], cell: Cell, system: str, field: str) -> float | None:

@@ -107,7 +107,8 @@ class Cluster(ABC):
         self.certificate, self.private_key = self.directory / "cert.pem", self.directory / "key.pem"
         self.management_token = str(uuid.uuid4()) if secure else ""
         self._tls: ssl.SSLContext | None = None
-        self._token = self._session = ""
+        self._token = ""
+        self.session = ""
         self.processes: list[Process] = []
         ports = free_ports(3 * self.nodes)
         self.http_ports, self.peer_ports, self.gossip_ports = (
@@ -244,6 +245,9 @@ class Cluster(ABC):
     def cpu_s(self) -> list[float]:
         return [process.cpu_s() for process in self.processes]
 
+    def written_bytes(self) -> int:
+        return sum(process.written_bytes() for process in self.processes)
+
     def seed(self, writes: int) -> None:
         """Create the keys, with ``writes`` writes in total, and the other data that the loads need."""
         leader = self.leader()
@@ -254,7 +258,7 @@ class Cluster(ABC):
         self._send_all(loads.seed_transactions(writes), '"Errors":null')
         self._send_all(loads.seed_registrations(), "true")
         session = self.request(leader, "PUT", "/v1/session/create", {"TTL": "24h", "Checks": []})
-        self._session = session["ID"]
+        self.session = session["ID"]
 
     def _send_all(self, requests: Iterable[loads.Request], proof: str) -> None:
         encoded = (request.encode(self._token) for request in requests)
@@ -268,7 +272,7 @@ class Cluster(ABC):
         if name == "watchers":
             return partial(run_watchers, url, chosen.request(0, serial))
         requests = [
-            chosen.request(number, serial).encode(self._token, self._session)
+            chosen.request(number, serial).encode(self._token, self.session)
             for number in range(chosen.distinct)
         ]
         return partial(run_wrk, url, requests, chosen.proof)
@@ -321,6 +325,13 @@ class Kvnode(Cluster):
             *(security if self.secure else []),
             *("--dns-port=-1", *joins),
         ]
+
+
+class LoadBalancedKvnode(Kvnode):
+    """A cluster whose address is ``localhost``, which is the Host header of every `loads.Request`."""
+
+    def _argv(self, node: int) -> Sequence[str]:
+        return [*super()._argv(node), "--cluster-hosts=localhost"]
 
 
 class Etcd(Cluster):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from benchmarks.stats import Cell, Sample, Throughput, median_of, ratio
+from benchmarks.processes import HarnessError
+from benchmarks.stats import Cell, Sample, Throughput, median_of, percentile, ratio
 
 CELL = Cell("keys", "put", 32)
 
@@ -39,3 +40,14 @@ def test_one_long_stall_raises_the_99th_percentile():
     result = Throughput.of([0.001] * 999 + [1.0], seconds=2.0, connections=1)
     assert (result.responses, result.p50_ms) == (1000, pytest.approx(1))
     assert result.p99_ms > 900
+
+
+def test_percentile_is_the_value_at_its_rank():
+    values = list(range(200, 0, -1))
+    assert (percentile(values, 0.5), percentile(values, 0.99)) == (100, 198)
+    assert percentile([7], 0.5) == percentile([7], 0.99) == 7
+
+
+def test_percentile_of_nothing_invalidates_the_measurement():
+    with pytest.raises(HarnessError, match="too short"):
+        percentile([], 0.5)

@@ -1,0 +1,108 @@
+"""Formats the results of the fixed-rate suites: a column for each load, and a row for each figure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from statistics import median
+from typing import NamedTuple
+
+from benchmarks.stats import Measurement, cost_ratio
+
+
+class Row(NamedTuple):
+    """The label of a figure."""
+
+    figure: str
+    label: str
+    is_cost: bool = True
+    """Whether less is better. Only costs have a ratio."""
+
+
+class Table(NamedTuple):
+    """The layout of one suite."""
+
+    title: str
+    length: str
+    """Describes the duration. It is formatted with the results of the run."""
+    rows: list[Row]
+
+
+_FLEET_LENGTH = "one run of {fleet_seconds:g} s at rest and {fleet_seconds:g} s of deployment"
+_DEPLOYMENT = [
+    Row("replacements_per_s", "Instances replaced per second", is_cost=False),
+    Row("watchers_p50_ms", "Delay to the watchers, p50 ms"),
+    Row("watchers_p99_ms", "Delay to the watchers, p99 ms"),
+]
+TABLES = {
+    "fleet": Table(
+        "A fleet that uses the servers directly",
+        _FLEET_LENGTH,
+        [
+            Row("rest_millicores", "CPU at rest, millicores"),
+            Row("rest_kib_per_s", "Written at rest, KiB/s"),
+            Row("deployment_millicores", "CPU during a deployment, millicores"),
+            *_DEPLOYMENT,
+            Row("memory_mib", "Memory of the largest node, MiB"),
+        ],
+    ),
+    "fleet-address": Table(
+        "A fleet that uses the cluster's address",
+        _FLEET_LENGTH,
+        [
+            Row("empty_millicores", "Empty cluster: CPU, millicores"),
+            Row("empty_mib", "Empty cluster: memory of the largest node, MiB"),
+            Row("rest_millicores_per_thousand", "Per 1,000: CPU at rest, millicores"),
+            Row("rest_kib_per_s_per_thousand", "Per 1,000: written at rest, KiB/s"),
+            Row(
+                "deployment_millicores_per_thousand",
+                "Per 1,000: CPU during a deployment, millicores",
+            ),
+            Row("memory_mib_per_thousand", "Per 1,000: memory of the largest node, MiB"),
+            *_DEPLOYMENT,
+        ],
+    ),
+    "latency": Table(
+        "The mix at a fixed rate",
+        "the median of {rounds} x {latency_seconds:g} s",
+        [
+            Row("read_p50_ms", "Reads, p50 ms"),
+            Row("read_p99_ms", "Reads, p99 ms"),
+            Row("write_p50_ms", "Writes, p50 ms"),
+            Row("write_p99_ms", "Writes, p99 ms"),
+            Row("millicores", "CPU, millicores"),
+        ],
+    ),
+}
+"""The tables by suite, in the order in which they run and appear."""
+
+
+def table_rows(
+    table: Table, measurements: Sequence[Measurement], systems: Sequence[str]
+) -> list[list[str]]:
+    """Return the heading and the rows for the measurements of one suite."""
+    loads: dict[str, list[Measurement]] = {}
+    for measurement in measurements:
+        loads.setdefault(measurement.load, []).append(measurement)
+    rows = [["Figure", *loads]]
+    for row in table.rows:
+        entries = [_entry(row, column, systems) for column in loads.values()]
+        rows.append([row.label, *entries])
+    return rows
+
+
+def _entry(row: Row, column: Sequence[Measurement], systems: Sequence[str]) -> str:
+    medians = " / ".join(_median(row, column, system) for system in systems)
+    ratio = cost_ratio(column, row.figure) if row.is_cost else None
+    if ratio is None:
+        return medians
+    if ratio.least == ratio.greatest:
+        return f"{medians}, **{ratio.median:.2f}**"
+    return "{}, **{:.2f}** ({:.2f}-{:.2f})".format(medians, *ratio)
+
+
+def _median(row: Row, column: Sequence[Measurement], system: str) -> str:
+    values = [each.figures[row.figure] for each in column if each.system == system]
+    if not values:
+        return "-"
+    value = median(values)
+    return f"{value:,.1f}" if value < 100 else f"{value:,.0f}"

@@ -1,0 +1,49 @@
+"""A tiny run of each fixed-rate suite against one kvnode server yields every figure of its table."""
+
+from functools import partial
+
+import pytest
+
+from benchmarks.application import Fleet
+from benchmarks.fixed_rate import run_fleet, run_latency
+from benchmarks.fixed_rate_tables import TABLES
+from benchmarks.latency import paces
+from benchmarks.loads import KEYS
+from benchmarks.stats import Measurement
+from benchmarks.systems import Kvnode, LoadBalancedKvnode, running
+from tests.support.ports import free_ports
+
+pytestmark = pytest.mark.slow
+
+
+def single_node(system, directory):
+    class Single(system):
+        nodes = 1
+
+    cluster = Single(directory)
+    cluster.http_ports, cluster.peer_ports = free_ports(1), free_ports(1)
+    return cluster
+
+
+def assert_complete(outcome):
+    assert isinstance(outcome, Measurement), outcome
+    assert {row.figure for row in TABLES[outcome.suite].rows} <= set(outcome.figures)
+
+
+@pytest.mark.parametrize(
+    ("suite", "system"), [("fleet", Kvnode), ("fleet-address", LoadBalancedKvnode)]
+)
+def test_fleet_rests_and_is_deployed(suite, system, tmp_path):
+    uses_address = system is LoadBalancedKvnode
+    fleet = Fleet(4, 2, replacements_per_s=50, uses_cluster_address=uses_address, interval_s=0.1)
+    assert_complete(run_fleet(suite, partial(single_node, system), tmp_path, fleet, seconds=0.1))
+
+
+def test_mix_runs_alone_and_with_each_background_operation(tmp_path):
+    selected = paces([400])
+    with running(partial(single_node, Kvnode), tmp_path) as cluster:
+        cluster.seed(KEYS)
+        outcomes = list(run_latency([cluster], selected, rounds=1, seconds=0.1))
+    for outcome in outcomes:
+        assert_complete(outcome)
+    assert [outcome.load for outcome in outcomes] == [pace.title for pace in selected]
