@@ -1,0 +1,79 @@
+# Builds the compiled wheels, the image and the chart of a tag, and attaches them to the run. It publishes nothing.
+name: Release artifacts
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  version:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: The tag must match the source
+        run: grep --fixed-strings --line-regexp "__version__ = \"${GITHUB_REF_NAME#v}\"" kvnode/__init__.py
+
+  wheel:
+    needs: version
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    strategy:
+      matrix:
+        python: [cp311, cp312, cp313, cp314]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: pipx run --spec 'cibuildwheel>=3.2,<4' cibuildwheel --output-dir dist
+        env:
+          CIBW_BUILD: ${{ matrix.python }}-manylinux_x86_64
+          CIBW_ENVIRONMENT: HATCH_BUILD_HOOKS_ENABLE=true
+          CIBW_TEST_COMMAND: kvnode version | grep ', compiled'
+      - uses: actions/upload-artifact@v4
+        with:
+          name: wheel-${{ matrix.python }}
+          path: dist/*.whl
+          if-no-files-found: error
+
+  image:
+    needs: version
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: make image
+      - run: |
+          version=${GITHUB_REF_NAME#v}
+          docker run --rm "kvnode:$version" version | grep ', compiled'
+          mkdir dist
+          docker save --output "dist/kvnode-$version-image.tar" "kvnode:$version"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image
+          path: dist/*.tar
+          if-no-files-found: error
+
+  chart:
+    needs: version
+    runs-on: ubuntu-latest
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: azure/setup-helm@v4
+      - run: helm lint --strict helm/kvnode
+      - run: helm package helm/kvnode --destination dist
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart
+          path: dist/*.tgz
+          if-no-files-found: error
