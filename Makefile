@@ -116,14 +116,26 @@ SOAK_MINUTES ?= 60
 soak: install-dev ## new seeds, fuzzing, long runs and the full conformance matrix for SOAK_MINUTES=60
 	$(BIN)/python -m tests.soak --minutes $(SOAK_MINUTES)
 
+KUBERNETES_TESTS := tests/suites/deployment/live
 .PHONY: test-kubernetes
 test-kubernetes: install-dev system-packages tools ## test the chart on a three-node Kubernetes (needs root and micromamba)
 	@tests/suites/deployment/kubernetes.sh install
-	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" tests/suites/deployment/live $(PYTEST_ARGS)
+	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" $(KUBERNETES_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
 test-ecosystem: install-dev ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
 	@sh scripts/test_ecosystem.sh $(PYTEST_ARGS)
+
+PARTS :=
+SINCE := HEAD
+RESULTS := .cache/release-check
+RELEASE_CHECK = $(PYTHON) -m scripts.release_check --since '$(SINCE)' --results '$(RESULTS)'
+.PHONY: release-check release-table
+release-check: ## run every test once, or only PARTS, and record the results of this commit; resumes if interrupted
+	@$(RELEASE_CHECK) $(PARTS)
+
+release-table: ## show the recorded results of release-check, without running anything
+	@$(RELEASE_CHECK) --table
 
 ON_COMPILED = PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python
 

@@ -13,27 +13,17 @@ import sys
 import time
 from itertools import cycle
 
+from tests import soak_files
 from tests.suites.simulation import soak as simulator
-
-PYTEST = [
-    sys.executable,
-    "-m",
-    "pytest",
-    "-q",
-    "-m",
-    "soak or hypothesis",
-    "--hypothesis-profile=whole",
-]
 
 
 def run_files(minutes: float) -> int:
     """Run test files until the time is up or one fails, and return the exit code."""
     deadline = time.monotonic() + 60 * minutes
-    listing = subprocess.check_output([*PYTEST, "--collect-only"], text=True)
-    files = list({line.partition("::")[0] for line in listing.splitlines() if "::" in line})
+    files = soak_files.list_files(sys.executable)
     random.shuffle(files)
     for number, file in enumerate(cycle(files), 1):
-        command = ["env", f"KVNODE_TEST_SEED={random.randrange(10**9)}", *PYTEST, file]
+        command = soak_files.file_command(sys.executable, file, random.randrange(10**9))
         print(f"{file} ({number} of {len(files)})", flush=True)
         if subprocess.call(command):
             print(f"To replay the failure, run: {shlex.join(command)}", file=sys.stderr)

@@ -1,0 +1,84 @@
+"""Install the current commit outside the checkout, as a user would, and run a node from it."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import urllib.request
+from pathlib import Path
+from typing import Final
+
+from scripts.install import ROOT, find_python
+from tests.support.ports import free_ports
+
+SOURCES: Final = ("git-url", "wheel", "compiled-wheel")
+
+
+def install(python: str, source: str, folder: Path) -> Path:
+    """Create an environment in a folder, and return its ``kvnode`` command."""
+    commit = _run(ROOT, "git", "rev-parse", "HEAD").strip()
+    url = f"git+{ROOT.as_uri()}@{commit}"
+    _run(folder, python, "-m", "venv", "venv")
+    pip = folder / "venv/bin/pip"
+    if source != "git-url":
+        hooks = f"HATCH_BUILD_HOOKS_ENABLE={str(source == 'compiled-wheel').lower()}"
+        # pip caches the wheel of a commit, whether or not it was compiled.
+        _run(folder, "env", hooks, pip, "wheel", "--no-deps", "--no-cache-dir", url)
+        (wheel,) = folder.glob("*.whl")
+        url = wheel.as_uri()
+    _run(folder, pip, "install", "--quiet", f"kvnode[s3] @ {url}")
+    return folder / "venv/bin/kvnode"
+
+
+def try_node(kvnode: Path, folder: Path) -> None:
+    """Start a node, write and read a key, save a snapshot, and load the web UI."""
+    http_port, peer_port = free_ports(2)
+    ports = (f"--http-port={http_port}", f"--peer-port={peer_port}", "--dns-port=-1")
+    address = f"--http-addr=127.0.0.1:{http_port}"
+    try:
+        _run(folder, kvnode, "dev", "--detach", "--nodes=1", *ports)
+        _run(folder, kvnode, "kv", "put", address, "greeting", "hello")
+        assert _run(folder, kvnode, "kv", "get", address, "greeting").strip() == "hello"
+        _run(folder, kvnode, "snapshot", "save", address, "backup.snap")
+        for path in ("ui/", "ui/app.js"):
+            urllib.request.urlopen(f"http://127.0.0.1:{http_port}/{path}", timeout=60).close()
+    finally:
+        _run(folder, kvnode, "dev", "stop")
+
+
+def _run(folder: Path, *command: str | Path) -> str:
+    # With PYTHONPATH, the checkout's modules could replace the installed ones.
+    environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+    done = subprocess.run(
+        command, cwd=folder, env=environment, stdout=subprocess.PIPE, text=True, check=False
+    )
+    if done.returncode:
+        sys.exit(f"{done.stdout}failed: {' '.join(map(str, command))}")
+    return done.stdout
+
+
+def main() -> None:
+    """Exit with an error unless the installation works."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("version", help="a Python version, such as 3.13")
+    parser.add_argument("source", choices=SOURCES)
+    options = parser.parse_args()
+    python = find_python(options.version)
+    if python is None:
+        sys.exit(f"Python {options.version} is unavailable; install it, or micromamba")
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        kvnode = install(python, options.source, folder)
+        build = json.loads(_run(folder, kvnode, "version", "--output=json"))
+        assert f" {options.version}." in build["python"], build
+        assert build["compiled"] == (options.source == "compiled-wheel"), build
+        try_node(kvnode, folder)
+    sys.stdout.write(f"works: {build}\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,94 @@
+"""The parts of the release check. Each runs on its own, and is meant to take at most 40 minutes."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from scripts.install import ROOT, SUPPORTED
+from scripts.release_check.installation import SOURCES
+from tests import soak_files
+
+Command = Sequence[str]
+Steps = dict[str, Command]
+"""Commands by name. An interrupted part resumes with the first step that has not passed."""
+
+PYTHON: Final = ".venv/bin/python"
+SOAK_PARTS: Final = 8
+SIMULATOR_PARTS: Final = 2
+SIMULATOR_STEPS: Final = 5
+SEEDS_PER_STEP: Final = 100
+
+
+class Part(NamedTuple):
+    """A named share of the work."""
+
+    name: str
+    steps: Callable[[int], Steps]
+    """Returns the steps for a random seed. It is called after ``setup``."""
+    setup: Command = ()
+    """Prepares this machine. Unlike a step, it runs again when the part resumes."""
+
+
+def all_parts() -> list[Part]:
+    """Return the parts in the order in which they run."""
+    return [
+        _make("check-ui", "check-ui"),
+        _make("test", "test"),
+        _make("integration", "test-integration"),
+        *_installation_parts(),
+        *_simulator_parts(),
+        *_soak_parts(),
+        _make("ecosystem", "test-ecosystem"),
+        *_kubernetes_parts(),
+    ]
+
+
+def soak_share(files: Iterable[str], number: int) -> list[str]:
+    """Return the files of a soak part, numbered from 1. A file's name alone determines its part."""
+    return [file for file in files if zlib.crc32(file.encode()) % SOAK_PARTS + 1 == number]
+
+
+def _make(name: str, *arguments: str) -> Part:
+    return Part(name, lambda _seed: {name: ["make", *arguments]})
+
+
+def _installation_parts() -> Iterator[Part]:
+    def steps(version: str, _seed: int) -> Steps:
+        command = [PYTHON, "-m", "scripts.release_check.installation", version]
+        return {source: [*command, source] for source in SOURCES}
+
+    for major, minor in sorted(SUPPORTED):
+        version = f"{major}.{minor}"
+        yield Part(f"install-{version}", partial(steps, version), ["make", "install"])
+
+
+def _simulator_parts() -> Iterator[Part]:
+    def steps(seed: int) -> Steps:
+        command = [PYTHON, "-m", "tests.suites.simulation.run", "--keep-going"]
+        firsts = range(seed, seed + SIMULATOR_STEPS * SEEDS_PER_STEP, SEEDS_PER_STEP)
+        return {
+            f"seeds from {first}": [*command, f"--seed={first}", f"--count={SEEDS_PER_STEP}"]
+            for first in firsts
+        }
+
+    for number in range(1, SIMULATOR_PARTS + 1):
+        yield Part(f"simulator-{number}", steps, ["make", "install-dev"])
+
+
+def _soak_parts() -> Iterator[Part]:
+    def steps(number: int, seed: int) -> Steps:
+        files = soak_share(soak_files.list_files(PYTHON), number)
+        return {file: soak_files.file_command(PYTHON, file, seed) for file in files}
+
+    for number in range(1, SOAK_PARTS + 1):
+        yield Part(f"soak-{number}", partial(steps, number), ["make", "system-packages", "tools"])
+
+
+def _kubernetes_parts() -> Iterator[Part]:
+    for file in sorted(ROOT.glob("tests/suites/deployment/live/**/test_*.py")):
+        subject = file.stem.removeprefix("test_").replace("_", "-")
+        selection = f"KUBERNETES_TESTS={file.relative_to(ROOT)}"
+        yield _make(f"kubernetes-{subject}", "test-kubernetes", selection)
