@@ -11,6 +11,7 @@ import tempfile
 import urllib.request
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 from scripts.install import ROOT, find_python
 from tests.support.ports import free_ports
@@ -21,7 +22,7 @@ SOURCES: Final = ("git-url", "wheel", "compiled-wheel")
 def install(python: str, source: str, folder: Path) -> Path:
     """Create an environment in a folder, and return its ``kvnode`` command."""
     commit = _run(ROOT, "git", "rev-parse", "HEAD").strip()
-    url = f"git+{ROOT.as_uri()}@{commit}"
+    url = f"git+file://localhost{quote(str(ROOT))}@{commit}"  # Python 3.11's pip requires the host
     _run(folder, python, "-m", "venv", "venv")
     pip = folder / "venv/bin/pip"
     if source != "git-url":
