@@ -26,7 +26,7 @@ TOKEN = {"X-Consul-Token": SECRET}
 ACL = {"enabled": True, "default_policy": "deny", "tokens": {"master": SECRET, "agent": SECRET}}
 NAMED = {"Meta", "NodeMeta", "ServiceMeta", "Labels", "Tags", "Header"}
 """Objects whose keys are data."""
-DECIMAL = ("metrics", "Coord", "coordinate")
+DECIMAL = ("metrics", "Coord", "coordinate", "mhz")
 """Parts of paths under which Go has floating-point numbers, and so accepts any number."""
 OMITTED = re.compile(
     r"DebugConfig|agent/host|agent/health.*Definition|query/q/\w+\.(Index|Last|Known|Cons)"
