@@ -17,7 +17,7 @@ from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import MAY_BE_NEW, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.batching import FEW, Arrivals, CommitDelay
+from kvnode.replica.requests.batching import Arrivals, CommitDelay
 from kvnode.replica.requests.forwarding import Forwarder
 from kvnode.replica.requests.large_commands import LargeCommands
 from kvnode.replica.requests.pending import (
@@ -43,10 +43,6 @@ _CHECK_UPDATES: Final = {
     kind for kind, each in DECLARATIONS.items() if each.checks or kind in WRAPPERS
 }
 """Commands that may restart the TTL of a health check."""
-STRAGGLER_RATIO: Final = 4
-"""Queued writes are stragglers if at least this many times as many writes are in flight."""
-STRAGGLER_IN_FLIGHT_MAX: Final = 256
-"""Stragglers do not wait if more than this many writes are in flight."""
 _READS_PER_STEP: Final = 8
 """The number of reads served between checks of the time budget."""
 
@@ -117,7 +113,7 @@ class Dispatcher:
         if node.is_leader and not raft.is_transferring:
             if large_commands.count:
                 self._propose_large_command()
-            if not self._writes_wait and not self._writes.should_wait(len(pending.writes)):
+            if not delay.holds_writes and not self._writes.should_wait(len(pending.writes)):
                 self._propose(pending.take_writes(self._capacity_for_long_writes()))
             if self._can_read and not self._reads.should_wait(len(pending.reads)):
                 self._confirm(pending.take_reads(IN_CORE))
@@ -138,12 +134,10 @@ class Dispatcher:
                 if sends_writes:
                     delay.dispatched()
 
-    def propose_stragglers(self) -> None:
-        """Propose the short writes that are waiting for a batch. Called on each tick, before timers
-        run.
+    def propose_delayed(self) -> None:
+        """Propose the short writes that are waiting for a batch. Called on each tick, before timers run.
 
-        The writes in flight may take seconds on a slow disk or behind a long delete. Also, a check must
-        not expire while its update is still queued here.
+        Otherwise a check could expire while its update is still queued here.
         """
         node = self._node
         if self._pending.writes and node.is_leader and not node.raft.is_transferring:
@@ -172,41 +166,13 @@ class Dispatcher:
     def can_dispatch(self) -> bool:
         """Whether a leader could dispatch any of the queued requests now."""
         pending = self._pending
-        writes = pending.writes and not self._writes_wait
+        writes = pending.writes and not self._delay.holds_writes
         return bool(writes) or self._can_read or self._capacity_for_long_writes() > 0
 
     @property
     def _can_read(self) -> bool:
-        """Whether there are queued reads that need not wait for a wave, or for the current read round to end.
-
-        Under load they wait. Otherwise the core would start the next round with a few reads while many
-        more are arriving.
-        """
-        waiting, in_flight = len(self._pending.reads), self._node.raft.read_load
-        is_due = not self._wave.is_gathering and (waiting + in_flight <= FEW or not in_flight)
-        return bool(waiting) and (is_due or self._has_lease())
-
-    @property
-    def _writes_wait(self) -> bool:
-        return self._delay.holds_writes or self._are_stragglers
-
-    @property
-    def _are_stragglers(self) -> bool:
-        """Whether the queued writes are so few, compared with those in flight, that they should wait.
-
-        Clients that receive their responses together send their next writes together, except for a few.
-        A separate batch for these few would cost every node an extra sync and reply, so they join the
-        next batch or wait for the next tick.
-        """
-        queued = len(self._pending.writes)
-        if not queued or self._pending.long_writes:
-            return False
-        log = self._node.raft.log
-        return (
-            queued * STRAGGLER_RATIO
-            <= log.last_index - log.applied_index
-            <= STRAGGLER_IN_FLIGHT_MAX
-        )
+        """Whether there are queued reads that need not wait for a wave."""
+        return bool(self._pending.reads) and (not self._wave.is_gathering or self._has_lease())
 
     def _capacity_for_long_writes(self) -> int:
         """Return the total weight of long writes that may be proposed now; see ``weight_of``.

@@ -71,7 +71,7 @@ class Dispatch:
     def tick(self) -> None:
         """Propose the writes that have waited for disk space or for a batch."""
         self._space_gate.tick()
-        self.dispatcher.propose_stragglers()
+        self.dispatcher.propose_delayed()
 
     def sweep(self, now: float) -> None:
         """Measure the growth rate of the log."""

@@ -79,21 +79,6 @@ def test_short_write_overtakes_transactions_with_many_operations(
     cluster.until(lambda: all(each.calls for each in transactions))
 
 
-@pytest.mark.parametrize(("under_way", "waits"), [(8, True), (7, False), (300, False)])
-def test_stragglers_join_the_next_batch(under_way: int, waits: bool) -> None:
-    """A separate batch would cost every node another sync and reply."""
-    cluster = Cluster(3).found()
-    leader = cluster.led_by(0)
-    cluster.run(0.5)
-    batch = [leader.write(b"early") for _ in range(under_way)]
-    cluster.until(lambda: keys(leader))
-    late = [leader.write(b"late") for _ in range(2)]
-    cluster.run(0)
-    assert (b"late" not in keys(leader)) is waits
-    cluster.until(lambda: all(each.calls for each in batch))
-    cluster.until(lambda: all(each.calls for each in late))
-
-
 def test_writes_in_consecutive_iterations_form_one_batch() -> None:
     cluster = Cluster(3).found()
     leader = cluster.led_by(0)
@@ -119,9 +104,9 @@ def test_reads_that_arrive_during_a_round_share_the_next_one() -> None:
     cluster.until(lambda: leader.replica.raft.read_load)
     began = leader.replica.raft._core.read_round
     later = [leader.read() for _ in range(8)]
-    cluster.until(lambda: all(each.calls for each in first))
+    cluster.run(0)
     later += [leader.read() for _ in range(8)]
-    cluster.until(lambda: all(each.calls for each in later))
+    cluster.until(lambda: all(each.calls for each in (*first, *later)))
     assert leader.replica.raft._core.read_round == began + 1
 
 

@@ -299,7 +299,7 @@ def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: lis
         others.append(leader.write(b"other"))
         cluster.until(lambda: others[-1].calls)
     others += [leader.write(b"other") for _ in range(40)]
-    replica.dispatch.dispatcher.propose_stragglers()
+    replica.dispatch.dispatcher.propose_delayed()
     release(leader)
     cluster.until(lambda: completion.calls and all(other.calls for other in others))
     assert completion.value.index == prepared.at

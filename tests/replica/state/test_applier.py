@@ -88,8 +88,7 @@ def test_committed_write_gets_its_result_however_late() -> None:
     assert_identical(cluster)
 
 
-def test_straggler_behind_a_slow_entry_does_not_fail_with_no_leader() -> None:
-    """It waits for the next batch, but not until all writes in flight have been applied."""
+def test_write_behind_a_slow_entry_does_not_fail_with_no_leader() -> None:
     cluster, leader = start_cluster()
     completion = begin(cluster, leader)
     behind = [leader.write(b"behind") for _ in range(8)]
