@@ -2,21 +2,23 @@
 
 In Consul, a registration belongs to the agent that receives it. Behind a load balancer that agent is
 arbitrary, so a request whose ``Host`` header is in ``cluster_hosts`` registers on the catalog node
-``_cluster`` instead. When a server first serves that address, it also *hands over* its existing services to
-``_cluster``. One ID can thus exist both on the receiving server and on ``_cluster``.
+``_cluster`` instead. When a server first serves that address, it also *hands over* the services that
+clients have registered on it to ``_cluster`` (``agent.tasks.cluster_address``). One ID can thus exist both on
+the receiving server and on ``_cluster``.
 
-Invariant: in one request, an ID names at most one record, and it prefers the record that a client of the same
-address would have registered. ``_CASES`` lists the resulting order for each ``Addressee``:
+Invariant: in one request, an ID names at most one record. If two have the ID, the one that was registered
+through the request's ``Host`` takes precedence. ``_CASES`` lists the resulting order for each ``Addressee``:
 
-1. ``HOST``: the node does not serve the cluster's address. An ID names only its own record, as in Consul.
+1. ``HOST``: ``cluster_hosts`` is empty, or the feature level is too low. An ID names only the node's own
+   record, as in Consul.
 2. ``NODE``: the client chose this server, so the server's own record comes first. Next is a record that this
    server handed over, because its client never learned of the move. The cluster's other records are not in
-   scope, because a client such as Nomad deletes the services that it finds on its agent and does not know.
+   scope, because a client such as Nomad deregisters the unknown services on its agent.
 3. ``CLUSTER``: first comes a record that arrived through the cluster's address but had to stay on this
    server (``reason_to_stay``), because its client can reach it nowhere else. Next is the cluster's record.
    The server's other records come last: they may still await the handover, but must not hide the cluster's.
 
-A check follows its service, so an instance that hides the cluster's instance also hides that one's checks. A
+A check follows its service, so a local instance that hides the cluster's instance also hides its checks. A
 check of ``_cluster`` without a service is in scope only in case 3, and its membership checks never are.
 ``catalog.targets`` decides what happens to a request whose ID names nothing in its scope.
 
@@ -54,7 +56,7 @@ class Addressee(Enum):
     HOST = auto()
     """A node that does not serve the cluster's address."""
     NODE = auto()
-    """A node that also serves the cluster's address. It still owns the services that it handed over."""
+    """A node that also serves the cluster's address. Its own address reaches the services it handed over."""
     CLUSTER = auto()
 
 

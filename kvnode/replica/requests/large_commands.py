@@ -6,8 +6,8 @@ catalog node that owns many rows.
 A node can precompute such a command while it applies other entries, provided that it knows the
 command's log index (``kvnode.store.precompute``). The leader therefore reserves an index beyond the end
 of the log. Other writes continue, and use up the indexes before it. The leader fills the rest with empty
-entries, the *padding*. It first waits for the voters, because one that is not ready could serve no read
-until it is.
+entries, the *padding*. It first waits for the voters, because a voter that had not finished precomputing
+could serve no linearizable read while it applied the command.
 
 Invariant: the reservation affects only speed. A command that lands on another index is applied without its
 precomputation, with the same result. Other writes are therefore never held back to protect a reservation,
@@ -16,12 +16,12 @@ and the leader may give it up at any time.
 ``take_due`` runs before the other writes of each cycle, and handles the first queued command:
 
 1. It has no index yet. Reserve one, but only after the previous command was applied or truncated, because a
-   store holds one precomputation at a time. A copy must also fit on the volume.
+   store holds one precomputation at a time. A command that copies a tree also waits for enough free space.
 2. A voter is still precomputing. Wait, unless the queued writes could take the reserved index, or the
-   command has used half of its remaining time. It needs the other half to be committed and applied.
-3. The index has been reached or passed, nothing was precomputed for it, or the padding would cost more than
-   it saves. Propose the command now, without padding.
-4. The index is far away. Append one batch of padding, and let it be applied before the next, because other
+   command has used half of the time up to its deadline. It needs the other half to be committed and applied.
+3. The index is next, another entry has taken it, nothing was precomputed for it, or the padding would cost
+   more than it saves. Propose the command now, without padding.
+4. The index is far away. Append one batch of padding whenever less than a batch is unapplied, because other
    writes queue behind it. A command that has used half of its time does not wait between batches.
 5. The index is near. Append the remaining padding and the command together, before a write can take it.
 
@@ -58,12 +58,12 @@ moment. For a million keys this costs 6,000 empty entries, far less work than th
 """
 FILL_BATCH_ENTRIES: Final = 256
 """Empty entries appended per step while the index is far away. Other writes queue behind them, so the
-next step waits until they have been applied.
+next step waits until fewer entries are unapplied.
 """
 FILL_PER_KEY_MAX: Final = 4
 """Above this many empty entries per deleted key, it is cheaper to skip the precomputation."""
 MARGIN_ENTRIES: Final = 16
-"""A margin for entries that bypass the write queue."""
+"""A margin for entries that bypass the write queue, such as expiries."""
 VOTER_GRACE_S: Final = 1.0
 """The leader waits for other voters as long as its own precomputation took, plus this many seconds."""
 
@@ -81,29 +81,29 @@ class LargeCommands:
         self._pending = pending
         self._precomputer = precomputer
         self._waiting: deque[WriteRequest] = deque()
-        self._at = Index(0)
+        self._reserved = Index(0)
         """The index reserved for the first queued command, or 0 if none is reserved yet."""
-        self._last = Index(0)
+        self._previous = Index(0)
         """The index of the previous command. Another leader may have truncated it."""
         self._until = 0.0
-        """The time by which the first queued command is proposed, whether or not it is precomputed."""
+        """The time from which the first queued command waits neither for voters nor between batches."""
         self._began = self._others_until = 0.0
         """When the precomputation started, and until when the leader waits for other voters."""
         self._preparing: set[NodeId] = set()
         """The voters that were asked to precompute the delete and have not responded yet."""
         self._due: WriteRequest | None = None
         self._copy_space = CopySpace(node, pending)
-        self._seen = (0.0, Index(0))
+        self._last_sample = (0.0, Index(0))
         """The time and the last log index of the previous measurement."""
         self._rate = 0.0
         """The growth of the log in entries per second."""
 
     def measure(self, now: float) -> None:
         """Measure the growth rate of the log. Called a few times per second."""
-        (since, former), last = self._seen, self._node.raft.log.last_index
+        (since, former), last = self._last_sample, self._node.raft.log.last_index
         if now > since:
             self._rate = max(0, last - former) / (now - since)
-        self._seen = now, last
+        self._last_sample = now, last
 
     @property
     def count(self) -> int:
@@ -116,8 +116,8 @@ class LargeCommands:
         if request is self._due or self._node.write_refusal or not self.is_large(request):
             return False
         if request.is_batched:
-            # Deferring it would delay the rest of its batch. The peer was lagging, and considered it
-            # small.
+            # The forwarding node batched it, because its outdated store showed a small tree. Deferring it
+            # would delay the rest of that batch.
             if request.allows_deferral:
                 self._pending.finish(request, None, NotLeader(None))  # the peer resends it alone
             return request.allows_deferral
@@ -138,7 +138,7 @@ class LargeCommands:
         return node.store.large_part(request.command, node.settings.precompute_keys_min)
 
     def take_due(self) -> list[WriteRequest]:
-        """Return the command that must be proposed now, ahead of all other writes, if there is one.
+        """Advance the first queued command. Return it in a list if it must be the next proposal.
 
         The case numbers refer to the docstring of this module.
 
@@ -151,38 +151,38 @@ class LargeCommands:
         self._due = None
         while waiting and not pending.is_open(waiting[0]):
             waiting.popleft()
-            self._at = Index(0)
+            self._reserved = Index(0)
         if not waiting:
             return []
         log = node.raft.log
         now = node.scheduler.time()
-        if not self._at:
+        if not self._reserved:
             self._try_to_reserve(waiting[0], now)  # case 1
             return []
-        missing = self._at - 1 - log.last_index
+        padding = self._reserved - 1 - log.last_index
         queued = len(pending.writes) + len(pending.long_writes)
-        if self._is_precomputing(now) and missing > queued + MARGIN_ENTRIES and now < self._until:
+        if self._is_precomputing(now) and padding > queued + MARGIN_ENTRIES and now < self._until:
             return []  # case 2
-        if self._is_worth_filling(missing):  # otherwise case 3
-            if missing > FILL_BATCH_ENTRIES + queued + MARGIN_ENTRIES:
+        if self._is_worth_padding(padding):  # otherwise case 3
+            if padding > FILL_BATCH_ENTRIES + queued + MARGIN_ENTRIES:
                 if log.last_index - log.applied_index < FILL_BATCH_ENTRIES or now >= self._until:
-                    self._fill(FILL_BATCH_ENTRIES)
+                    self._pad(FILL_BATCH_ENTRIES)
                     node.wake()
                 return []  # case 4
-            self._fill(missing)  # case 5
-        self._at = Index(0)
-        self._last = Index(log.last_index + 1)
+            self._pad(padding)  # case 5
+        self._reserved = Index(0)
+        self._previous = Index(log.last_index + 1)
         self._due = waiting.popleft()
         return [self._due]
 
     def _try_to_reserve(self, request: WriteRequest, now: float) -> None:
         """Reserve an index and start the precomputation, unless the command has to wait."""
         log = self._node.raft.log
-        is_next = log.applied_index >= self._last or log.last_index < self._last
+        is_next = log.applied_index >= self._previous or log.last_index < self._previous
         if not is_next or not self._copy_space.admits(request):
             return
         part = self._large_part(request)
-        self._at = Index(log.last_index + 1 + self._ahead(part))
+        self._reserved = Index(log.last_index + 1 + self._ahead(part))
         self._until = now + (request.deadline - now) / 2
         self._began = now
         self._others_until = now
@@ -204,27 +204,27 @@ class LargeCommands:
 
     def _is_precomputing(self, now: float) -> bool:
         """Whether this node or a reachable voter that is not overdue is still precomputing."""
-        if self._precomputer.is_working(self._at):
+        if self._precomputer.is_working(self._reserved):
             self._others_until = now + (now - self._began) + VOTER_GRACE_S
             return True
         return now < self._others_until and any(map(self._node.raft.is_reachable, self._preparing))
 
-    def _is_worth_filling(self, missing: int) -> bool:
+    def _is_worth_padding(self, padding: int) -> bool:
         """Whether the reserved index has a precomputation that saves more than the padding costs."""
         precomputed = self._node.store.precomputed
-        if precomputed is None or precomputed.at != self._at:
+        if precomputed is None or precomputed.at != self._reserved:
             return False
-        return 0 < missing <= AHEAD_MIN + FILL_PER_KEY_MAX * precomputed.keys
+        return 0 < padding <= AHEAD_MIN + FILL_PER_KEY_MAX * precomputed.keys
 
-    def _fill(self, count: int) -> None:
+    def _pad(self, count: int) -> None:
         """Append empty entries, and exclude them from the measured growth rate."""
         self._node.raft.fill(count)
-        since, last = self._seen
-        self._seen = since, Index(last + count)
+        since, last = self._last_sample
+        self._last_sample = since, Index(last + count)
 
     def _start_precomputation(self, command: Command) -> None:
         """Start the precomputation locally and on every reachable peer that supports it."""
-        node, at = self._node, self._at
+        node, at = self._node, self._reserved
         self._precomputer.prepare(command, at)
         method, data = PREPARE_COMMAND, encode(command)
         if isinstance(command, KvDeleteTree):
@@ -250,7 +250,7 @@ class LargeCommands:
         them.
         """
         deferred, self._waiting = self._waiting, deque()
-        self._at = Index(0)
+        self._reserved = Index(0)
         deadline = self._node.scheduler.time() + self._node.settings.request_timeout_s
         for request in deferred:
             request.deadline = min(request.deadline, deadline)

@@ -1,14 +1,16 @@
-"""The order in which writes give way: the subtree that uses the most loses one first.
+"""The order in which writes leave the history: the subtree with the most rows or bytes gives way first.
 
-A subtree is the set of keys with a common prefix of any length, so the order does not depend on slashes.
-From the root, the search enters the largest subtree at each fork, until the remaining writes have the same
-prefix. Of those it takes the oldest of the least worth.
+A subtree is the set of keys with a common prefix, which can end at any byte. For each write to remove, the
+search starts at the root and enters the largest subtree at each fork, until all remaining writes have the
+same ``Write.prefix``. Of those it takes the one with the lowest ``Worth``, and then the oldest.
 
-A subtree therefore loses nothing while a sibling uses more. With 900 writes in ``shop/jobs/``, 40 in
-``shop/config/`` and 60 in ``mail/``, the first 860 to give way are all jobs.
+Invariant: a subtree loses nothing while a sibling uses more. With 900 writes in ``shop/jobs/``, 40 in
+``shop/config/`` and 60 in ``mail/``, the first 860 to give way are all jobs. A subtree's usage includes its
+descendants, and equal siblings alternate, starting with the one that has the oldest write.
 
-The keys directly in a folder form a subtree beside its subfolders, and are divided by their length first.
-Otherwise ``db/`` and ``db_host`` would be compared with only those hexadecimal IDs that start with ``db``.
+The keys directly in a folder form a subtree beside its subfolders, and are grouped by the length of their
+name first. Many random IDs in one folder would otherwise split into small subtrees by their first digits.
+``db/`` or ``db_host`` could then be the largest and give way, although the IDs use more in total.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class Write:
         self.size += size
 
     def path(self) -> bytes:
-        """Return its position among the subtrees, after all changes have been counted."""
+        """Return its folder, a zero byte, and its name's length and name. Valid after the last ``add``."""
         if not self._path:
             folder, slash, name = self.prefix.rpartition(b"/")
             self._path = b"".join((folder, slash, bytes((0, len(name))), name))
@@ -58,7 +60,7 @@ class Write:
 
 
 class _Subtree:
-    """Writes with a common prefix. They are divided among smaller subtrees when the first must give way."""
+    """Writes with a common prefix. Its children are built only when one of them must give way."""
 
     def __init__(self, first: Write) -> None:
         self.prefix = first.path()

@@ -7,8 +7,8 @@ accident, because addresses are reused and staging is built from copies of produ
 Two clusters are *related* if they go back to the same bootstrap. A *successor* was recovered from the other
 cluster. A node *lists* a cluster if one of its configured join addresses leads there.
 
-Invariant: a server yields only if all three conditions hold. Otherwise both clusters keep serving and report
-the conflict.
+Invariant: a server yields only if all three conditions hold. Otherwise it continues, and reports the
+conflict.
 
 A. The other cluster can serve, so that yielding does not leave the clients without a cluster.
 B. The other cluster is the one to keep, so that they do not both yield.
@@ -16,35 +16,38 @@ C. The operator meant both to be one cluster, or stopping this one loses nothing
 
 Cases of B (``_is_outranked``):
 
-1. Theirs is our successor. It wins once it was forced or a client has written to it. Until then the recovery
-   is tentative, and may be a mistake behind a partition, so it wins only if we have no leader. Any of our
-   servers may decide this, because a cluster that needed a recovery may have no leader left.
+1. Theirs is our successor. It wins if it was recovered with ``--force``, or once a client has written to it.
+   Until then the recovery is *tentative*, and may be a mistake behind a partition, so it wins only if we have
+   no leader. Any of our servers may decide this, because a cluster that needed a recovery may have no leader.
 2. Ours is their successor. Conversely, we lose only while we are tentative and they have a leader.
-3. Otherwise the higher ``rank`` wins: a used cluster, then more voters, then the longer log. Each node
-   compares its current standing with an earlier one of the other node. Logs only grow, so two leaders that
-   decide concurrently do not both yield.
+3. Otherwise the higher ``rank`` wins. It compares whether a cluster is *used*, which means that it has client
+   writes that the other may lack, then the number of voters, the last log index and the cluster ID. Each node
+   compares its current rank with an earlier one of the other node. Logs only grow, so two leaders that decide
+   concurrently do not both yield, unless one of them removes a voter at that moment.
 
-Only a node that is in charge decides cases 2 and 3, because a follower may not know the latest writes.
+Cases 2 and 3 are decided only by a node that is *in charge*: a leader or sole voter that has applied all
+acknowledged writes. A follower may not know the latest ones.
 
 Cases of C:
 
 4. Each lists the other. One direction is not enough, because it may be an outdated address.
-5. They are related, and each is either the other's successor or finds the other node among its own members,
-   by ID and address. The recovery then ran in place. A node that has moved since may be a copy that merely
-   took over the address, so it does not count.
+5. They are related, and each side meets one of two conditions: it was recovered from the other, or it has the
+   other node as a member, by ID and address. The recovery then ran in place. A node that has moved since may
+   be a copy that merely took over the address, so it does not count.
 6. We are a single server without join addresses, so case 4 can never apply. A larger cluster lists us and
-   has us as a member: we are its first server, and have bootstrapped again on an empty volume.
-7. We are a single unused server, so no write is lost. It suffices that we are their successor, or that we
-   list them and have no agents that depend on us.
+   has a member with our name and address: we are its first server, and have bootstrapped again on an empty
+   volume. We yield even if clients have written to us since.
+7. We are a single unused server, so no write is lost. We yield if we were recovered from them. We also yield
+   if we list them, unless agents depend on us.
 
-A read replica (an agent) decides only for itself and holds no unique data, so it needs A, but not B or C. It
-follows a related cluster once it has no leader, provided that the other node has not moved and is at one of
-its join addresses, or is one of its members if it has no such addresses.
+A read replica or agent decides only for itself and holds no unique data, so it needs A, but not B or C. When
+it has lost its leader, it yields to a related cluster, provided that the other node has not moved and is at
+one of its join addresses, or is one of its members if it has no such addresses.
 
 Example: a, b and c form a cluster. A partition isolates c, and an operator recovers c in place. When the
 partition heals, A and case 5 hold on both sides. If no client has written to c, it is tentative, and a and b
 have a leader, so c yields (case 2). If a client has, a and b yield (case 1). Had the operator recovered and
-used a copy of c at an address that a and b do not list, C would fail, and neither cluster would yield.
+used a copy of c at an address that a and b do not know, C would fail, and neither cluster would yield.
 """
 
 from __future__ import annotations
@@ -127,7 +130,7 @@ def must_yield(ours: Standing, theirs: Standing, *, has_addresses: bool, has_age
         return False  # the remaining cases are for a single server
     if not has_addresses and theirs.lists_peer and theirs.has_peer_as_member and theirs.voters > 1:
         return True  # case 6: the server that the others join has bootstrapped again
-    # Case 7: a server that nothing depends on yields on its own evidence.
+    # Case 7: an unused server yields even if the other cluster does not list it.
     is_stray = is_successor(ours.cluster_id, theirs.cluster_id) or (
         ours.lists_peer and not has_agents
     )
