@@ -111,3 +111,19 @@ async def test_garbage_collection_is_reported_as_its_own_cause() -> None:
     monitor, lines = await watched(gc.collect)
     assert counts(monitor)["garbage collection"] >= 1
     assert "garbage collection" in [line["cause"] for line in lines]
+
+
+async def test_monitor_sleeps_while_the_loop_does_not_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Polling would read the loop's clock a hundred times."""
+    readings = []
+    read_clock = time.clock_gettime
+    monkeypatch.setattr(
+        time, "clock_gettime", lambda clock: readings.append(1) or read_clock(clock)
+    )
+    monitor = LoopMonitor()
+    monitor.start()
+    try:
+        await asyncio.sleep(0.5)
+    finally:
+        monitor.close()
+    assert len(readings) < 15

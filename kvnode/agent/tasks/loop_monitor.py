@@ -4,11 +4,10 @@ One loop does all the work, so no request, health probe or heartbeat is served d
 Work is therefore sliced, and no iteration should take longer than 10 ms. This module counts and logs
 those that do.
 
-A thread polls the loop's CPU clock a hundred times per second, and less often while the loop is idle.
-If the loop has been working, the thread schedules a callback on it and measures the delay. This adds
-nothing to the iterations themselves, and costs 2 % of a core at any request rate. (asyncio's
-``slow_callback_duration`` works only in debug mode, sees single callbacks, and reads the clock twice
-for each.)
+While the loop is busy, a thread schedules a callback on it a hundred times per second, and measures the
+delay. This adds nothing to the iterations themselves, and costs at most 2 % of a core. Otherwise the thread
+sleeps on the loop's CPU clock, so an idle node rarely wakes it. (asyncio's ``slow_callback_duration`` works
+only in debug mode, sees single callbacks, and reads the clock twice for each.)
 
 To find out what a stalled loop is doing, the thread triggers a signal handler that records the stack.
 It must not read that stack itself, because in Python 3.11 ``sys._current_frames`` can crash
@@ -19,12 +18,14 @@ interpreted ones are named.
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import gc
 import signal
 import threading
 import time
 from _thread import interrupt_main
 from collections.abc import Iterator
+from contextlib import suppress
 from queue import Empty, SimpleQueue
 from types import FrameType
 from typing import Any, Final
@@ -45,8 +46,8 @@ _POLL_S: Final = 0.010
 """The polling interval. The time before a poll is not measured, so a stall that exceeds ``LONG_S`` by
 less than this may be missed.
 """
-_IDLE_POLL_S: Final = 0.025
-"""The polling interval while the loop is idle. Each poll costs 10 to 50 µs."""
+_KERNEL_TICK_S: Final = 0.010
+"""The kernel ends a sleep on a CPU clock only at its next tick, which is at most this much later."""
 _BUSY: Final = 0.25
 """The loop counts as idle if it used less than this fraction of the polling interval."""
 _LOG_INTERVAL_S: Final = 60.0
@@ -132,29 +133,53 @@ class LoopMonitor(Collector):
     # -- the thread ---------------------------------------------------------------------------------
 
     def _run(self) -> None:
-        worked_s = time.clock_gettime(self._clock)
-        pause_s = _POLL_S
-        collected_s, due = self._collected_s, time.monotonic() + pause_s
-        while not self._is_open.acquire(timeout=pause_s):
-            # This is later than ``due`` if C code held the GIL.
-            polled_at = time.monotonic()
-            before_s, worked_s = worked_s, time.clock_gettime(self._clock)
-            if worked_s - before_s < _BUSY * _POLL_S:
-                pause_s = _IDLE_POLL_S
-            else:
-                # An upper estimate of the CPU time at ``due``.
-                due_s = min(worked_s, before_s + pause_s)
-                pause_s = _POLL_S
-                try:
-                    self._await_reply(is_late=polled_at - due > _INTERRUPT_S)
-                except RuntimeError:
-                    return  # the loop is closed
-                now, worked_s = time.monotonic(), time.clock_gettime(self._clock)
-                waited = worked_s - due_s < LONG_S
-                lasted_s = now - (polled_at if waited else due)
-                if lasted_s >= LONG_S and self._is_open.locked():
-                    self._record_stall(lasted_s, worked_s - due_s, self._collected_s - collected_s)
-            collected_s, due = self._collected_s, time.monotonic() + pause_s
+        libc = ctypes.CDLL(None)
+        with suppress(RuntimeError):  # the loop is closed
+            while self._is_open.locked():
+                if not self._poll():
+                    self._sleep_until_loop_works(libc)
+
+    def _poll(self) -> bool:
+        """Wait for one interval, and measure the loop's delay if it was busy. Return whether it was."""
+        collected_s = self._collected_s
+        before_s = time.clock_gettime(self._clock)
+        due = time.monotonic() + _POLL_S
+        if self._is_open.acquire(timeout=_POLL_S):
+            self._is_open.release()
+            return True
+        worked_s = time.clock_gettime(self._clock) - before_s
+        is_busy = worked_s >= _BUSY * _POLL_S
+        if is_busy:
+            self._measure(due, before_s + min(worked_s, _POLL_S), collected_s)
+        return is_busy
+
+    def _sleep_until_loop_works(self, libc: ctypes.CDLL) -> None:
+        """Sleep until the loop has used ``_POLL_S`` of CPU time.
+
+        If the system rejects such a sleep, this returns immediately, and the monitor keeps polling.
+        """
+        collected_s = self._collected_s
+        due_s = time.clock_gettime(self._clock) + _POLL_S + _KERNEL_TICK_S
+        duration = (ctypes.c_long * 2)(0, round(_POLL_S * 1e9))
+        libc.clock_nanosleep(self._clock, 0, duration, None)
+        overdue_s = time.clock_gettime(self._clock) - due_s
+        if overdue_s > 0:
+            self._measure(time.monotonic() - overdue_s, due_s, collected_s)
+
+    def _measure(self, due: float, due_s: float, collected_s: float) -> None:
+        """Wait for the end of the current iteration, and record it if it was a stall.
+
+        Args:
+            due: When this thread should have woken. It wakes later if C code holds the GIL.
+            due_s: An upper estimate of the loop's CPU time at ``due``.
+            collected_s: The total duration of garbage collections when this thread began to sleep.
+        """
+        woke_at = time.monotonic()
+        self._await_reply(is_late=woke_at - due > _INTERRUPT_S)
+        worked_s = time.clock_gettime(self._clock) - due_s
+        lasted_s = time.monotonic() - (woke_at if worked_s < LONG_S else due)
+        if lasted_s >= LONG_S and self._is_open.locked():
+            self._record_stall(lasted_s, worked_s, self._collected_s - collected_s)
 
     def _await_reply(self, *, is_late: bool) -> None:
         """Wait until the current iteration ends, and sample the stack if it lasts long."""
