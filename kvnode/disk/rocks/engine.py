@@ -63,6 +63,7 @@ from kvnode.disk.rocks.patches import (
     PATCHES,
     PATCHES_END,
     Patcher,
+    apply_stored_patch,
     may_be_patched,
     patched,
     with_patch,
@@ -142,7 +143,7 @@ class RocksSnapshot:
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
         row = self._stored(key)
-        return with_patch(key, row, self._stored) if self._has_patches else row
+        return with_patch(key, row, self._stored, self._engine.failed) if self._has_patches else row
 
     def _stored(self, key: bytes) -> bytes | None:
         rows = _require_open(self._rows)
@@ -164,7 +165,7 @@ class RocksSnapshot:
         rows = engine.walk(
             iterator, start, INTERNAL_PREFIX if stop is None else stop, reverse=reverse
         )
-        return with_patches(rows, self._stored) if self._has_patches else rows
+        return with_patches(rows, self._stored, engine.failed) if self._has_patches else rows
 
     def release_files(self) -> None:
         """Release the iterator. RocksDB's snapshot retains only rows, which compactions carry along."""
@@ -538,7 +539,7 @@ class RocksEngine:
                     writes, size = WriteBatch(raw_mode=True), 0
                 key = patch_key[len(PATCHES) :]
                 row = self._stored(key)
-                if (record := patched(key, row, patch)) != row:
+                if (record := apply_stored_patch(key, row, patch, self.failed)) != row:
                     size += add_rows(writes, [(key, record)])
                 yield_gil()
         writes.delete_range(PATCHES, PATCHES_END)

@@ -13,6 +13,7 @@ from contextlib import closing
 from struct import Struct
 from typing import Final
 
+from kvnode.disk.rocks.errors import Failed
 from kvnode.disk.rocks.milestones import INTERNAL_PREFIX
 from kvnode.errors import CorruptLog
 from kvnode.store.encoding.records import KV, key_range, stored_bytes
@@ -57,17 +58,25 @@ def patched(key: bytes, row: bytes | None, patch: bytes) -> bytes:
     return patch[_SHARED.size :] + row[-shared:]
 
 
-def with_patch(key: bytes, row: bytes | None, stored: Get) -> bytes | None:
+def apply_stored_patch(key: bytes, row: bytes | None, patch: bytes, failed: Failed) -> bytes:
+    """Apply a patch that the engine holds. A mismatch is corruption, and is reported through ``failed``."""
+    try:
+        return patched(key, row, patch)
+    except CorruptLog as error:
+        raise failed(error, "the state engine could not be read") from error
+
+
+def with_patch(key: bytes, row: bytes | None, stored: Get, failed: Failed) -> bytes | None:
     """Return a stored row as readers must see it."""
     patch = stored(PATCHES + key) if key.startswith(KV) else None
-    return row if patch is None else patched(key, row, patch)
+    return row if patch is None else apply_stored_patch(key, row, patch, failed)
 
 
-def with_patches(rows: Rows, stored: Get) -> Rows:
+def with_patches(rows: Rows, stored: Get, failed: Failed) -> Rows:
     """Yield the rows of a scan as readers must see them."""
     with closing(rows):
         for key, row in rows:
-            yield key, with_patch(key, row, stored) or row
+            yield key, with_patch(key, row, stored, failed) or row
 
 
 class Patcher:

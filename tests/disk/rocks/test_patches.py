@@ -6,7 +6,7 @@ import random
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import chain, count, islice
 from pathlib import Path
@@ -192,4 +192,33 @@ def test_patch_without_its_row_is_corruption(store: Store) -> None:
     engine = RocksEngine(store.engine.path, CONFIG, create=False, on_corrupt=reported.append)
     with closing(engine), pytest.raises(CorruptLog, match="does not match its patch") as raised:
         engine.get(b"k89")
+    assert reported == [raised.value]
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        lambda store: store.engine.get(b"k89"),
+        lambda store: list(store.engine.scan(b"", None)),
+        lambda store: store.engine.snapshot().get(b"k89"),
+        lambda store: list(store.engine.snapshot().scan(b"", None)),
+        lambda store: finish(store.settling()),
+    ],
+    ids=["get", "scan", "snapshot get", "snapshot scan", "merge"],
+)
+def test_row_that_is_too_short_for_its_patch_is_reported_once(
+    store: Store, use: Callable[[Store], object]
+) -> None:
+    apply(store, END)
+    store.close()
+    database = Rdict(str(store.engine.path), Options(raw_mode=True))
+    database[b"k89"] = b"short"
+    database.close()
+    reported: list[CorruptLog] = []
+    engine = RocksEngine(store.engine.path, CONFIG, create=False, on_corrupt=reported.append)
+    with closing(Store(engine)) as reopened:
+        assert engine.snapshot().get(b"k86")
+        assert reported == [], "an intact patch is not reported"
+        with pytest.raises(CorruptLog, match="does not match its patch") as raised:
+            use(reopened)
     assert reported == [raised.value]
