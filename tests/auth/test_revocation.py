@@ -4,12 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import pytest
 
-from kvnode.acl.models import Token
+from kvnode.acl.lookup import find_by_secret
+from kvnode.acl.models import Policy, Token, put, token_rows
 from kvnode.auth import revocation
+from kvnode.store.commands.acl import AclWrite
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.store.applying import apply
+from tests.store.memory import MemoryEngine
+from tests.support.clock import NodeClock, World
 from tests.support.waiting import HANG_S, until
 
 RULES = 'operator = "read" key_prefix "" { policy = "read" }'
@@ -145,3 +153,29 @@ async def test_check_that_takes_several_steps_reaches_every_token(tenant, monkey
         await tenant.revoke("role", monkeypatch)
         for monitor in monitors:
             await monitor.readuntil(b"0\r\n\r\n")
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_token_is_not_checked_until_a_snapshot_replaces_the_discarded_state(is_deleted):
+    """The empty store has no tokens, which does not mean that they were revoked."""
+    token = Token("accessor", "secret")
+    store, snapshot = Store(MemoryEngine()), Store(MemoryEngine())
+    apply(store, AclWrite(0, tuple(token_rows(token))))
+    if not is_deleted:
+        apply(snapshot, AclWrite(0, tuple(token_rows(token))))
+    apply(snapshot, KvSet(b"key", b""))
+    apply(snapshot, AclWrite(1, (put(Policy("p", "p")),)))
+    world = World()
+    revocations = revocation.Revocations(
+        SimpleNamespace(store=store),
+        lambda secret: find_by_secret(store.engine, secret),
+        NodeClock(world, "n0"),
+    )
+    calls = []
+    revocations.subscribe(token.secret, "request", lambda: calls.append("revoked"))
+    store.discard(MemoryEngine())
+    world.run_until(3 * revocation.INTERVAL_S, 100)
+    assert calls == []
+    store.replace(snapshot.engine)
+    world.run_until(6 * revocation.INTERVAL_S, 100)
+    assert calls == (["revoked"] if is_deleted else [])

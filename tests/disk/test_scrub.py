@@ -12,7 +12,7 @@ from kvnode.disk.files import SECTOR, OsFileSystem
 from kvnode.disk.identity import IDENTITY_NAME, StoredIdentity, write_identity
 from kvnode.disk.journal import Save, open_journal
 from kvnode.disk.scrub import STEP_BYTES, Extents, scrub_log
-from kvnode.errors import CorruptLog
+from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.ports import IdentityRecord
 from kvnode.raft.types import Entry, EntryKind, HardState
 
@@ -63,3 +63,11 @@ def test_frame_that_extends_past_the_synced_end_is_corruption(
     shorter = {path: end - SECTOR for path, end in extents().items()}
     with pytest.raises(CorruptLog, match="is incomplete"):
         scrub(tmp_path, lambda: shorter)
+
+
+def test_unreadable_segment_is_a_disk_failure(tmp_path: Path, extents: Extents) -> None:
+    segment = Path(max(extents()))
+    segment.unlink()
+    segment.mkdir()
+    with pytest.raises(DiskFailed, match=segment.name):
+        scrub(tmp_path, extents)

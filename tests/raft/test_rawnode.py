@@ -230,3 +230,11 @@ def test_long_log_is_replicated_in_messages_of_limited_size() -> None:
     cluster.run(3)
     assert cluster.raw(2).log.last_index == leader.raw.log.last_index
     assert max(sizes) <= (1 << 20) // 128
+
+
+def test_follower_ignores_a_request_for_a_snapshot() -> None:
+    """A leader would commit the entry that the request names."""
+    raw = load()
+    raw.require_snapshot(nid(2), lid(5, 2))
+    assert raw.log.commit_index == 4
+    assert not raw.has_ready()

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvnode.errors import Compacted, TimeUnknown
+from kvnode.errors import Compacted, HistoryIncomplete, TimeUnknown
 from kvnode.store.commands import history, retention
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.history import TrimHistory
@@ -18,6 +18,7 @@ from kvnode.store.encoding import gaps as folder_gaps
 from kvnode.store.encoding import retention as encoding
 from kvnode.store.encoding.records import KV, key_range
 from kvnode.store.encoding.retention import common_prefix, decode_summary, gaps_row
+from kvnode.store.index_jump import jump_to
 from kvnode.store.past import Past
 from kvnode.store.snapshot import Dump, load
 from kvnode.store.store import Store
@@ -204,3 +205,15 @@ def test_lengths_of_keys_in_other_folders_cost_a_list_few_scans(other):
             list(filter(None, past.candidates(expected[0], b"kshop0", reverse=False))) == expected
         )
         assert len(scans) <= scans_max
+
+
+def test_key_is_unknown_and_not_absent_at_an_index_that_a_recovery_skipped():
+    """A lost entry may have written it."""
+    store = Store(MemoryEngine())
+    applying.apply(store, RaiseLevel(5), KvSet(b"other", b""))
+    assert store.as_of(b"lost", 1) is None
+    jump_to(store.engine, 100)
+    recovered = Store(store.engine)
+    with pytest.raises(HistoryIncomplete):
+        recovered.as_of(b"lost", 50)
+    assert recovered.as_of(b"lost", 100) is None

@@ -14,7 +14,7 @@ from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
-from kvnode.store.encoding.records import META_KEY, RELEASE
+from kvnode.store.encoding.records import META_KEY, RELEASE, encode_meta
 from kvnode.store.engine import Engine, Write
 from kvnode.store.snapshot import CHUNK_BYTES, LONG_CHUNK_BYTES, Dump, load, read_chunk
 from kvnode.store.store import Store
@@ -242,3 +242,12 @@ def test_dump_of_a_corrupt_store_is_rejected(engine: Engine) -> None:
     engine.write([(META_KEY, b"nonsense")])
     with pytest.raises(CorruptLog):
         Dump(engine.snapshot())
+
+
+def test_change_below_the_recorded_start_of_the_history_is_rejected() -> None:
+    """No trim would ever remove it."""
+    store = filled(MemoryEngine(), 4)
+    rows, end = chunks_of(store)
+    _, [(total, _)] = read_chunk(end)
+    meta = encode_meta(store.meta._replace(history_base=1, history_floor=1))
+    assert "before its recorded start" in load_error([rows, forged([(total, meta)], 2)])

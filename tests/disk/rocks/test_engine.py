@@ -35,6 +35,7 @@ from kvnode.errors import (
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
+from kvnode.store.engine import Rows
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.checks import check
@@ -767,3 +768,36 @@ def test_only_compaction_threads_get_a_lower_priority(tmp_path: Path) -> None:
     }
     own = os.nice(0)
     assert nice == {"rocksdb:low": min(own + 10, 19), "rocksdb:high": own}
+
+
+def test_snapshot_does_not_report_an_unreadable_key_as_missing(tmp_path: Path) -> None:
+    filled(tmp_path)
+    [table] = (tmp_path / "state" / "1").glob("*.sst")
+    content = bytearray(table.read_bytes())
+    content[len(content) // 3] ^= 4
+    table.write_bytes(content)
+    reported: list[CorruptLog] = []
+    engine = RocksEngine(table.parent, SMALL, create=False, on_corrupt=reported.append)
+    with closing(engine), closing(engine.snapshot()) as snapshot:
+        assert snapshot.get(b"kmissing") is None
+        with pytest.raises(CorruptLog) as raised:
+            all(snapshot.get(b"k%06d" % number) for number in range(1, 2001))
+    assert reported == [raised.value]
+
+
+@pytest.mark.interpreted
+def test_snapshot_does_not_see_a_write_that_races_with_the_start_of_its_scan(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(RocksEngine(tmp_path / "state", SMALL, create=True)) as engine:
+        engine.write([(b"a", b"old")])
+        scan = engine.scan
+
+        def write_and_scan(start: bytes, stop: bytes | None, *, reverse: bool) -> Rows:
+            engine.write([(b"a", b"new")])
+            return scan(start, stop, reverse=reverse)
+
+        monkeypatch.setattr(engine, "scan", write_and_scan)
+        with closing(engine.snapshot()) as snapshot:
+            assert list(snapshot.scan(b"", None)) == [(b"a", b"old")]
+        assert engine.get(b"a") == b"new"

@@ -13,8 +13,9 @@ from kvnode.store.commands.cluster_node import CLUSTER_NODE
 from kvnode.store.commands.handover import HandOver
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import SessionDestroy, dependencies_of
+from kvnode.store.commands.shared_ids import renamed_id
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
+from kvnode.store.encoding.catalog import CRITICAL, AnyRecord, Check, Node, Service
 from kvnode.store.store import Store
 from tests.replica.clocks.sessions import A, B, create, renew, submit
 from tests.store.applying import apply
@@ -102,11 +103,13 @@ SHARED = Service(CLUSTER_NODE, "web", "web")
 COPY = SERVICE._replace(via_cluster=True)
 
 
-def is_end_predicted(store: Store, command: Command) -> bool:
-    """Apply a command that invalidates session A, and return whether its declaration predicted that."""
-    predicted = DECLARATIONS[type(command)].ends_sessions(command, store.engine)
+def is_end_predicted(store: Store, *commands: Command) -> bool:
+    """Apply commands that invalidate session A, and return whether their declarations predicted that."""
+    predicted = []
+    for command in commands:
+        predicted += DECLARATIONS[type(command)].ends_sessions(command, store.engine)
     session = store.session(A)
-    apply(store, command)
+    apply(store, *commands)
     assert store.session(A) is None
     return not set(predicted).isdisjoint(dependencies_of(session))
 
@@ -138,3 +141,12 @@ def test_registration_with_a_member_may_end_a_session_on_the_clusters_instance()
     store = bound_to(SHARED)
     apply(store, Register("host", service=SERVICE))
     assert is_end_predicted(store, Register("host", service=COPY))
+
+
+def test_registration_may_rename_a_sessions_check_that_a_later_entry_fails() -> None:
+    store = bound_to(SHARED)
+    apply(store, Register(CLUSTER_NODE, service=Service(CLUSTER_NODE, "db", "db")))
+    same_id = CHECK._replace(node=CLUSTER_NODE, service_id="db")
+    rename = Register(CLUSTER_NODE, checks=(same_id,), sender="10.0.0.2")
+    fail = UpdateCheck(CLUSTER_NODE, renamed_id("a", "web"), "ttl", CRITICAL, "")
+    assert is_end_predicted(store, rename, fail)

@@ -594,3 +594,14 @@ def test_pledged_node_starts_over_if_its_own_cluster_removed_it() -> None:
     cluster.until(lambda: machine.fatal is not None)
     assert isinstance(machine.fatal, Removed)
     assert machine.stored_identity.set_aside
+
+
+def test_node_that_is_storing_its_cluster_id_does_not_start_over() -> None:
+    """It is no longer empty once that write completes."""
+    cluster, machine = pledged_to("c")
+    machine.replica.members.formation.on_hello(machine.transport.hello._replace(cluster_id="c"))
+    machine.replica.members.removal.removed("c")
+    cluster.run(1.0)
+    assert machine.record.cluster_id == "c"
+    assert machine.fatal is None
+    assert not machine.stored_identity.set_aside

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
 import msgpack
@@ -20,6 +21,7 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
+from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
@@ -30,6 +32,7 @@ from kvnode.replica.requests.forwarding import (
     READ_REQUESTS_MAX,
     WRITE_REQUESTS_MAX,
     Forwarder,
+    serve_writes,
 )
 from kvnode.replica.requests.intake import READ_INDEX
 from kvnode.replica.requests.pending import PendingRequests, ReadRequest, WriteRequest
@@ -564,3 +567,21 @@ def test_follower_read_does_not_wait_for_the_commit_index_broadcast() -> None:
             assert read.error is None
             assert machine.replica.store.get(b"k%d" % number) is not None
             assert cluster.world.now - began < 0.05
+
+
+@pytest.mark.parametrize("effect", ["no", "unknown"])
+def test_leaders_error_without_a_code_is_retried_only_if_the_write_had_no_effect(
+    setup: Setup, effect: Any
+) -> None:
+    error = PeerUnreachable("broke", took_effect=effect)
+    intake: Any = SimpleNamespace(write=lambda _command, done, **_options: done(None, error))
+    sender: Any = SimpleNamespace(level=LEVEL)
+    data = encode(KvSet(b"k", b""))
+    completion = setup.write(data)
+    setup.flush()
+    serve_writes(intake, 1000, sender, [data], setup.wire.respond)
+    if effect == "no":
+        assert (completion.calls, len(setup.pending.writes)) == (0, 1)
+    else:
+        assert (type(completion.error), completion.effect) == (Timeout, "unknown")
+        assert not setup.pending.writes

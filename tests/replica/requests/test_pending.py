@@ -332,3 +332,12 @@ def test_reads_are_released_in_the_order_of_their_indexes(pending) -> None:
     assert len(pending.take_readable(Index(2))) == 0
     assert len(pending.take_readable(Index(4))) == 3
     assert len(pending.take_readable(Index(5))) == 1
+
+
+def test_retried_write_keeps_an_error_that_already_has_an_unknown_outcome(pending) -> None:
+    request, completion = write(pending)
+    request.may_have_run = True
+    error = LeadershipLost("leadership lost while committing log")
+    pending.finish(request, None, error)
+    assert completion.error is error
+    assert completion.effect == "unknown"

@@ -7,12 +7,14 @@ from unittest import mock
 
 import pytest
 
-from kvnode.errors import CorruptLog, StateDiverged
+from kvnode.disk.quarantine import MARK_NAME
+from kvnode.errors import CorruptLog, Removed, StateDiverged
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.state import fork_check
 from kvnode.replica.state.fork_check import ForkCheck, contradicts
 from tests.support.cluster import Cluster, Machine
+from tests.support.disk import DATA
 from tests.support.mistakes import established, image, kill, restart, restore, serving, write_many
 from tests.support.planted import fails_with
 
@@ -143,3 +145,27 @@ def test_follower_serves_no_read_while_the_leader_gives_no_verdict() -> None:
         ahead.start()
         assert serving(cluster, 1.0) == cluster.machines[:2]
         assert ahead.fatal is None
+
+
+def test_data_that_is_marked_as_diverged_is_not_also_quarantined() -> None:
+    """The next process would start empty instead of waiting for the operator."""
+    cluster = established(1)
+    (machine,) = cluster.machines
+    error = StateDiverged("forked")
+    machine.replica.node.fail_permanently(error)
+    machine.replica.node.rejoin("replaced")
+    cluster.run(1.0)
+    assert machine.fatal is error
+    assert machine.disk.exists(f"{DATA}/{MARK_NAME}")
+    assert not machine.stored_identity.set_aside
+
+
+def test_node_that_is_about_to_rejoin_is_not_also_marked_as_diverged() -> None:
+    cluster = established(1)
+    (machine,) = cluster.machines
+    machine.replica.node.rejoin("replaced")
+    machine.replica.node.fail_permanently(StateDiverged("forked"))
+    cluster.run(1.0)
+    assert isinstance(machine.fatal, Removed)
+    assert machine.stored_identity.set_aside
+    assert not machine.disk.exists(f"{DATA}/{MARK_NAME}")

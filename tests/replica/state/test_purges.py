@@ -10,7 +10,7 @@ import pytest
 from kvnode.disk.files import File
 from kvnode.disk.purge_record import RECORD_NAME, read_purge_record
 from kvnode.disk.raft_log import SegmentedLog
-from kvnode.errors import DiskFull
+from kvnode.errors import DiskFailed, DiskFull
 from kvnode.replica.codec import decode_purge, encode, stamp_prefix
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.purged_entries import EntryEraser
@@ -140,11 +140,15 @@ def test_purge_is_not_complete_while_a_full_volume_postpones_the_deletion_of_seg
 
 
 def without_space_for(name: str) -> AbstractContextManager[object]:
+    return failing_to_create(name, DiskFull(name))
+
+
+def failing_to_create(name: str, error: DiskFailed) -> AbstractContextManager[object]:
     create = SimDisk.create
 
     def create_or_fail(disk: SimDisk, path: str) -> File:
         if path.endswith(f"/{name}.tmp"):
-            raise DiskFull(path)
+            raise error
         return create(disk, path)
 
     return patch.object(SimDisk, "create", create_or_fail)
@@ -163,3 +167,13 @@ def test_log_keeps_its_limit_during_a_purge_and_any_other_long_job() -> None:
         cluster.run(0.2)
         assert len(machine.entries) <= 30
     assert warning(machine)
+
+
+def test_disk_failure_while_recording_a_purge_stops_the_node() -> None:
+    cluster = Cluster(1).found()
+    (machine,) = cluster.machines
+    purge(cluster)
+    failure = DiskFailed("I/O error")
+    with failing_to_create(RECORD_NAME, failure), closing(machine.replica.store.view()):
+        cluster.until(lambda: machine.fatal is failure)
+    assert any(decode_purge(entry.data) for entry in machine.entries)

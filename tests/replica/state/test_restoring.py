@@ -622,3 +622,26 @@ def test_nearly_full_node_accepts_only_the_first_piece() -> None:
     cluster.until(lambda: first.calls and second.calls)
     assert first.error is None
     assert isinstance(second.error, DiskNearlyFull)
+
+
+@pytest.mark.parametrize("runs_out", [False, True])
+def test_voter_that_ran_out_of_space_while_preparing_is_reported(
+    runs_out: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The failed write counts, although the volume reports enough free space."""
+    cluster, leader = used()
+    follower = cluster.machines[2]
+    create_next = type(follower.engines).create_next
+
+    def create_or_fail(engines: Any) -> Any:
+        if runs_out and engines is follower.engines:
+            raise DiskFull("no space")
+        return create_next(engines)
+
+    monkeypatch.setattr(type(follower.engines), "create_next", create_or_fail)
+    submit(cluster, leader, pieces(ROWS, 3)[:-1])
+    completion = Completion()
+    leader.replica.await_restore_prepared(3.0, completion)
+    cluster.until(lambda: completion.calls)
+    assert isinstance(completion.error, DiskNearlyFull) == runs_out
+    assert follower.fatal is None

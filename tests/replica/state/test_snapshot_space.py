@@ -284,3 +284,21 @@ def test_snapshot_that_is_not_installed_leaves_the_marker_of_the_discarded_state
     cut_power(late)
     assert late.replica.store.is_discarded
     cluster.until(lambda: caught_up(cluster.machines[1], late))
+
+
+@pytest.mark.parametrize(("terms_ago", "commits"), [(0, True), (1, False)])
+def test_only_a_request_of_the_current_term_commits_the_entry_that_it_names(
+    terms_ago: int, commits: bool
+) -> None:
+    cluster = Cluster(3).found()
+    leader = cluster.led_by(0)
+    cluster.run(1.0)
+    cluster.isolate(leader)
+    leader.write(b"key")
+    cluster.run(0.05)
+    raft = leader.replica.raft
+    request = [raft.term - terms_ago, *raft.log.last]
+    response = leader.serve(cluster.machines[1].transport.hello, "request_snapshot", request)
+    cluster.until(lambda: response.calls)
+    assert response.error is None
+    assert (raft.log.commit_index == raft.log.last_index) == commits

@@ -518,3 +518,12 @@ def test_snapshot_with_another_index_than_announced_stops_the_node(level: int) -
     cluster.until(lambda: late.fatal)
     assert isinstance(late.fatal, InvariantBroken)
     assert "at index" in str(late.fatal)
+
+
+def test_snapshot_file_that_disappears_before_it_is_loaded_stops_the_node() -> None:
+    cluster, _, late = behind(level=2)
+    late.replica.node.events.snapshot_received.insert(0, lambda _: late.snapshots.discard())
+    cluster.network.heal()
+    cluster.until(lambda: late.fatal)
+    assert isinstance(late.fatal, InvariantBroken)
+    assert "snapshot is gone" in str(late.fatal)

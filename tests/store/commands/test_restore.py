@@ -16,7 +16,13 @@ from kvnode.store.commands.cluster import EventFire
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvDelete, KvSet, ReapTombstones
 from kvnode.store.commands.restore import PIECES, RestoreDrop, RestoreFinish, RestorePiece
-from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
+from kvnode.store.commands.sessions import (
+    KvLock,
+    KvPut,
+    ReapLockDelays,
+    SessionCreate,
+    SessionDestroy,
+)
 from kvnode.store.encoding.records import DELAYS, KV, META_KEY, RELEASE, TOMBSTONES
 from kvnode.store.engine import Engine
 from kvnode.store.rebuild import Rebuild
@@ -370,3 +376,14 @@ def test_lock_delay_starts_again(store: Store) -> None:
     assert store.lock_delay(b"k") == (store.applied_index, 60 * 10**9)
     assert store.delays_bound(10**6, 10) == store.applied_index
     assert [raw for raw, _ in store.engine.scan(DELAYS, DELAYS + b"\xff")] == [DELAYS + b"k"]
+
+
+def test_new_lock_delay_replaces_the_restored_one_of_a_locked_key() -> None:
+    """Only an archive can have both. A stale row in the age table would end the new delay early."""
+    store = Store(MemoryEngine())
+    rows = [session_row(), delay_row(b"key"), key_row(b"key", session=HOLDER)]
+    apply(store, pieces(rows), MemoryEngine)
+    restored_at = store.applied_index
+    apply(store, [SessionDestroy(HOLDER), ReapLockDelays(restored_at)], MemoryEngine)
+    assert store.lock_delay(b"key") == (restored_at + 1, 5 * 10**9)
+    assert check(store) == []
