@@ -128,6 +128,8 @@ class Feature(Enum):
         "without a service that belong to the cluster",
     )
     SESSION_PROTECTION = 5, "checking `acl_protect_sessions` atomically with the write"
+    CHECK_RENEWALS = 5
+    """A follower asks the leader to restart a check's TTL without a log entry (RC-61)."""
 
 
 def with_table(page: str) -> str:

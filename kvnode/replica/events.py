@@ -28,7 +28,9 @@ class NodeEvents:
         self.snapshot_accepted: list[Callable[[SnapshotMeta], None]] = []
         """The core has replaced its log with a snapshot. The store still has the old state."""
         self.check_update_appended: list[Callable[[Command, int], None]] = []
-        """This leader has appended a command that may update a health check, at the given log index."""
+        """This leader has appended a command, given without its wrappers, that may change a health check.
+        The second argument is its log index.
+        """
         self.applying_membership: list[Callable[[], None]] = []
         """A batch that contains a membership entry is about to be applied."""
         self.applied: list[Callable[[bool], None]] = []

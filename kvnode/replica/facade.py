@@ -275,7 +275,8 @@ class ReplicaFacade(Protocol):
         """Replicate one command of a client. Can be called on any node.
 
         A follower forwards the command to the leader. If no leader is known, the request waits for
-        ``leader_wait_s`` (7 s, as in Consul) and then fails with ``NoLeader``.
+        ``leader_wait_s`` (7 s, as in Consul) and then fails with ``NoLeader``. An ``UpdateCheck`` that
+        changes nothing may succeed without a log entry (``clocks.heartbeats``).
 
         After ``BadRequest``, ``NoLeader``, ``Overloaded`` or ``DiskNearlyFull``, nothing was written.
         After ``LeadershipLost``, ``Timeout`` or ``PeerUnreachable``, check ``took_effect``.

@@ -136,7 +136,7 @@ class Replica:
         self.wall_clock = foundation.wall_clock
         self.long_reads = foundation.long_reads
         self.removals = RecentRemovals(node.transport.hello.name, scheduler.time)
-        node.request_queues = [requests.pending, timers.renewals]
+        node.request_queues = [requests.pending, timers.renewals, timers.heartbeats]
         self._subscribe(node.events)
         self._connect(node)
         self._bind_facade(node)
@@ -160,12 +160,16 @@ class Replica:
             self.storage.receiver.accepted,
             self.members.snapshot_accepted,
         ]
-        events.check_update_appended = [self.timers.check_timers.appended]
+        events.check_update_appended = [
+            self.timers.check_timers.appended,
+            self.timers.unapplied_checks.appended,
+        ]
         events.applying_membership = [self.timers.sessions.members_changed]
         events.applied = [self._applied]
         events.service_ended = [
             self.requests.pending.fail_all,
             self.timers.renewals.fail_all,
+            self.timers.heartbeats.write_all,
             self.members.commits.fail_all,
         ]
 
@@ -196,7 +200,7 @@ class Replica:
         self.catalog_watches = watchers.catalog
         self.event_watches = watchers.events
         self.query_watches = watchers.queries
-        self.write = intake.write_for_client
+        self.write = self.timers.heartbeats.write
         self.write_internal = intake.write
         self.read = intake.read
         self.read_now = intake.read_now

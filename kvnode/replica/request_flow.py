@@ -1,8 +1,9 @@
-"""The Raft loop's interface to the requests of clients: writes, reads and session renewals."""
+"""The Raft loop's interface to the requests of clients: writes, reads, renewals and heartbeats."""
 
 from __future__ import annotations
 
 from kvnode.raft import Ready
+from kvnode.replica.clocks.heartbeats import Heartbeats
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.requests.dispatcher import Dispatcher
@@ -21,6 +22,7 @@ class RequestFlow:
         large_commands: LargeCommands,
         wave: Wave,
         renewals: Renewals,
+        heartbeats: Heartbeats,
         leader_clock: LeaderClock,
     ) -> None:
         self._pending = pending
@@ -28,6 +30,7 @@ class RequestFlow:
         self._large_commands = large_commands
         self._wave = wave
         self._renewals = renewals
+        self._heartbeats = heartbeats
         self._leader_clock = leader_clock
 
     @property
@@ -43,9 +46,10 @@ class RequestFlow:
     def submit(self) -> None:
         """Propose, confirm or forward the queued requests."""
         self._leader_clock.follow()
-        self._wave.before_dispatch(self._pending.count + self._renewals.count)
+        self._wave.before_dispatch(self._count())
         if not self._wave.is_gathering:
             self._renewals.flush()
+            self._heartbeats.flush()
         self._dispatcher.flush()
 
     def resolve_reads(self, ready: Ready) -> None:
@@ -59,4 +63,7 @@ class RequestFlow:
         """Complete the reads and renewals whose read index has been applied."""
         self._dispatcher.complete_reads()
         self._renewals.complete_ready()
-        self._wave.after_responses(self._pending.count + self._renewals.count)
+        self._wave.after_responses(self._count())
+
+    def _count(self) -> int:
+        return self._pending.count + self._renewals.count + self._heartbeats.count

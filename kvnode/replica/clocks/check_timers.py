@@ -1,8 +1,8 @@
 """Expires local TTL checks, and deregisters services whose checks stay critical.
 
-Each applied update restarts a check's TTL. A check does not expire while an update to it is in the log
-but unapplied. An expiry is appended immediately, so it never overwrites an update that arrived in time
-(RC-61).
+Each applied update restarts a check's TTL, and so does a heartbeat that needs no entry (``heartbeats``). A
+check does not expire while an update to it is in the log but unapplied. An expiry is appended immediately, so
+it never overwrites an update that arrived in time (RC-61).
 
 A probed check deregisters its service only if the node that runs it reports a failure (RC-86).
 """
@@ -16,7 +16,7 @@ from typing import Final
 from kvnode.catalog.assignment import is_run
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
+from kvnode.store.commands.base import DECLARATIONS, Command
 from kvnode.store.commands.catalog import Deregister, UpdateCheck
 from kvnode.store.encoding.catalog import CRITICAL, TTL_EXPIRED, Check, fold, is_expired
 from kvnode.store.store import Store
@@ -118,12 +118,12 @@ class CheckTimers:
             self._critical.drop(key)
 
     def appended(self, command: Command, index: int) -> None:
-        """Record a command that this leader appended.
+        """Record a command, without its wrappers, that this leader appended.
 
         The checks that it updates cannot expire until it has been applied.
         """
-        checks = DECLARATIONS[type(inner := unwrap(command))].checks
-        for check in checks(inner) if checks else ():
+        checks = DECLARATIONS[type(command)].checks
+        for check in checks(command) if checks else ():
             key = fold(check.node, check.check_id)
             if key in self._ttl or self._walked is not None:  # the scan may not have reached it yet
                 self._reported_at[key] = index

@@ -63,6 +63,8 @@ class LeaderClock:
         """The store's applied index at the previous tick."""
         self._moved_at = 0.0
         """The last time at which the store made progress or had nothing to apply."""
+        self._is_stopped = False
+        """Whether the latest tick found renewals blocked. Those that are still served must not add time."""
 
     def drive(self, *timers: Timers) -> None:
         """Set the timers to start, stop and run, in this order."""
@@ -76,6 +78,7 @@ class LeaderClock:
             return
         self.term, self.inherited_index = term, node.raft.log.last_index
         self._advanced_at = self._moved_at = node.scheduler.time()
+        self._is_stopped = False
         for timers in self._timers:
             if term is None:
                 timers.stop()
@@ -87,9 +90,10 @@ class LeaderClock:
         self.follow()
         if self.term is None or not self._node.raft.has_term_commit:
             return
-        if self._is_blocked():
-            return
+        self._is_stopped = self._is_blocked()
         self.advance()
+        if self._is_stopped:
+            return
         for timers in self._timers:
             timers.run()
 
@@ -99,10 +103,7 @@ class LeaderClock:
         before, self._applied = self._applied, node.store.applied_index
         if before != self._applied or self._applied >= node.raft.log.commit_index:
             self._moved_at = time
-        if not node.is_volume_full and time - self._moved_at <= STEP_MAX_S:
-            return False
-        self._advanced_at = time
-        return True
+        return node.is_volume_full or time - self._moved_at > STEP_MAX_S
 
     def advance(self) -> float:
         """Advance the clock to the present, and return ``now``.
@@ -111,7 +112,8 @@ class LeaderClock:
         early.
         """
         time = self._node.scheduler.time()
-        self.now += min(max(0.0, time - self._advanced_at), STEP_MAX_S)
+        if not self._is_stopped:
+            self.now += min(max(0.0, time - self._advanced_at), STEP_MAX_S)
         self._advanced_at = time
         return self.now
 

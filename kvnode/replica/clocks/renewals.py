@@ -235,10 +235,7 @@ class Renewals:
         return self._node.life.is_restoring and node.raft.log.term_at(applied) == node.raft.term
 
     def _complete_early(self, now: float) -> None:
-        """Complete the batches that have waited too long for the entry that is being applied.
-
-        It runs right after the leader's clock has ticked, so that a stopped clock stays stopped.
-        """
+        """Complete the batches that have waited too long for the entry that is being applied."""
         node, waiting = self._node, self._confirmed
         overdue = now + node.settings.read_index_timeout_s - PATIENCE_S
         if not waiting or waiting[0].deadline > overdue:

@@ -31,7 +31,7 @@ from kvnode.replica.requests.space_gate import SpaceGate
 from kvnode.replica.requests.waves import Wave
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
-from kvnode.store.commands.base import WRAPPERS, Command
+from kvnode.store.commands.base import WRAPPERS, Command, unwrap
 from kvnode.store.commands.table import DECLARATIONS
 from kvnode.store.results import Result
 
@@ -39,10 +39,8 @@ _CHECKED: Final = MAY_BE_NEW | {
     kind for kind, each in DECLARATIONS.items() if each.locks or each.extents or each.registrations
 }
 """Commands that may lock keys, change many rows, grow the catalog or require a higher feature level."""
-_CHECK_UPDATES: Final = {
-    kind for kind, each in DECLARATIONS.items() if each.checks or kind in WRAPPERS
-}
-"""Commands that may restart the TTL of a health check."""
+_CHECK_UPDATES: Final = {kind for kind, each in DECLARATIONS.items() if each.touches_checks}
+"""Commands that may change a health check or restart its TTL."""
 _READS_PER_STEP: Final = 8
 """The number of reads served between checks of the time budget."""
 
@@ -223,10 +221,15 @@ class Dispatcher:
         for offset, request in enumerate(batch):
             pending.set_deadline(request, deadline)
             pending.proposed(Index(first + offset), last.term, request)
-            if type(request.command) in _CHECK_UPDATES:
-                for listener in self._node.events.check_update_appended:
-                    listener(request.command, first + offset)
+            self._announce(request.command, first + offset)
         self._delay.dispatched()
+
+    def _announce(self, command: Command, index: int) -> None:
+        """Report an appended command if it concerns health checks. Call this for every command (RC-61)."""
+        inner = unwrap(command) if type(command) in WRAPPERS else command
+        if type(inner) in _CHECK_UPDATES:
+            for listener in self._node.events.check_update_appended:
+                listener(inner, index)
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
         """Prefix encoded commands with the current time, if the feature level allows it."""
@@ -293,6 +296,7 @@ class Dispatcher:
             pending.finish(request, None, error)
             return
         pending.proposed(position.index, position.term, request)
+        self._announce(command, position.index)
         node.wake()
 
     # -- reads that were passed to the core ---------------------------------------------------------

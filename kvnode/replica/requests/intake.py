@@ -61,11 +61,10 @@ class Intake:
         node.serve(READ_INDEX, self.serve_read_index)
         node.serve(LEAD, self.serve_lead)
 
-    def write_for_client(self, command: Command, done: Done[Result]) -> None:
-        """Replicate a client's command, which makes this a cluster that clients have used (RC-76)."""
+    def record_use(self, command: Command) -> None:
+        """Note a client's command before it is written. It makes this a cluster in use (RC-76)."""
         if self._use.is_due:
             self._use.before(command)
-        self.write(command, done)
 
     def write(
         self,

@@ -47,6 +47,7 @@ class Consensus:
             dispatch.large_commands,
             dispatch.wave,
             timers.renewals,
+            timers.heartbeats,
             timers.leader_clock,
         )
         state = StateMachine(

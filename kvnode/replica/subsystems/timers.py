@@ -9,12 +9,14 @@ from kvnode.ports import (
     Done,
 )
 from kvnode.replica.clocks.check_timers import CheckTimers
+from kvnode.replica.clocks.heartbeats import Heartbeats
 from kvnode.replica.clocks.key_timers import KeyTimers
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.probers import ProberMonitor
 from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import SessionManager
+from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
 from kvnode.replica.node import NodeContext
 from kvnode.replica.probing import Probing
 from kvnode.replica.subsystems.membership import Members
@@ -50,15 +52,31 @@ class Timers:
         )
         self.probing = Probing(node, watchers.isolation)
         self.probers = ProberMonitor(node, clock, self.probing)
+
+        def notified_index() -> int:
+            return watchers.keys.settled - node.store.meta.index_offset
+
         self.check_timers = CheckTimers(
-            node.store,
+            node.store, clock, propose_now, notified_index, self.probers.verify_failure
+        )
+        self.unapplied_checks = UnappliedChecks(clock, notified_index)
+        self.heartbeats = Heartbeats(
+            node,
             clock,
-            propose_now,
-            lambda: watchers.keys.settled - node.store.meta.index_offset,
-            self.probers.verify_failure,
+            requests.intake,
+            requests.confirmations,
+            self.unapplied_checks,
+            restart_ttl=self.check_timers.changed,
         )
         self.registrar = Registrar(node, clock, members.book, self.probers, propose_now)
-        clock.drive(self.probers, self.check_timers, self.registrar, self.sessions, self.key_timers)
+        clock.drive(
+            self.unapplied_checks,
+            self.probers,
+            self.check_timers,
+            self.registrar,
+            self.sessions,
+            self.key_timers,
+        )
 
     def tick(self) -> None:
         """Advance the leader's clock, which expires everything that is due."""

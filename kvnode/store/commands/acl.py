@@ -28,6 +28,7 @@ from kvnode.store.commands.base import (
     unwrap,
 )
 from kvnode.store.commands.catalog_rows import advance_index
+from kvnode.store.commands.check_names import ANY_CHECK
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.held_keys import Bounds, controlled_sessions, held_ranges, is_writable
 from kvnode.store.commands.permissions import (
@@ -107,7 +108,9 @@ def _changed_rows(command: AclWrite, source: RowSource) -> Iterator[AuditRecord]
             yield AuditRecord("delete", kind, row_id, row.document)
 
 
-@applies(AclWrite, 40, lambda *_: write("acl"), audit=_changed_rows)
+@applies(
+    AclWrite, 40, lambda *_: write("acl"), audit=_changed_rows, touches_checks=lambda _: [ANY_CHECK]
+)
 def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
     """Write and remove rows. A row that is overwritten keeps its create index."""
     kinds = {row[0] for row in (*command.puts, *command.removals)}

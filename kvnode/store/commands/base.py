@@ -88,6 +88,10 @@ class Declaration(Generic[C]):
     """Returns its catalog writes, which the leader checks against the limits (``catalog.growth``)."""
     checks: Callable[[C], Iterable[Check | UpdateCheck]] | None = None
     """Returns the health checks that it updates. The leader does not expire them while it is in flight."""
+    touches_checks: Callable[[C], Iterable[bytes]] | None = None
+    """Returns ``check_names`` that match every check that it may change, remove or put under other ACLs.
+    Heartbeats of other checks need no log entry while it is in flight.
+    """
     ends_sessions: Callable[[C, RowSource], Iterable[bytes]] | None = None
     """Returns the ``sessions.dependencies_of`` that it may break. Other sessions are renewed meanwhile."""
     extents: Callable[[C], list[Extent]] | None = None

@@ -27,6 +27,7 @@ from kvnode.store.commands.catalog import (
     UpdateCheck,
 )
 from kvnode.store.commands.catalog_rows import advance_index, by_service_key, put_record
+from kvnode.store.commands.check_names import touched_by_deregister, touched_by_register
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.cluster_node import ensure_cluster_node, read_front_nodes
 from kvnode.store.commands.permissions import (
@@ -117,6 +118,7 @@ def _ended_by_register(command: Register, source: RowSource) -> list[bytes]:
     needs_fresh_rows=True,
     registrations=lambda command: [command],
     checks=lambda command: command.checks,
+    touches_checks=touched_by_register,
     ends_sessions=_ended_by_register,
     adds_data=True,
 )
@@ -239,6 +241,7 @@ def _services_of_node(command: Deregister) -> list[Extent]:
     to_deregister,
     needs_fresh_rows=True,
     extents=_services_of_node,
+    touches_checks=touched_by_deregister,
     ends_sessions=_ended_by_deregister,
 )
 def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
@@ -288,6 +291,7 @@ def _was_handed_over(batch: Batch, node: str, service_id: str) -> bool:
     to_update_check,
     needs_fresh_rows=True,
     checks=lambda update: [update],
+    touches_checks=lambda update: [fold(update.node, update.check_id)],
     ends_sessions=lambda new, _: [fold(new.node, new.check_id)] if new.status == CRITICAL else [],
 )
 def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:

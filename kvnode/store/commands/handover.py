@@ -49,7 +49,13 @@ class HandOver(NamedTuple):
     """Record that the member has finished, so that it keeps what is registered with it from now on."""
 
 
-@applies(HandOver, 15, INTERNAL, ends_sessions=lambda *_: [ANY_SESSION])
+@applies(
+    HandOver,
+    15,
+    INTERNAL,
+    touches_checks=lambda move: [fold(each) for each in move.service_ids],
+    ends_sessions=lambda *_: [ANY_SESSION],
+)
 def hand_over(batch: Batch, index: int, command: HandOver) -> Steps[Result]:
     """Move each service and session that can move. No check fails, and no session ends."""
     add_front_node(batch, command.node, has_finished=command.is_last)
@@ -135,7 +141,14 @@ def _to_take_back(command: TakeBack, source: RowSource) -> list[Permission]:
     return [permission._replace(alternative=("node", command.node.encode()))]
 
 
-@applies(TakeBack, 16, _to_take_back, needs_fresh_rows=True, ends_sessions=lambda *_: [ANY_SESSION])
+@applies(
+    TakeBack,
+    16,
+    _to_take_back,
+    needs_fresh_rows=True,
+    touches_checks=lambda move: [fold(move.service_id)],
+    ends_sessions=lambda *_: [ANY_SESSION],
+)
 def take_back(batch: Batch, index: int, command: TakeBack) -> Steps[Result]:
     """Move a service with its checks and their sessions, if it came from this member."""
     catalog = CatalogReader(batch)

@@ -38,6 +38,7 @@ class ReportProbe(NamedTuple):
     ReportProbe,
     17,
     INTERNAL,
+    touches_checks=lambda new: [fold(CLUSTER_NODE, new.check_id)],
     ends_sessions=lambda new, _: (
         [fold(CLUSTER_NODE, new.check_id)] if new.status == CRITICAL else []
     ),

@@ -40,6 +40,7 @@ from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
 from kvnode.store.commands.base import ANY_SESSION, INTERNAL, applies
+from kvnode.store.commands.check_names import ANY_CHECK
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.records import (
     RESTORE,
@@ -171,7 +172,13 @@ class RestoreFinish(NamedTuple):
     """If there are keys, drop the pieces; the result is ``TARGET_EXISTS`` with the number of keys."""
 
 
-@applies(RestoreFinish, 71, INTERNAL, ends_sessions=lambda *_: [ANY_SESSION])
+@applies(
+    RestoreFinish,
+    71,
+    INTERNAL,
+    touches_checks=lambda _: [ANY_CHECK],
+    ends_sessions=lambda *_: [ANY_SESSION],
+)
 def finish(batch: Batch, index: int, command: RestoreFinish) -> Result:
     """Apply a ``RestoreFinish`` that changes no data. If ``is_due``, ``Rebuild`` applies it."""
     head = read_restore_record(batch.get, HEAD_KEY)

@@ -20,6 +20,7 @@ from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import ANY_SESSION, Extent, applies
 from kvnode.store.commands.catalog import as_register
 from kvnode.store.commands.catalog_txn import delete_record, find_by_id, set_record
+from kvnode.store.commands.check_names import ANY_CHECK
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, delete_key, delete_tree
 from kvnode.store.commands.kv_put import lock_key, put, unlock_key
 from kvnode.store.commands.permissions import (
@@ -66,6 +67,7 @@ def _deleted_trees(command: Txn) -> list[Extent]:
     ],
     registrations=lambda txn: [as_register(record) for record in _records(txn, ADDING_VERBS)],
     checks=lambda txn: [record.check for record in _records(txn, WRITING_VERBS) if record.check],
+    touches_checks=lambda txn: [ANY_CHECK] if _records(txn, WRITING_VERBS) else [],
     ends_sessions=lambda txn, _: [ANY_SESSION] if _records(txn, WRITING_VERBS) else [],
     extents=_deleted_trees,
     result_bytes=lambda txn: txn.read_bytes_max + len(txn.ops) * PAIR_OVERHEAD,

@@ -94,7 +94,7 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
     cluster.submit(leader, Register("n", Node("", "n", "10.0.0.1"), checks=(check,)))
     cluster.fill(*cluster.machines, completely=True)
     end = leader.replica.raft.log.last_index
-    report = UpdateCheck("n", "c", "ttl", "passing", "")
+    report = UpdateCheck("n", "c", "ttl", "passing", "a new output")
     for _ in range(10):
         rejected = leader.submit(report)
         cluster.run(0.5)

@@ -241,6 +241,7 @@ def _responds_unconfirmed(self: blocking.BlockingQueryManager, consistency: Any)
     "_read",
     "a query joins a read in progress",
     "RC-65",
+    faults=("clog",),
     workloads=("keys", "blocking queries"),
 )
 def _joins_earlier_read(

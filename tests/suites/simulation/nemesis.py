@@ -103,6 +103,19 @@ class Nemesis:
             clock.pause()
             self.sim.world.after(self.rng.choice((0.05, 0.5, 2.0)), clock.resume)
 
+    def _fault_freeze_leader(self) -> None:
+        """Pause and isolate the leader, so that it resumes without knowing of its successor."""
+        leader = self.sim.leader()
+        if leader is None or leader.clock is None:
+            return
+        swarm = self.sim.swarm
+        timeout_s = swarm.election_ticks * swarm.tick_s
+        leader.clock.pause()
+        self.sim.world.after(3 * timeout_s, leader.clock.resume)
+        for other in self.sim.machines:
+            if other is not leader:
+                self._partition_pair(leader, other, timeout_s)
+
     def _hosts(self) -> list[str]:
         return [node.name for node in self.sim.machines]
 

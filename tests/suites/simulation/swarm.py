@@ -142,6 +142,8 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
     for fault, share in SPACE_FAULTS.items():
         if not mixed and derive(seed, f"swarm/{fault}").random() < share:
             extra[fault] = 2.0
+    if derive(seed, "swarm/freeze leader").random() < 0.1:
+        extra["freeze_leader"] = 1.0
     if not mixed and derive(seed, "swarm/bystander").random() < 0.2:
         extra["bystander"] = 3.0
     if mixed:

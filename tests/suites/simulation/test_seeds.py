@@ -59,6 +59,7 @@ WORKLOAD_EFFECTS = {
         "history trimmed",
         "retained value read",
     ],
+    "heartbeats": ["heartbeat without an entry", "heartbeats ended"],
     "quotas": ["quota exceeded"],
     "restores": ["restored"],
     "sessions": ["lock taken", "session renewed", "session expired"],

@@ -9,6 +9,7 @@ from tests.suites.simulation.workloads.catalog import Catalog
 from tests.suites.simulation.workloads.change_feed import ChangeFeed
 from tests.suites.simulation.workloads.control import Control
 from tests.suites.simulation.workloads.handovers import Handovers
+from tests.suites.simulation.workloads.heartbeats import Heartbeats
 from tests.suites.simulation.workloads.keys import Keys
 from tests.suites.simulation.workloads.kv_extensions import KvExtensions
 from tests.suites.simulation.workloads.long_commands import LongCommands
@@ -35,4 +36,5 @@ WORKLOADS: tuple[type[Workload], ...] = (
     Acls,
     Quotas,
     Handovers,
+    Heartbeats,
 )

@@ -142,7 +142,9 @@ class Catalog(Workload):
                     if op.record is not None and op.record.check is not None:
                         self.bench.note("check registered in a transaction")
                         self._reported(index, op.record.check)
-            case UpdateCheck(node, check_id, _, status, output) if value is True:
+            case UpdateCheck(node, check_id, _, status, output) if value is True and _is_own(
+                check_id
+            ):
                 if output.startswith(TTL_EXPIRED):
                     self._expired(index, node, check_id)
                 else:
@@ -163,7 +165,7 @@ class Catalog(Workload):
             if check.status == CRITICAL:
                 self.bench.note("member called dead")
             return
-        if check.type != "ttl":  # another workload's
+        if not _is_own(check.check_id):
             return
         requested_at = self._requested_at.get(check.output)
         if requested_at is None:
@@ -233,6 +235,11 @@ class Catalog(Workload):
         lost = [session_id for session_id in self._sessions if session_id not in found]
         if lost:
             raise Violation(f"sessions {lost} are missing")
+
+
+def _is_own(check_id: str) -> bool:
+    """Return whether a check belongs to this workload."""
+    return check_id.startswith("c-")
 
 
 def _as_transaction(command: Register) -> Txn:
