@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import chain, count, islice
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 from rocksdict import Options, Rdict
@@ -67,6 +66,11 @@ def rows_after(*commands: Command) -> object:
     store = Store(MemoryEngine())
     apply(store, *commands)
     return rows(store)
+
+
+def leave_free(monkeypatch: pytest.MonkeyPatch, free: int) -> None:
+    usage = shutil.disk_usage(".")._replace(free=free)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
 
 
 @pytest.fixture
@@ -137,7 +141,7 @@ def test_small_entry_is_not_patched(tmp_path: Path) -> None:
 def test_merge_waits_for_space(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     apply(store, END)
     with monkeypatch.context() as full:
-        full.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1000))
+        leave_free(full, 1000)
         writes = store.engine.writes
         for _ in range(4):
             store.engine.settle()
@@ -164,7 +168,7 @@ def test_release_opens_the_engine_only_without_patches(store: Store, tmp_path: P
 def test_batches_wait_for_a_sweep_only_if_space_is_short(
     store: Store, monkeypatch: pytest.MonkeyPatch, free: int, is_settled: bool
 ) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free))
+    leave_free(monkeypatch, free)
     apply(store, KvSet(b"large", bytes(CONFIG.write_buffer_bytes)))
     assert store.engine.is_settled == is_settled
     apply(store, KvSet(b"small", b""))
