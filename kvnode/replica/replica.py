@@ -160,10 +160,7 @@ class Replica:
             self.storage.receiver.accepted,
             self.members.snapshot_accepted,
         ]
-        events.check_update_appended = [
-            self.timers.check_timers.appended,
-            self.timers.unapplied_checks.appended,
-        ]
+        events.check_update_appended = [self.timers.unapplied_checks.appended]
         events.applying_membership = [self.timers.sessions.members_changed]
         events.applied = [self._applied]
         events.service_ended = [

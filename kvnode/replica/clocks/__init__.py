@@ -8,7 +8,8 @@ steps down.
 - ``deadlines``: the deadline heap that the timers use.
 - ``session_timers``, ``sessions``: session expiry. ``renewals``: requests to renew a session.
 - ``key_timers``: keys with a TTL. ``check_timers``: local health checks.
-- ``heartbeats``, ``unapplied_checks``: updates of a check that change nothing, and need no log entry.
+- ``heartbeats``: updates of a check that change nothing, and need no log entry.
+- ``unapplied_checks``: the checks that the entries in flight concern, for both of these.
 - ``registrar``: registers members in the catalog and maintains their health.
 - ``cluster_record``: chooses the address and the metadata of the cluster's node.
 - ``probers``: tracks which members run their health checks.

@@ -16,7 +16,8 @@ from typing import Final
 from kvnode.catalog.assignment import is_run
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.store.commands.base import DECLARATIONS, Command
+from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
+from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, UpdateCheck
 from kvnode.store.encoding.catalog import CRITICAL, TTL_EXPIRED, Check, fold, is_expired
 from kvnode.store.store import Store
@@ -47,7 +48,7 @@ class CheckTimers:
         store: Store,
         clock: LeaderClock,
         propose: Propose,
-        notified_index: Callable[[], int],
+        unapplied: UnappliedChecks,
         verify_failure: Callable[[Check, Callable[[bool], None]], None],
     ) -> None:
         """Create the timers, which are idle until ``begin``.
@@ -56,21 +57,16 @@ class CheckTimers:
             store: The store that holds the checks.
             clock: The leader's clock.
             propose: Appends a command to the log immediately.
-            notified_index: Returns the log index up to which ``changed`` has received all changes. The
-                store may be further ahead, because it reports a large batch over several iterations.
+            unapplied: The checks that this leader's unapplied entries update.
             verify_failure: Reports whether a node runs a check and sees it fail.
         """
         self._store = store
         self._clock = clock
         self._propose = propose
-        self._notified_index = notified_index
+        self._unapplied = unapplied
         self._verify_failure = verify_failure
         self._ttl = Deadlines[bytes]()
         self._critical = Deadlines[bytes]()
-        self._reported_at: dict[bytes, int] = {}
-        """The index of the latest update that this leader has appended for each check. The check cannot
-        expire until ``changed`` has received that update.
-        """
         self._walked: Check | None = None
         """The last check that the initial scan has visited, or None once the scan is complete."""
 
@@ -90,7 +86,6 @@ class CheckTimers:
         """Clear all deadlines."""
         self._ttl.clear()
         self._critical.clear()
-        self._reported_at.clear()
         self._walked = None
 
     def changed(self, check: Check | None) -> None:
@@ -108,7 +103,6 @@ class CheckTimers:
         definition = check.definition
         if not check.is_local or not definition.ttl_ns or is_expired(check):
             self._ttl.drop(key)
-            self._reported_at.pop(key, None)
         elif written or key not in self._ttl:
             self._ttl.set(key, self._clock.now + definition.ttl_ns / 1e9)
         if check.is_local and definition.deregister_ns and check.status == CRITICAL:
@@ -117,25 +111,14 @@ class CheckTimers:
         else:
             self._critical.drop(key)
 
-    def appended(self, command: Command, index: int) -> None:
-        """Record a command, without its wrappers, that this leader appended.
-
-        The checks that it updates cannot expire until it has been applied.
-        """
-        checks = DECLARATIONS[type(command)].checks
-        for check in checks(command) if checks else ():
-            key = fold(check.node, check.check_id)
-            if key in self._ttl or self._walked is not None:  # the scan may not have reached it yet
-                self._reported_at[key] = index
-
     def run(self) -> None:
         """Propose the expiries and deregistrations that are due."""
         if self._walked is not None:
             self._walk(self._walked)
-        if self._notified_index() < self._clock.inherited_index:
+        if self._unapplied.has_inherited:
             return  # an entry of an earlier leader may update any check
         for key in self._ttl.take_due(self._clock.now, EXPIRY_BATCH_MAX):
-            if self._reported_at.get(key, 0) > self._notified_index():
+            if self._unapplied.is_updated(key):
                 # If the update succeeds, it will restart the TTL.
                 self._ttl.set(key, self._clock.now + UNAPPLIED_S)
                 continue

@@ -52,14 +52,12 @@ class Timers:
         )
         self.probing = Probing(node, watchers.isolation)
         self.probers = ProberMonitor(node, clock, self.probing)
-
-        def notified_index() -> int:
-            return watchers.keys.settled - node.store.meta.index_offset
-
-        self.check_timers = CheckTimers(
-            node.store, clock, propose_now, notified_index, self.probers.verify_failure
+        self.unapplied_checks = UnappliedChecks(
+            clock, lambda: watchers.keys.settled - node.store.meta.index_offset
         )
-        self.unapplied_checks = UnappliedChecks(clock, notified_index)
+        self.check_timers = CheckTimers(
+            node.store, clock, propose_now, self.unapplied_checks, self.probers.verify_failure
+        )
         self.heartbeats = Heartbeats(
             node,
             clock,

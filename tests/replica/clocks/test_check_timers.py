@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.ports import Done
 from kvnode.replica.clocks.check_timers import SCAN_BATCH_MAX, CheckTimers
+from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
 from kvnode.store.apply import NOTIFICATIONS_PER_STEP
 from kvnode.store.changes import CheckChange
 from kvnode.store.commands.base import Command
@@ -39,7 +40,8 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
 
     store = Store(MemoryEngine())
     clock = FakeLeaderClock(lambda: now)
-    timers = CheckTimers(store, clock, propose, lambda: notified_index, never_verify)
+    unapplied = UnappliedChecks(clock, lambda: notified_index)
+    timers = CheckTimers(store, clock, propose, unapplied, never_verify)
     store.listeners[CheckChange] = timers.changed
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=(CHECK,)))])
     notified_index = 1
@@ -51,7 +53,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
         (index, KvSet(b"%d" % index, b"")) for index in range(2, 2 + 2 * NOTIFICATIONS_PER_STEP)
     ]
     at = len(before) + 2
-    timers.appended(report, at)
+    unapplied.appended(report, at)
     steps = store.applying([*before, (at, report)])
     while store.applied_index < at:
         next(steps)
@@ -69,7 +71,7 @@ def test_applied_update_prevents_expiry_before_the_store_reports_it() -> None:
     assert [type(command) for command in proposed] == [UpdateCheck]
 
 
-@fails_with(CheckTimers.run, "self._clock.inherited_index", "0")
+@fails_with(CheckTimers.run, "self._unapplied.has_inherited", "False")
 def test_new_leader_applies_inherited_updates_before_it_expires_a_check() -> None:
     now = 100.0
     proposed: list[Command] = []
@@ -79,7 +81,7 @@ def test_new_leader_applies_inherited_updates_before_it_expires_a_check() -> Non
         store,
         clock,
         lambda command, _done: proposed.append(command),
-        lambda: store.applied_index,
+        UnappliedChecks(clock, lambda: store.applied_index),
         never_verify,
     )
     store.listeners[CheckChange] = timers.changed
@@ -110,9 +112,10 @@ def test_new_leader_scans_one_page_of_checks_per_tick() -> None:
     store = Store(MemoryEngine())
     store.apply_batch([(1, Register("n", Node("", "n", "10.0.0.1"), checks=checks))])
     clock = FakeLeaderClock(lambda: now)
-    timers = CheckTimers(store, clock, propose, lambda: 1, never_verify)
+    unapplied = UnappliedChecks(clock, lambda: 1)
+    timers = CheckTimers(store, clock, propose, unapplied, never_verify)
     clock.lead(timers)
-    timers.appended(UpdateCheck("n", names[-1], "ttl", "passing", ""), 2)
+    unapplied.appended(UpdateCheck("n", names[-1], "ttl", "passing", ""), 2)
     for known in (SCAN_BATCH_MAX, 2 * SCAN_BATCH_MAX, len(names)):
         assert len(timers._ttl) == known
         clock.tick()
@@ -133,7 +136,7 @@ def test_service_that_recovers_during_the_verification_is_not_deregistered(recov
         store,
         clock,
         lambda command, _done: proposed.append(command),
-        lambda: store.applied_index,
+        UnappliedChecks(clock, lambda: store.applied_index),
         lambda _check, done: verifications.append(done),
     )
     store.listeners[CheckChange] = timers.changed

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.errors import NoLeader, RemoteProtocolError
 from kvnode.feature_levels import LEVEL
+from kvnode.replica.clocks.check_timers import CheckTimers
 from kvnode.replica.clocks.heartbeats import MUST_WRITE, Heartbeats
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
@@ -205,7 +206,7 @@ def test_heartbeat_is_written_behind_an_expiry() -> None:
     assert (heartbeat.calls, last_index(leader)) == (0, before + 2)
 
 
-@fails_with(UnappliedChecks.may_change, "self._clock.inherited_index", "0")
+@fails_with(UnappliedChecks.may_change, "self.has_inherited", "False")
 def test_heartbeat_is_written_behind_the_entries_of_an_earlier_leader() -> None:
     cluster, leader = started()
     successor = cluster.machines[1]
@@ -304,3 +305,18 @@ def test_leader_executes_no_other_command_in_a_batch_of_heartbeats() -> None:
     assert isinstance(
         leader.serve(sender, "renew_checks", (term, [b"?"])).error, RemoteProtocolError
     )
+
+
+@fails_with(CheckTimers.run, "self._unapplied.is_updated(key)", "False")
+def test_check_does_not_expire_behind_an_update_that_was_appended_before_it_had_a_ttl() -> None:
+    cluster, leader = started()
+    cluster.until(lambda: status(leader) == CRITICAL, TTL_S)
+    cluster.network.delay = lambda _start, _to: 0.1
+    leader.submit(BEAT)
+    cluster.run(0.15)  # the followers have this entry, and the leader has not applied it
+    hang_disks(cluster)
+    leader.submit(BEAT)
+    cluster.until(lambda: status(leader) == PASSING, 1)
+    before = last_index(leader)
+    cluster.run(TTL_S + 0.5)
+    assert last_index(leader) == before
