@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -11,13 +10,11 @@ from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Event
-from kvnode.store.commands.base import Command
-from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
+from tests.replica.state.restores import RESERVE, ROWS, submit, tight, used
 from tests.store.checks import check
 from tests.store.memory import MemoryBulkWriter
 from tests.store.reads import list_keys
@@ -27,26 +24,7 @@ from tests.support.disk import SimCrash
 
 pytestmark = pytest.mark.slow
 
-ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
 ONE = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
-
-
-def used(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings).found()
-    leader = cluster.led_by(0)
-    done = [leader.write(b"old/%d" % number) for number in range(5)]
-    cluster.until(lambda: all(completion.calls for completion in done))
-    return cluster, leader
-
-
-def submit(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any]:
-    values = []
-    for command in commands:
-        completion = machine.submit(command)
-        cluster.until(lambda: completion.calls, 60)  # noqa: B023  # called before the loop continues
-        assert completion.error is None, completion.error
-        values.append(completion.value.value)
-    return values
 
 
 def restored(machine: Machine) -> bool:
@@ -544,23 +522,6 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     cluster.run(4.0)
     assert completion.calls == 1
     assert isinstance(completion.error, DiskNearlyFull) == is_rejected
-
-
-RESERVE = 16
-"""With this reserve, each step moves one piece."""
-
-
-def tight(
-    free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE
-) -> tuple[Cluster, Machine, Machine]:
-    """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
-    cluster = Cluster(3)
-    follower = cluster.machines[2]
-    follower.reserve_bytes = reserve
-    leader = cluster.found().led_by(0)
-    submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
-    follower.free_bytes = free
-    return cluster, leader, follower
 
 
 def staged_pieces(machine: Machine) -> int:

@@ -1,0 +1,47 @@
+"""Clusters and rows for the tests of restores."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.commands.kv import KvSet
+from tests.store.restores import key_row, session_row
+from tests.support.cluster import Cluster, Machine
+
+ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
+RESERVE = 16
+"""With this reserve, each step moves one piece."""
+
+
+def used(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
+    cluster = Cluster(count, **settings).found()
+    leader = cluster.led_by(0)
+    done = [leader.write(b"old/%d" % number) for number in range(5)]
+    cluster.until(lambda: all(completion.calls for completion in done))
+    return cluster, leader
+
+
+def submit(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any]:
+    values = []
+    for command in commands:
+        completion = machine.submit(command)
+        cluster.until(lambda: completion.calls, 60)  # noqa: B023  # called before the loop continues
+        assert completion.error is None, completion.error
+        values.append(completion.value.value)
+    return values
+
+
+def tight(
+    free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE
+) -> tuple[Cluster, Machine, Machine]:
+    """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
+    cluster = Cluster(3)
+    follower = cluster.machines[2]
+    follower.reserve_bytes = reserve
+    leader = cluster.found().led_by(0)
+    submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
+    follower.free_bytes = free
+    return cluster, leader, follower
