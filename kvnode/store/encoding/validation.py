@@ -123,9 +123,8 @@ def checker(hint: Any) -> Checker:
 
 
 def _constrained_checker(hint: Any, predicate: Checker) -> Checker:
-    if isinstance(
-        shape_of(hint), Leaf
-    ):  # the predicate of a scalar or a nested command checks its type too
+    # The predicate of a scalar or a nested command checks its type too.
+    if isinstance(shape_of(hint), Leaf):
         return predicate
     whole = checker(hint)
     return lambda value: whole(value) and predicate(value)
