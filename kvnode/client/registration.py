@@ -259,15 +259,16 @@ class Heartbeats:
         self._beats += 1
 
     async def _find_copies(self, current: str | None = None) -> bool:
-        """Correct the set of nodes from the catalog, as far as the ACLs allow reading it.
+        """Update ``_nodes``, the nodes that hold this registration, as far as the ACLs show the catalog.
 
+        A *copy* is an instance with this ID whose check has this client's ``_owner`` in its notes.
         The caller deregisters the ID on every node of that set except ``current``. Invariant: the search
         must not lead to the removal of another owner's instance, or of the copy that gets the heartbeats.
 
-        1. A node on which the ID has another owner leaves the set.
-        2. After the last heartbeat, no copy is live, so all of this owner's copies join the set.
-        3. Before that, they join only if the live copy is visible: on ``current``, or on ``_cluster``, for
-           which any server accepts heartbeats. The copy on ``_cluster`` therefore stays out of the set.
+        1. A node on which the ID has another owner leaves the set. ``current`` stays, but is never removed.
+        2. Once the heartbeats have ended, no copy is live, so all of this owner's copies join the set.
+        3. While they run, copies join only if the live one is visible: on ``current``, or on ``_cluster``,
+           for which any server accepts heartbeats. The search therefore does not add ``_cluster``.
 
         For example, a registration times out on n1 and succeeds on n2, and n1 applies it later. The search
         finds copies on both nodes, so the one on n1 is removed. If ACLs hid n2, nothing would be removed.
@@ -276,7 +277,8 @@ class Heartbeats:
             current: The node that receives the heartbeats, or None if they have ended.
 
         Returns:
-            Whether the ID names another owner's instance on the node that responded.
+            Whether another owner has this ID on the responding node or on ``_cluster``. False if the search
+            was skipped or has failed.
         """
         if "" in self._nodes:  # Consul's agents would restore their entries in the catalog
             return False
@@ -287,7 +289,7 @@ class Heartbeats:
             async with runtime.timeout(_SEARCH_S):
                 reply = await self._request("GET", path, query=query)
             instances = parse_instances(reply.body)
-        except (KvnodeError, Expired):  # the heartbeat or the deregistration does not depend on it
+        except (KvnodeError, Expired):  # the search is best effort, and leaves the set unchanged
             return False
         own, foreign = set[str](), set[str]()
         for instance in instances:
