@@ -23,6 +23,7 @@ from kvnode.errors import (
 from kvnode.net.keepalive import enable_keepalive
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
+from kvnode.scheduling.alarm import Alarm
 from kvnode.transport import framing
 from kvnode.transport.codec import decode_error, encode_error
 from kvnode.transport.framing import (
@@ -59,6 +60,8 @@ class ConnectionOwner(Protocol):
     secrets: Callable[[], PeerSecrets]
     """Returns the peer secrets for new connections."""
     reports: Reports
+    sweeps: Alarm
+    """Checks the deadlines of the connections and of their requests."""
 
     def opened(self, connection: PeerConnection) -> None:
         """Handle a new TCP connection, whose peer is still unknown."""
@@ -166,6 +169,8 @@ class PeerConnection(asyncio.Protocol):
         """Created in ``connection_made``."""
         self._queue: list[bytes] = []
         self._queued_bytes = 0
+        self._is_receiving = False
+        """Whether ``data_received`` is running. It writes the frames that are queued meanwhile."""
         self._heard = True
         self._silent = 0
         self._ping_sent_at: float | None = None
@@ -251,6 +256,7 @@ class PeerConnection(asyncio.Protocol):
             self.reason = reason
             # A peer that does not read must not keep the connection open.
             self.deadline = self.owner.loop.time() + self.owner.settings.greet_timeout_s
+            self.owner.sweeps.request(self.deadline)
             self._transport.close()
 
     def abort(self, reason: str) -> None:
@@ -270,6 +276,7 @@ class PeerConnection(asyncio.Protocol):
         self._heard = True
         if self.counters is not None:
             self.counters.bytes_in += len(data)
+        self._is_receiving = True
         try:
             if self.peer is not None and self._decoder.is_whole(data):
                 self._on_frame(unpack_frame(memoryview(data)[framing.HEADER_BYTES :]))
@@ -286,6 +293,9 @@ class PeerConnection(asyncio.Protocol):
             violation = RemoteProtocolError(SPEAKS_TLS) if is_tls else error
             self.owner.reports.protocol_violated(self.node_id or self.host, violation)
             self.abort(f"protocol violation: {violation}")
+        finally:
+            self._is_receiving = False
+            self._flush()
 
     def eof_received(self) -> bool:
         """Close the connection when the peer closes its side."""
@@ -430,8 +440,8 @@ class PeerConnection(asyncio.Protocol):
             self._write(frame)
 
     def send_soon(self, frame: bytes) -> None:
-        """Queue a packed frame, to be written together with others in the next event-loop iteration."""
-        if not self._queue:
+        """Queue a packed frame, to be written together with others by the next event-loop iteration."""
+        if not self._queue and not self._is_receiving:
             self.owner.loop.call_soon(self._flush)
         self._queue.append(frame)
         self._queued_bytes += len(frame)
@@ -461,6 +471,7 @@ class PeerConnection(asyncio.Protocol):
         except LocalProtocolError:
             self.outgoing_requests.withdraw(request_id)
             raise
+        self.owner.sweeps.request(deadline)
         self.send_soon(frame)
 
     def _send_hello(self) -> None:

@@ -54,6 +54,8 @@ _ENTRIES_DEPTH: Final = 3
 _LONG_ARRAYS: Final = b"\xdc\xdd"
 
 _packer: Final = msgpack.Packer(autoreset=False)
+_packed: Final = _packer.getbuffer
+"""Returns a view of the packed data. The packer cannot be reset while such a view exists."""
 
 
 class FrameDecoder:
@@ -93,14 +95,14 @@ class FrameDecoder:
             RemoteProtocolError: A frame is empty or longer than ``frame_bytes_max``. All valid frames
                 before it are yielded first.
         """
+        view = memoryview(data)
         if self._kept:
             self._kept += data
             if len(self._kept) < self._need:
                 return
-            data = bytes(self._kept)
-            self._kept.clear()
-        view = memoryview(data)
-        start, end = 0, len(data)
+            view = memoryview(self._kept)
+            self._kept = bytearray()
+        start, end = 0, len(view)
         while end - start >= HEADER_BYTES:
             length = int.from_bytes(view[start : start + HEADER_BYTES], "big")
             if not 0 < length <= self.frame_bytes_max:
@@ -137,12 +139,10 @@ def pack_frame(frame: tuple[Any, ...], frame_bytes_max: int = FRAME_BYTES_MAX) -
         _packer.pack(frame)
         # Copy once from the packer's buffer. For a large frame, ``pack`` and ``+`` take six times as
         # long.
-        with _packer.getbuffer() as body:
-            if len(body) > frame_bytes_max:
-                raise LocalProtocolError(
-                    f"frame of {len(body)} bytes; the limit is {frame_bytes_max}"
-                )
-            return b"".join((len(body).to_bytes(HEADER_BYTES, "big"), body))
+        size = len(_packed())
+        if size > frame_bytes_max:
+            raise LocalProtocolError(f"frame of {size} bytes; the limit is {frame_bytes_max}")
+        return b"".join((size.to_bytes(HEADER_BYTES, "big"), _packed()))
     except (TypeError, ValueError, OverflowError) as error:
         raise LocalProtocolError(f"cannot be sent: {error}") from error
     finally:

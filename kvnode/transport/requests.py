@@ -16,13 +16,14 @@ class OutgoingRequests:
     requests only after the earliest deadline has passed.
     """
 
-    __slots__ = ("_earliest", "_last_id", "_waiting", "_written_id")
+    __slots__ = ("_last_id", "_waiting", "_written_id", "earliest")
 
     def __init__(self) -> None:
         self._waiting: dict[int, tuple[float, Done[Any]]] = {}
         self._last_id = 0
         self._written_id = 0
-        self._earliest = float("inf")
+        self.earliest = float("inf")
+        """A lower bound on the deadlines of the pending requests."""
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -31,7 +32,7 @@ class OutgoingRequests:
         """Register a request and return its id. ``done`` is called exactly once, unless it is withdrawn."""
         self._last_id += 1
         self._waiting[self._last_id] = (deadline, done)
-        self._earliest = min(self._earliest, deadline)
+        self.earliest = min(self.earliest, deadline)
         return self._last_id
 
     def withdraw(self, request_id: int) -> None:
@@ -45,17 +46,19 @@ class OutgoingRequests:
     def complete(self, request_id: Any, value: Any, error: KvnodeError | None) -> None:
         """Complete a request with the peer's response. An unknown id is ignored: it may have timed out."""
         found = self._waiting.pop(request_id, None)
+        if not self._waiting:
+            self.earliest = float("inf")
         if found is not None:
             found[1](None if error is not None else value, error)
 
     def expire(self, now: float) -> int:
         """Fail the requests whose deadline has passed with ``Timeout``, and return how many there were."""
-        if now < self._earliest:
+        if now < self.earliest:
             return 0
         expired = [(i, done) for i, (deadline, done) in self._waiting.items() if deadline <= now]
         for request_id, _ in expired:
             del self._waiting[request_id]
-        self._earliest = min((d for d, _ in self._waiting.values()), default=float("inf"))
+        self.earliest = min((d for d, _ in self._waiting.values()), default=float("inf"))
         for _, done in expired:
             done(None, Timeout("the peer did not respond in time", took_effect="unknown"))
         return len(expired)
@@ -65,7 +68,7 @@ class OutgoingRequests:
         (RC-58).
         """
         waiting, self._waiting = self._waiting, {}
-        self._earliest = float("inf")
+        self.earliest = float("inf")
         for request_id, (_, done) in waiting.items():
             written = request_id <= self._written_id
             done(None, PeerUnreachable(reason, took_effect="unknown" if written else "no"))

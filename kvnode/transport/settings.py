@@ -39,7 +39,7 @@ class TransportSettings:
     backoff_max_s: float = 2.0
     """Range of the jittered exponential backoff between dials. A connection from the peer resets it."""
     sweep_s: float = 0.05
-    """Interval between checks of request deadlines."""
+    """Deadlines within this time of a check share the next one."""
     ping_s: float = 1.0
     silent_pings_max: int = 4
     """A connection is dead after more silent ping intervals than this. They are counted by the local

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from kvnode.errors import (
     KvnodeError,
@@ -20,9 +20,10 @@ from kvnode.errors import (
 )
 from kvnode.net.addresses import Address, parse_address
 from kvnode.net.cluster_ids import are_different
-from kvnode.ports import Done, Hello, Timer, TransportHandler
+from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
+from kvnode.scheduling.alarm import Alarm
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 from kvnode.transport.admission import BootTracker, check_expected_node, check_peer, obey_rejection
@@ -45,9 +46,6 @@ from kvnode.transport.resolve import Resolve, Sources, ThreadResolver
 from kvnode.transport.secret import PeerSecrets
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import SnapshotStreamReceiver
-
-_IDLE_SWEEPS: Final = 5
-"""An idle transport sweeps this many times less often. Timeouts are longer than that interval."""
 
 
 class TcpTransport:
@@ -113,7 +111,7 @@ class TcpTransport:
         self._streaming: set[NodeId] = set()
         self._address_requests = 0
         self._tasks: set[asyncio.Task[None]] = set()
-        self._timer: Timer | None = None
+        self.sweeps = Alarm(self._sweep)
         self._next_ping_at = 0.0
         self._closing = False
 
@@ -142,13 +140,12 @@ class TcpTransport:
             advertised = parse_address(self._hello.address)
             self._hello = self._hello._replace(address=str(Address(advertised.host, self.port)))
         self._next_ping_at = self.loop.time() + self.settings.ping_s
-        self._timer = self.loop.call_later(self.settings.sweep_s, self._sweep)
+        self.sweeps.request(self._next_ping_at)
 
     async def close(self) -> None:
         """Stop listening, close every connection, fail everything that is pending. Idempotent."""
         self._closing = True
-        if self._timer is not None:
-            self._timer.cancel()
+        self.sweeps.close()
         if self._listener is not None:
             self._listener.close()
         if isinstance(self._listener, TlsListener):
@@ -363,6 +360,7 @@ class TcpTransport:
         self._accepted += 1
         self._strangers[connection] = None
         connection.deadline = self.loop.time() + self.settings.greet_timeout_s
+        self.sweeps.request(connection.deadline)
         if self._closing or self._accepted > self.settings.accepted_max:
             self._drop_stranger(connection, "too many connections")
         elif len(self._strangers) > self.settings.strangers_max:
@@ -547,22 +545,16 @@ class TcpTransport:
         pinging = now >= self._next_ping_at
         if pinging:
             self._next_ping_at = now + self.settings.ping_s
-        self._timer = self.loop.call_later(self._sweep_delay_s(now), self._sweep)
+        soonest = now + self.settings.sweep_s
+        self.sweeps.request(max(soonest, self._next_ping_at))
         for connection in list(self._connections):
-            if connection.outgoing_requests:
-                self.metrics.requests_timed_out += connection.outgoing_requests.expire(now)
+            self.metrics.requests_timed_out += connection.outgoing_requests.expire(now)
             if connection.deadline <= now:
                 self._drop_stranger(connection, "the handshake or close timed out")
             elif pinging and connection.is_greeted:
                 self._watch(connection)
-
-    def _sweep_delay_s(self, now: float) -> float:
-        """Return the time until the next sweep, which is longer while no deadline is pending."""
-        sweep_s = self.settings.sweep_s
-        for connection in self._connections:
-            if connection.outgoing_requests or connection.deadline != float("inf"):
-                return sweep_s
-        return max(sweep_s, min(_IDLE_SWEEPS * sweep_s, self._next_ping_at - now))
+            due = min(connection.deadline, connection.outgoing_requests.earliest)
+            self.sweeps.request(max(soonest, due))
 
     def _watch(self, connection: PeerConnection) -> None:
         peer = connection.peer

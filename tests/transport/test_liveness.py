@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from kvnode.errors import Overloaded
+from kvnode.errors import Overloaded, Timeout
 from kvnode.raft.messages import AppendEntries, Heartbeat
 from kvnode.raft.types import ZERO, Entry, EntryKind
 from kvnode.transport import framing
@@ -14,6 +14,7 @@ from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame, parse_hello
 from kvnode.transport.settings import MIB, TransportSettings
 from tests.support.waiting import HANG_S
+from tests.transport.conftest import send_request
 
 
 class StalledBulkPeer:
@@ -227,3 +228,15 @@ async def test_silent_peer_is_detected_within_seconds_with_the_default_settings(
         await net.until(lambda: a.connected() == {"b": False})
         assert len(iterations) <= settings.silent_pings_max + 2
         a.set_peers({})
+
+
+async def test_deadlines_do_not_wait_for_the_next_ping(net):
+    a, b = await net.pair(settings=TransportSettings(ping_s=3600))
+    await asyncio.sleep(10)  # the deadlines of the handshakes have passed
+    b.recorder.hold = True
+    async with asyncio.timeout(60):
+        for request in [send_request(a, "b", timeout_s=timeout_s) for timeout_s in (2, 1, 3)]:
+            assert isinstance((await request)[1], Timeout)
+        reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
+        assert await reader.read() == b"", "a connection without a handshake is closed"
+    writer.close()
