@@ -14,6 +14,7 @@ from kvnode.catalog.findings import Finding
 from kvnode.catalog.removals import RecentRemovals
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
+from kvnode.replica.change_signal import ChangeSignal
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.long_reads import LongReads
 from kvnode.replica.probing import Probing
@@ -34,6 +35,10 @@ class Consistency(Enum):
     """Linearizable, and always confirmed by a quorum."""
     STALE = "stale"
     """Served from this node's local state, however old it is."""
+
+    __hash__ = (
+        object.__hash__
+    )  # each blocking query hashes it eight times, and Enum does so in Python
 
 
 class ReadView(NamedTuple):
@@ -259,6 +264,8 @@ class ReplicaFacade(Protocol):
     """Watches on user events. Watch the empty prefix."""
     long_reads: LongReads
     """Tracks the views that stay open for as long as a client takes to receive them."""
+    change_signal: ChangeSignal
+    """Wakes background tasks after any change; see ``futures.ChangePoller``."""
     isolation: Isolation
     """Reports when the watches stop firing because new entries no longer reach this node."""
     removals: RecentRemovals

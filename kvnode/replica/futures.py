@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
@@ -14,6 +14,34 @@ from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 
 T = TypeVar("T")
+
+IDLE_POLL_S: Final = 5.0
+"""The interval of a ``ChangePoller`` while nothing changes. Work that has failed is retried then."""
+
+
+class ChangePoller:
+    """Paces a task that rereads the store. Create it before the task's first read."""
+
+    def __init__(self, replica: ReplicaFacade) -> None:
+        self._signal = replica.change_signal
+        self._is_due = asyncio.Event()
+        self._signal.subscribe_once(self._is_due.set)
+
+    async def sleep(self, pause_s: float) -> None:
+        """Sleep for ``pause_s``, and further until the store or the node's isolation changes.
+
+        A change counts if it followed the previous call. Without one, the sleep ends after ``IDLE_POLL_S``.
+        """
+        loop = asyncio.get_running_loop()
+        paused_until = loop.time() + pause_s
+        timeout = loop.call_later(IDLE_POLL_S, self._is_due.set)
+        try:
+            await self._is_due.wait()
+        finally:
+            timeout.cancel()
+        await asyncio.sleep(paused_until - loop.time())
+        self._is_due.clear()
+        self._signal.subscribe_once(self._is_due.set)
 
 
 def value_or_raise(value: T | None, error: Exception | None) -> T:

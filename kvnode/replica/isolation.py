@@ -16,7 +16,9 @@ LEADERLESS_MS: Final = 2000
 class Isolation:
     """Whether this node is cut off from new entries, with a notification when that begins."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        """``on_change`` is called at both the start and the end of a period of isolation."""
+        self._on_change = on_change
         self.is_isolated = False
         self._listeners: dict[Callable[[], None], None] = {}
 
@@ -26,8 +28,10 @@ class Isolation:
 
     def update(self, is_isolated: bool) -> None:
         """Record the current state, and notify the listeners if isolation has just begun."""
-        has_begun = is_isolated and not self.is_isolated
+        if is_isolated == self.is_isolated:
+            return
         self.is_isolated = is_isolated
-        if has_begun:
+        self._on_change()
+        if is_isolated:
             for listener in list(self._listeners):
                 listener()

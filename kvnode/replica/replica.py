@@ -192,6 +192,7 @@ class Replica:
         intake = self.requests.intake
         members = self.members
         self.watches = watchers.keys
+        self.change_signal = watchers.changes
         self.isolation = watchers.isolation
         self.session_watches = watchers.sessions
         self.catalog_watches = watchers.catalog

@@ -2,7 +2,7 @@
 
 These are the node's own checks, and its share of the cluster's (``kvnode.catalog.assignment``).
 
-The checks are defined in the replicated catalog. One task follows the definitions, another starts the
+The checks are defined in the replicated catalog. One task follows the definitions, a timer starts the
 probes that are due, and each probe runs in a task of its own.
 """
 
@@ -32,6 +32,8 @@ from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.futures import ChangePoller
+from kvnode.scheduling.alarm import Alarm
 from kvnode.scheduling.tasks import cancel_all
 from kvnode.store.commands.cluster_node import read_probers
 from kvnode.store.encoding.catalog import CHECK_INDEX, CLUSTER_NODE, CRITICAL, Check
@@ -41,11 +43,11 @@ _LOG = structlog.get_logger("kvnode.checks")
 INTERVAL_MIN_S: Final = 1.0
 """The shortest interval of a check, and the interval of alias checks."""
 TICK_S: Final = 0.05
-"""The interval at which due probes are started."""
+"""The shortest interval at which due probes are started."""
 STARTS_PER_ITERATION: Final = 8
 """The number of probes that start in one event-loop iteration."""
 POLL_S: Final = 0.25
-"""The interval at which the catalog is polled for changed checks."""
+"""The shortest interval at which the catalog is read, for changed checks and for the targets of aliases."""
 PAGE_SIZE: Final = 200
 """The number of checks that are read in one event-loop iteration."""
 REST_S: Final = 0.05
@@ -99,9 +101,10 @@ class CheckRunner(Collector):
         self._witness = Witness(self._slots, self._repeat_probe)
         self._logged_at = -inf
         self._aliases = AliasEvaluator(node, self.local)
+        self._aliases_expire_at = -inf
         self._scheduled: dict[str, _Scheduled] = {}
         self._deadlines = Deadlines[str]()
-        self._has_checks = asyncio.Event()
+        self._alarm = Alarm(self._start_probes)
         self._checks_index = -1
         """The index of the check table when it was last read."""
         self._probers: tuple[str, ...] = ()
@@ -120,11 +123,11 @@ class CheckRunner(Collector):
         """Start to schedule checks, and to serve the requests of peers."""
         self._replica.probing.attach(self)
         self._tasks.add(asyncio.create_task(self._follow_catalog(), name="check definitions"))
-        self._tasks.add(asyncio.create_task(self._start_probes(), name="checks"))
 
     async def close(self) -> None:
         """Cancel all probes. Idempotent."""
         self._replica.probing.attach(None)
+        self._alarm.close()
         await cancel_all(self._tasks)
         await self._witness.close()
         await self._recorder.close()
@@ -166,15 +169,17 @@ class CheckRunner(Collector):
     # -- definitions --------------------------------------------------------------------------------
 
     async def _follow_catalog(self) -> None:
+        poller = ChangePoller(self._replica)
         while True:
             self.local.set_isolated(self._replica.isolation.is_isolated)
-            self._aliases = AliasEvaluator(self._node, self.local)
+            now = asyncio.get_running_loop().time()
+            is_resting = now < self._next_refresh  # a change may then remain unread
             try:
-                await self._refresh(asyncio.get_running_loop().time())
+                await self._refresh(now)
             except KvnodeError as error:
                 # The store cannot be read now; the replica handles that.
                 _LOG.warning("checks_not_read", error=str(error))
-            await asyncio.sleep(POLL_S)
+            await (asyncio.sleep(POLL_S) if is_resting else poller.sleep(POLL_S))
 
     async def _refresh(self, now: float) -> None:
         """Reread the checks if any has changed. The next call picks up changes made during the read."""
@@ -211,7 +216,7 @@ class CheckRunner(Collector):
         due = asyncio.get_running_loop().time() + random.uniform(0, _interval_s(check))
         self._scheduled[key] = _Scheduled(check, ResultCounter(check), due)
         self._deadlines.set(key, due)
-        self._has_checks.set()
+        self._alarm.request(due)
 
     def _unschedule(self, key: str) -> None:
         entry = self._scheduled.pop(key)
@@ -220,24 +225,21 @@ class CheckRunner(Collector):
         self._prober.forget(key)
         if entry.task is not None:
             entry.task.cancel()
-        if not self._scheduled:
-            self._has_checks.clear()
 
     # -- probes -------------------------------------------------------------------------------------
 
-    async def _start_probes(self) -> None:
+    def _start_probes(self) -> None:
         loop = asyncio.get_running_loop()
-        while await self._has_checks.wait():
-            self._slots.abort_overdue(loop.time())
-            due = self._deadlines.take_due(loop.time(), STARTS_PER_ITERATION)
-            for key in due:
-                entry = self._scheduled[key]
-                entry.task = loop.create_task(
-                    self._run_once(entry), name=f"check {entry.check.check_id}"
-                )
-                self._tasks.add(entry.task)
-                entry.task.add_done_callback(partial(self._on_probe_done, entry))
-            await asyncio.sleep(0 if len(due) == STARTS_PER_ITERATION else TICK_S)
+        due = self._deadlines.take_due(loop.time(), STARTS_PER_ITERATION)
+        for key in due:
+            entry = self._scheduled[key]
+            entry.task = loop.create_task(
+                self._run_once(entry), name=f"check {entry.check.check_id}"
+            )
+            self._tasks.add(entry.task)
+            entry.task.add_done_callback(partial(self._on_probe_done, entry))
+        pause_s = 0 if len(due) == STARTS_PER_ITERATION else TICK_S
+        self._alarm.request(max(self._deadlines.earliest, loop.time() + pause_s))
 
     def _on_probe_done(self, entry: _Scheduled, task: asyncio.Task[None]) -> None:
         """Schedule the next probe. Those that fell due while this one ran are skipped."""
@@ -252,12 +254,13 @@ class CheckRunner(Collector):
             entry.confirming_s = 0.0
             entry.due += (elapsed_s // interval_s + 1) * interval_s
             self._deadlines.set(key, entry.due)
+            self._alarm.request(entry.due)
 
     async def _run_once(self, entry: _Scheduled) -> None:
         check = entry.check
         result: ProbeResult | None
         if check.type == "alias":
-            result = self._aliases.evaluate(check, self._replica.store.catalog())
+            result = self._evaluate_alias(check)
         elif is_confirmable(check):
             result = await self._probe_and_confirm(entry)
         else:
@@ -265,6 +268,13 @@ class CheckRunner(Collector):
         entry.is_failing = result is not None and result.status == CRITICAL
         if result is not None and (accepted := entry.counter.count(result)) is not None:
             self._recorder.record(check, accepted)
+
+    def _evaluate_alias(self, check: Check) -> ProbeResult:
+        now = asyncio.get_running_loop().time()
+        if now >= self._aliases_expire_at:
+            self._aliases = AliasEvaluator(self._node, self.local)
+            self._aliases_expire_at = now + POLL_S
+        return self._aliases.evaluate(check, self._replica.store.catalog())
 
     async def _probe_and_confirm(self, entry: _Scheduled) -> ProbeResult | None:
         """Probe one of the cluster's checks. Return None if the result must not count."""

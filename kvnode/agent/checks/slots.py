@@ -16,10 +16,14 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final, TypeVar
 
+from kvnode.scheduling.alarm import Alarm
+
 QUICK_S: Final = 0.5
 LONG_S: Final = 10.0
 """The default timeout of a check, so only checks with a longer one can be aborted."""
 _RESERVED_DIVISOR: Final = 4
+_POLL_S: Final = 0.05
+"""The interval at which overdue probes are aborted while others wait."""
 
 T = TypeVar("T")
 
@@ -38,18 +42,21 @@ class ProbeSlots:
         self._regular = asyncio.Semaphore(max(1, count - reserved))
         self._started_at: dict[asyncio.Timeout, float] = {}
         """The probes in regular slots, oldest first."""
+        self._alarm = Alarm(self._abort_overdue)
         self.waiting = 0
 
     async def run(self, probe: Callable[[], Awaitable[T]], *, is_slow: bool) -> T:
         """Run a probe in a slot. ``is_slow`` means that its previous run took longer than ``QUICK_S``.
 
         Raises:
-            TimeoutError: ``abort_overdue`` has aborted the probe.
+            TimeoutError: The probe was aborted to free its slot.
         """
         if self._regular.locked() and not is_slow:
             with suppress(TimeoutError):
                 async with self._reserved, asyncio.timeout(QUICK_S):
                     return await probe()
+        if self._regular.locked():
+            self._alarm.request(asyncio.get_running_loop().time() + _POLL_S)
         self.waiting += 1
         try:
             await self._regular.acquire()
@@ -64,8 +71,11 @@ class ProbeSlots:
             del self._started_at[limit]
             self._regular.release()
 
-    def abort_overdue(self, now: float) -> None:
-        """Abort up to one long-running probe for each waiting one. Call this periodically."""
+    def _abort_overdue(self) -> None:
+        """Abort up to one long-running probe for each waiting one."""
+        now = asyncio.get_running_loop().time()
+        if self.waiting:
+            self._alarm.request(now + _POLL_S)
         for limit, started_at in islice(self._started_at.items(), self.waiting):
             if now - started_at < LONG_S:
                 return

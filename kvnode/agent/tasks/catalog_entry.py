@@ -14,14 +14,14 @@ import structlog
 from kvnode.catalog.serializers import ID_META, node_meta
 from kvnode.errors import KvnodeError
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import write_internal
+from kvnode.replica.futures import ChangePoller, write_internal
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import NODE_INDEX
 
 _LOG = structlog.get_logger("kvnode.agent")
 
 POLL_S = 0.5
-"""The interval at which the record is checked in the local store."""
+"""The shortest interval at which the record is checked in the local store."""
 RETRY_S = 5.0
 
 
@@ -34,6 +34,7 @@ async def keep_node_meta(
     """
     wanted = node_meta([*meta, f"{ID_META}:{node_id}"] if node_id else meta)
     checked_index = -1  # the index of the node table when the record was last found correct
+    poller = ChangePoller(replica)
     while True:
         try:
             catalog = replica.store.catalog()
@@ -47,4 +48,5 @@ async def keep_node_meta(
         except KvnodeError as error:
             _LOG.info("node_meta_not_written", error=str(error))
             await asyncio.sleep(RETRY_S)
-        await asyncio.sleep(POLL_S)
+        else:
+            await poller.sleep(POLL_S)

@@ -1,6 +1,6 @@
 """Finds the time at which an index was committed. It is estimated if the history does not have it.
 
-Once per second, the node performs a linearizable read and records the resulting index with the time.
+Up to once per second, the node performs a linearizable read and records its index with the time.
 Entries above that index were committed after the read began, and all others before it completed. This
 also holds on a lagging or partitioned node. The samples are kept in memory, so they cover only the time
 since the node started.
@@ -8,7 +8,6 @@ since the node started.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from bisect import bisect_left
 from collections.abc import Callable, Sequence
@@ -20,7 +19,7 @@ from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
 from kvnode.replica.facade import Consistency, ReplicaFacade
-from kvnode.replica.futures import wait_for
+from kvnode.replica.futures import ChangePoller, wait_for
 
 INTERVAL_S: Final = 1.0
 MARKS_MAX: Final = 10_000
@@ -65,12 +64,13 @@ class ChangeTimes:
         self._marks: list[IndexSample] = []
 
     async def run(self) -> None:
-        """Take a sample every ``INTERVAL_S`` until cancelled."""
+        """Take samples until cancelled. They are ``INTERVAL_S`` apart while the store changes."""
+        poller = ChangePoller(self._replica)
         while True:
             # without a leader, entries of this period get no exact time
             with suppress(KvnodeError):
                 await self.poll()
-            await asyncio.sleep(INTERVAL_S)
+            await poller.sleep(INTERVAL_S)
 
     async def poll(self) -> None:
         """Record the cluster's current commit index.

@@ -25,7 +25,7 @@ from kvnode.disk.registration_file import RegistrationFile, Saved
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.replica import codec
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.futures import catch_up, write_internal
+from kvnode.replica.futures import ChangePoller, catch_up, write_internal
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
@@ -135,9 +135,10 @@ class SavedRegistrations:
                     break
             await asyncio.sleep(POLL_S)
         self._may_save = True
+        poller = ChangePoller(self._replica)
         while True:
             await self.save()
-            await asyncio.sleep(SAVE_INTERVAL_S + REST_PER_ROW_S * self._rows)
+            await poller.sleep(SAVE_INTERVAL_S + REST_PER_ROW_S * self._rows)
 
     async def save_latest(self) -> None:
         """Like ``save``, but first wait briefly for the writes that this node has not applied yet."""

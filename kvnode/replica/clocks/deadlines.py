@@ -43,6 +43,11 @@ class Deadlines(Generic[Key]):
         """Return the number of keys that have a deadline or are taken."""
         return len(self._at)
 
+    @property
+    def earliest(self) -> float:
+        """A lower bound on the deadlines, or infinity if no key can become due."""
+        return min((heap[0][0] for heap in (self._heap, self._old) if heap), default=math.inf)
+
     def is_taken(self, key: Key) -> bool:
         """Whether ``take_due`` has returned the key and it has had no new deadline since."""
         return self._at.get(key) == math.inf

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.replica.change_signal import ChangeSignal
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.node import NodeContext
 from kvnode.replica.watches import Watches
@@ -19,7 +20,8 @@ class Watchers:
         self.catalog = Watches(limit, index)
         self.events = Watches(limit, index)
         self.queries = Watches(limit, index)
-        self.isolation = Isolation()
+        self.changes = ChangeSignal()
+        self.isolation = Isolation(self.changes.fire)
 
     def session_changed(self, index: int, session_id: str, session: Session | None) -> None:
         """Record a ``SessionChange``."""
@@ -50,3 +52,4 @@ class Watchers:
         self.catalog.wake()
         self.events.wake()
         self.queries.wake()
+        self.changes.fire()

@@ -82,3 +82,17 @@ async def test_many_checks_are_read_in_pages_and_not_reread_immediately(
     for now, count in ((9 * runner_module.REST_S, 100), (11 * runner_module.REST_S, 99)):
         await runner._refresh(now)
         assert len(runner._scheduled) == count
+
+
+async def test_change_during_the_rest_after_a_long_read_is_not_missed(
+    replica: ObservedReplica, runner: CheckRunner, target: Target, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvnode.replica.futures.IDLE_POLL_S", 3600)
+    monkeypatch.setattr(runner_module, "PAGE_SIZE", 1)
+    monkeypatch.setattr(runner_module, "REST_S", 1.0)
+    own = check("http", target.url)
+    write(replica, Register(NODE, checks=(own,)))
+    runner.start()
+    await until(lambda: status(replica) == "passing")
+    write(replica, Register(NODE, checks=(own._replace(check_id="late"),)))
+    await until(lambda: ("late", "passing") in updates(replica))

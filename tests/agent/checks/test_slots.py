@@ -37,11 +37,9 @@ async def test_hanging_probes_neither_exceed_the_limit_nor_block_others(
     assert (running, peak) == (3, 4)
 
     monkeypatch.setattr(slots, "LONG_S", 3600)
-    pool.abort_overdue(asyncio.get_running_loop().time())
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(1)
     assert not any(task.done() for task in hanging)
     monkeypatch.setattr(slots, "LONG_S", 0)
-    pool.abort_overdue(asyncio.get_running_loop().time())
     await until(lambda: not pool.waiting)
     assert [task.done() for task in hanging] == [True, True, False, False, False]
     for task in hanging:
