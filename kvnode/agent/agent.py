@@ -59,6 +59,7 @@ from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
 from kvnode.catalog.ownership import Ownership
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
+from kvnode.discovery.retry_join import ambiguous_seeds
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.journal import ThreadJournal
@@ -298,6 +299,9 @@ class Agent:
                 bootstrap_expect=bootstrap.expect,
                 no_bootstrap_reason=bootstrap.refusal,
                 pledges_without_expect=bootstrap.pledges_without_expect,
+                ambiguous_seeds=ambiguous_seeds(
+                    config.retry_join, config.peer_port, config.serf_port
+                ),
             ),
             identity=data_dir.identity_store(worker),
             recovered=recovered,

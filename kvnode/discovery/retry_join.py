@@ -75,6 +75,14 @@ class RetryJoin:
         self._silent.note(self._written.get(name, name), problem, now)
 
 
+def ambiguous_seeds(
+    values: Iterable[str], peer_port: int, serf_port: int
+) -> tuple[tuple[str, str], ...]:
+    """Return the pairs of addresses that ``RetryJoin.places`` has for a single configured value."""
+    translated = peer_seeds_for_serf(parse_retry_join(values, peer_port), peer_port, serf_port)
+    return tuple((str(written), str(peer_address)) for written, peer_address in translated.items())
+
+
 def parse_retry_join(values: Iterable[str], peer_port: int) -> list[Address]:
     """Parse ``host``, ``host:port`` and ``[v6]:port`` values, and keep their order.
 

@@ -17,6 +17,8 @@ class ReplicaSettings(Config):
     """Why ``bootstrap_expect`` is 0 although the operator set it. Otherwise empty."""
     pledges_without_expect: bool = False
     """Whether this server, which has no ``bootstrap_expect``, counts towards that of another one."""
+    ambiguous_seeds: tuple[tuple[str, str], ...] = ()
+    """Both readings of each join address whose port may be Consul's gossip port."""
     read_index_timeout_s: float = 2.0
     """How long a follower waits for a read index from the leader before it retries."""
     waiting_requests_max: int = 20_000

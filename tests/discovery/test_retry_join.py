@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.discovery import Discovery, DiscoverySettings
-from kvnode.discovery.retry_join import parse_retry_join, peer_seeds_for_serf
+from kvnode.discovery.retry_join import ambiguous_seeds, parse_retry_join, peer_seeds_for_serf
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.net.addresses import Address
 
@@ -91,3 +91,4 @@ def test_invalid_address_is_rejected_by_name(value):
 def test_gossip_port_is_mapped_to_the_peer_port(written, serf_port, found):
     beside = peer_seeds_for_serf(parse_retry_join(written, 8300), 8300, serf_port)
     assert {str(seed): str(ours) for seed, ours in beside.items()} == found
+    assert dict(ambiguous_seeds(written, 8300, serf_port)) == found

@@ -10,7 +10,10 @@ import pytest
 from kvnode.diagnosis import analyze
 from kvnode.errors import ClusterReplaced, PeerUnreachable
 from kvnode.replica.membership.joining import yield_rule
-from kvnode.replica.membership.joining.second_cluster_search import SecondClusterSearch
+from kvnode.replica.membership.joining.second_cluster_search import (
+    IDLE_INTERVAL_S,
+    SecondClusterSearch,
+)
 from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.joining.yield_rule import Standing, must_yield
 from kvnode.replica.requests.service import PeerService
@@ -266,3 +269,43 @@ def test_recovered_node_of_an_earlier_version_is_tentative_until_a_client_writes
     cluster.until(lambda: survivor.replica.is_leader)
     write_many(survivor, b"new", int(has_written))
     assert is_tentative(survivor.replica.node, CLUSTER) is not has_written
+
+
+def dials_per_minute(machine: Machine, seeds: list[str], pair: tuple[str, str]) -> int:
+    """Restart a node with further join addresses, and count how often it dials the first of ``pair``."""
+    cluster = machine.cluster
+    machine.seeds = [*cluster.addresses()[:3], *seeds]
+    machine.settings = replace(machine.settings, ambiguous_seeds=(pair,))
+    restart(machine)
+    cluster.run(5.0)
+    transport, dialed = machine.replica.transport, []
+    dial = transport.request_address
+
+    def record(address: str, *arguments: Any) -> None:
+        dialed.append(address)
+        dial(address, *arguments)
+
+    transport.request_address = record
+    cluster.run(60.0)
+    return dialed.count(pair[0])
+
+
+def test_gossip_port_of_a_connected_member_is_dialed_rarely() -> None:
+    _, n1, n2 = established().machines
+    assert 1 <= dials_per_minute(n2, ["n1:8301"], ("n1:8301", n1.address)) <= 2
+
+
+def test_join_address_without_a_member_on_either_port_is_dialed_often() -> None:
+    pair = ("absent:8301", "absent:8300")
+    assert dials_per_minute(established().machines[2], list(pair), pair) >= 25
+
+
+def test_second_cluster_on_the_gossip_port_of_a_member_is_found() -> None:
+    cluster = established()
+    _, n1, n2 = cluster.machines
+    (other,) = second_cluster(cluster, 1, 0)
+    kill(other)
+    dials_per_minute(n2, [other.address], (other.address, n1.address))
+    restart(other)
+    cluster.run(IDLE_INTERVAL_S + 5)
+    assert "other0" in n2.replica.members.cluster_search.problem

@@ -31,7 +31,7 @@ QUERIES_MAX: Final = 16
 """Maximum number of addresses per round. Further ones take turns."""
 INTERVAL_S: Final = 2.0
 IDLE_INTERVAL_S: Final = 30.0
-"""The interval between rounds while every address belongs to a connected member."""
+"""The interval between rounds while every address belongs to a connected member, or is its unused port."""
 STARTUP_WAIT_S: Final = 3.0
 """The longest time for which the first round delays the only voter."""
 ELECTION_TIMEOUTS: Final = 5
@@ -141,14 +141,15 @@ class SecondClusterSearch:
             self._rivals.clear()
             if not self._invitations.is_cluster_new:  # only this node may list a late server
                 return
-        role = (self._is_serving, self._is_in_charge)
-        if now < self._round_at + INTERVAL_S and (role == self._role or not self._rivals):
+        if now < self._round_at + INTERVAL_S and (
+            not self._rivals or self._current_role == self._role
+        ):
             return
         is_complete = has_leader and all(node.transport.connected().values())
         if is_complete and now < self._idle_until:
             self._round_at = now
             return
-        self._round_at, self._role, self._open = now, role, 1
+        self._round_at, self._role, self._open = now, self._current_role, 1
         if node.settings.has_discovery:
             self._discover(self._query_all)
         else:
@@ -160,13 +161,24 @@ class SecondClusterSearch:
         self._seeds = seeds or self._seeds
         addresses = self._unexplained_addresses()
         self._invitations.retain(self._owners.items())
-        self._idle_until = 0.0 if addresses else self._round_at + IDLE_INTERVAL_S
+        is_idle = self._unused_ports(addresses).issuperset(addresses)
+        self._idle_until = self._round_at + IDLE_INTERVAL_S if is_idle else 0.0
         self._rivals = {at: rival for at, rival in self._rivals.items() if at in addresses}
         self._queried_at = {at: self._queried_at.get(at, float("-inf")) for at in addresses}
         for address in sorted(addresses, key=self._queried_at.__getitem__)[:QUERIES_MAX]:
             self._queried_at[address] = self._round_at
             self._query(address, POD, None, self._on_pod)
         self._finish_step()
+
+    def _unused_ports(self, unexplained: list[str]) -> set[str]:
+        """Return the other readings of the join addresses that already lead to a member.
+
+        They are still queried in each round, because a second node of that host may listen there.
+        """
+        explained = set(self._seeds).difference(unexplained)
+        pairs = self._node.settings.ambiguous_seeds
+        unused = {address for pair in pairs if explained.intersection(pair) for address in pair}
+        return unused.difference(self._rivals)
 
     def _unexplained_addresses(self) -> list[str]:
         """Return the addresses at which no connected member is known to listen, those of agents last."""
@@ -207,6 +219,7 @@ class SecondClusterSearch:
 
     def _on_pod(self, address: str, hello: Hello, _status: object) -> None:
         node = self._node
+        self._idle_until = 0.0
         self._owners.pop(address, None)
         known = self._rivals.pop(address, None)
         is_listed = self._is_listed(address, hello)
@@ -282,6 +295,10 @@ class SecondClusterSearch:
         own = {at for at, owner in self._owners.items() if owner == node.raft.id}
         others = set(self._seeds) - own - {node.transport.hello.address}
         return bool(others) or (node.settings.has_discovery and not self._seeds)
+
+    @property
+    def _current_role(self) -> tuple[bool, bool]:
+        return self._is_serving, self._is_in_charge
 
     @property
     def _is_serving(self) -> bool:
