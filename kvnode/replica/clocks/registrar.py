@@ -1,7 +1,7 @@
 """The leader registers the cluster's members in the catalog and maintains their health.
 
 Every member is a catalog node with the service ``consul`` and the check ``serfHealth``. The leader
-reconciles the catalog with the membership several times per second, so a deleted registration is
+reconciles the catalog with the membership continuously, so a deleted registration is
 restored.
 
 A member that stops responding fails in two stages, both timed by the leader's clock:
@@ -61,9 +61,11 @@ RESTART_FACTOR: Final = 3
 ROUND_S: Final = 0.25
 """The interval between reconciliation rounds."""
 SETTLED_S: Final = 5.0
-"""In a large cluster, a member that has been reachable for this long is reconciled less often."""
+"""A member that has been reachable for this long is reconciled less often."""
 STABLE_PER_ROUND: Final = 16
 """The number of such stable members that are reconciled per round."""
+STABLE_ROUNDS_MIN: Final = 4
+"""A stable member is reconciled at most once in this many rounds."""
 RECORD_ROUNDS: Final = 4
 """The address and the metadata of the cluster's node are reconciled after this many rounds."""
 SWEEP_ROUNDS: Final = 240
@@ -162,7 +164,7 @@ class Registrar:
             return
         self._round_at = self._clock.now
         catalog, named = self._node.store.catalog(), self._members()
-        self._contacts = {name: self._contacts.get(name, _Contact()) for name in named}
+        self._contacts = {name: self._contacts.get(name) or _Contact() for name in named}
         for number, (name, members) in enumerate(named.items()):
             contact = self._contacts[name]
             self._observe(contact, members, step_s)
@@ -288,7 +290,8 @@ class Registrar:
 
     def _is_due(self, number: int, count: int) -> bool:
         """Whether the stable member at position ``number`` is reconciled in this round."""
-        return (number - self._rounds * STABLE_PER_ROUND) % count < STABLE_PER_ROUND
+        positions = max(count, STABLE_ROUNDS_MIN * STABLE_PER_ROUND)
+        return (number - self._rounds * STABLE_PER_ROUND) % positions < STABLE_PER_ROUND
 
     def members_changed(self) -> None:
         """Rescan the whole catalog from the next round on, because a membership was committed."""
