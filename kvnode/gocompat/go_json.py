@@ -240,8 +240,9 @@ class JsonFields:
 
     def base64(self, name: str) -> bytes:
         """Decode a base64 field. Returns empty bytes if it is missing."""
-        value = self.typed(name, str, "[]uint8") or ""
-        encoded = value.replace("\n", "").replace("\r", "")
+        encoded = self.typed(name, str, "[]uint8") or ""
+        if "\n" in encoded or "\r" in encoded:  # searching is much faster than replacing nothing
+            encoded = encoded.replace("\n", "").replace("\r", "")
         try:
             return a2b_base64(encoded, strict_mode=True)
         except ValueError:

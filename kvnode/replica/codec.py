@@ -95,9 +95,8 @@ def decode(data: bytes) -> Command:
     Raises:
         VersionTooOld: The command's type or format is unknown.
     """
-    if data and data[0] == _STAMPED:
-        data = data[_STAMP_END:]
-    parts = msgpack.unpackb(data, use_list=False)
+    is_stamped = len(data) > 0 and data[0] == _STAMPED
+    parts = msgpack.unpackb(memoryview(data)[_STAMP_END:] if is_stamped else data, use_list=False)
     try:
         if type(parts) is tuple and len(parts) == _SET_PARTS and parts[0] == _SET:
             return named(KvSet, parts[1:])

@@ -69,10 +69,10 @@ def put(batch: Batch, index: int, command: tuple[bytes, bytes, int, int | None])
             return Result(True, index, modify)
         session = old[50:value_at]
         digest = batch.digest - _from_bytes(mark, "big")
-    body = _pack(KEY_VERSION, len(session), create, index, 0, flags) + session + value
-    mark = mark_of(raw, body)
+    body = _pack(KEY_VERSION, len(session), create, index, 0, flags) + session
+    mark = mark_of(raw, body, value)
     batch.digest = (digest + _from_bytes(mark, "big")) & DIGEST_MASK
-    overlay[raw] = mark + body
+    overlay[raw] = b"".join((mark, body, value))
     batch.changed(index, key, old, _PUT)
     return named(Result, (True, index, index))
 

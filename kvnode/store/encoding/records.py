@@ -294,20 +294,24 @@ _EMPTY_HASH: Final = blake2b(digest_size=MARK_BYTES)
 """Copying a hash object is faster than creating one."""
 
 
-def mark_of(raw: bytes, body: bytes) -> bytes:
-    """Return the 16-byte hash of a record. A length prefix separates the raw key from the body."""
+def mark_of(raw: bytes, body: bytes, tail: bytes = b"") -> bytes:
+    """Return the 16-byte hash of a record. A length prefix separates the raw key from the body.
+
+    ``tail`` continues the body, so that a large value need not be copied into it.
+    """
     hasher = _EMPTY_HASH.copy()
-    if len(body) < _COPIED_BYTES_MAX:
-        hasher.update(b"".join((_LENGTH.pack(len(raw)), raw, body)))
+    if len(body) + len(tail) < _COPIED_BYTES_MAX:
+        hasher.update(b"".join((_LENGTH.pack(len(raw)), raw, body, tail)))
     else:
         hasher.update(_LENGTH.pack(len(raw)) + raw)
         hasher.update(body)
+        hasher.update(tail)
     return hasher.digest()
 
 
-def marked(raw: bytes, body: bytes) -> bytes:
-    """Return a record, which is the body prefixed with its mark."""
-    return mark_of(raw, body) + body
+def marked(raw: bytes, body: bytes, tail: bytes = b"") -> bytes:
+    """Return a record, which is the body and its ``tail``, prefixed with their mark."""
+    return b"".join((mark_of(raw, body, tail), body, tail))
 
 
 def join_parts(parts: Iterable[bytes]) -> bytes:
@@ -431,7 +435,7 @@ def encode_key(
     body += session
     if ttl is not None:
         body += KEY_TTL.pack(*ttl)
-    return marked(raw, body + value)
+    return marked(raw, body, value)
 
 
 def released(raw: bytes, record: bytes, index: int) -> bytes:

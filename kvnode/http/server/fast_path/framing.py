@@ -21,7 +21,7 @@ _NOT_LINE_END: Final = re.compile(rb"[^\r\n]|\Z")
 
 def piece(data: bytes | bytearray, start: int, stop: int) -> bytes:
     """Return a slice as ``bytes``."""
-    return data[start:stop] if isinstance(data, bytes) else bytes(data[start:stop])
+    return data[start:stop] if isinstance(data, bytes) else bytes(memoryview(data)[start:stop])
 
 
 def count_line_ends(data: bytes | bytearray, at: int) -> int:
