@@ -32,21 +32,27 @@ class Loop(Protocol):
         """Run a callback in the next iteration."""
 
 
-class _Iteration:
-    """One iteration of an event loop."""
+class _Iterations:
+    """Numbers the iterations of one event loop in which a budget is checked."""
 
-    __slots__ = ("began", "has_ended")
+    __slots__ = ("began", "has_ended", "number")
 
-    def __init__(self, began: float) -> None:
-        self.began = began
+    def __init__(self) -> None:
+        self.number = 0
+        self.began = 0.0
+        self.has_ended = True
+
+    def begin(self, now: float) -> None:
+        self.number += 1
+        self.began = now
         self.has_ended = False
 
     def end(self) -> None:
         self.has_ended = True
 
 
-_ITERATIONS: Final[WeakKeyDictionary[Loop, _Iteration]] = WeakKeyDictionary()
-"""The most recent iteration of each loop, shared by all budgets of that loop."""
+_ITERATIONS: Final[WeakKeyDictionary[Loop, _Iterations]] = WeakKeyDictionary()
+"""The iterations of each loop, shared by all budgets of that loop."""
 
 
 class TimeBudget:
@@ -56,17 +62,18 @@ class TimeBudget:
     arrive together, the budget lets other requests run between them.
     """
 
-    __slots__ = ("_at_least", "_budget_s", "_checks", "_iteration", "_loop", "_until")
+    __slots__ = ("_at_least", "_budget_s", "_checks", "_iterations", "_loop", "_number", "_until")
 
     def __init__(self, budget_s: float, loop: Loop | None = None, *, at_least: int = 1) -> None:
         """Allow new work to start during the first ``budget_s`` seconds of each iteration.
 
         ``at_least`` items may start in every iteration, however late it is. ``loop`` defaults to the
-        running loop.
+        loop that runs the first check.
         """
         self._budget_s, self._loop, self._at_least = budget_s, loop, at_least
-        self._iteration = _Iteration(0.0)
-        self._iteration.end()
+        self._iterations: _Iterations | None = None
+        self._number = 0
+        """The number of the iteration for which the budget was last renewed."""
         self._checks = 0
         self._until = 0.0
         """The loop time at which the budget for the current iteration runs out."""
@@ -75,14 +82,16 @@ class TimeBudget:
         """Return the seconds left in this iteration. The result is negative if the budget is overdrawn."""
         loop = asyncio.get_running_loop() if self._loop is None else self._loop
         now = loop.time()
-        if self._iteration.has_ended:
-            iteration = _ITERATIONS.get(loop)
-            if iteration is None or iteration.has_ended:
-                iteration = _ITERATIONS[loop] = _Iteration(now)
-                loop.call_soon(iteration.end)
-            self._iteration, self._checks = iteration, 0
+        iterations = self._iterations
+        if iterations is None:
+            iterations = self._iterations = _ITERATIONS.setdefault(loop, _Iterations())
+        if iterations.has_ended:
+            iterations.begin(now)
+            loop.call_soon(iterations.end)
+        if self._number != iterations.number:
+            self._number, self._checks = iterations.number, 0
             self._until = max(
-                iteration.began + self._budget_s, now + self._budget_s * _MIN_FRACTION
+                iterations.began + self._budget_s, now + self._budget_s * _MIN_FRACTION
             )
         return self._until - now
 

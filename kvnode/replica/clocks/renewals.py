@@ -312,8 +312,9 @@ class Renewals:
 
     def _fail_expired(self, now: float) -> None:
         expired = [renewal for renewal in self._waiting if renewal.deadline <= now]
-        if expired:
-            self._waiting = deque([r for r in self._waiting if r.deadline > now])
+        if not expired:
+            return
+        self._waiting = deque([r for r in self._waiting if r.deadline > now])
         error: KvnodeError = self._node.no_leader_error()
         if self._node.raft.leader_id is not None:
             error = Timeout("the leader did not respond in time", took_effect="no")

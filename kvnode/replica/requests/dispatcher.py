@@ -332,6 +332,8 @@ class Dispatcher:
 
     def complete_reads(self) -> None:
         """Complete the reads whose read index has been applied."""
+        if not self._pending.waits_for_store:
+            return
         reads = self._pending.take_readable(Index(self._node.store.applied_index))
         if reads:
             self._responses.begin(self._completing_reads(reads))

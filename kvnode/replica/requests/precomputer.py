@@ -112,7 +112,8 @@ class Precomputer:
         node, store = self._node, self._node.store
         if self._waiting_request is not None and not self.is_working(self._waiting_request[0]):
             self._respond_to_leader()
-        if self._is_applying():
+        has_work = self._next is not None or store.precomputed is not None or bool(store.leftovers)
+        if not has_work or self._is_applying():
             return
         if store.leftovers:
             self._free(store.leftovers)
