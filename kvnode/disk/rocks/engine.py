@@ -129,7 +129,7 @@ class RocksSnapshot:
     before that.
     """
 
-    __slots__ = ("_engine", "_has_patches", "_iterator", "_rows", "_writes")
+    __slots__ = ("_engine", "_has_patches", "_iterator", "_patches", "_rows", "_writes")
 
     def __init__(self, engine: RocksEngine, database: Any) -> None:
         """Capture the current state of ``engine``, whose RocksDB handle is ``database``."""
@@ -137,6 +137,7 @@ class RocksSnapshot:
         # Another thread may remove the patches meanwhile, so the iterator's rows must not be older.
         self._has_patches = engine.has_patches
         self._rows: Any = database.snapshot()
+        self._patches: Any = database.iter() if self._has_patches else None
         self._iterator: Any = database.iter()
         self._writes = engine.writes
 
@@ -162,19 +163,22 @@ class RocksSnapshot:
             rows = engine.scan(start, stop, reverse=reverse)
             if engine.writes == self._writes:  # another thread may have written in the meantime
                 return rows
-        rows = engine.walk(
-            iterator, start, INTERNAL_PREFIX if stop is None else stop, reverse=reverse
-        )
-        return with_patches(rows, self._stored, engine.failed) if self._has_patches else rows
+        if stop is None:
+            stop = INTERNAL_PREFIX
+        rows = engine.walk(iterator, start, stop, reverse=reverse)
+        if not self._has_patches:
+            return rows
+        patches = engine.walk(self._patches, PATCHES + start, PATCHES + stop, reverse=reverse)
+        return with_patches(rows, patches, engine.failed, reverse=reverse)
 
     def release_files(self) -> None:
-        """Release the iterator. RocksDB's snapshot retains only rows, which compactions carry along."""
-        self._iterator = None
+        """Release the iterators. RocksDB's snapshot retains only rows, which compactions carry along."""
+        self._iterator = self._patches = None
 
     def close(self) -> None:
         """Release the view."""
         if self._rows is not None:
-            self._iterator = self._rows = None
+            self._iterator = self._patches = self._rows = None
             self._engine.snapshots.discard(self)
 
 

@@ -72,11 +72,25 @@ def with_patch(key: bytes, row: bytes | None, stored: Get, failed: Failed) -> by
     return row if patch is None else apply_stored_patch(key, row, patch, failed)
 
 
-def with_patches(rows: Rows, stored: Get, failed: Failed) -> Rows:
-    """Yield the rows of a scan as readers must see them."""
-    with closing(rows):
-        for key, row in rows:
-            yield key, with_patch(key, row, stored, failed) or row
+def with_patches(rows: Rows, patches: Rows, failed: Failed, *, reverse: bool) -> Rows:
+    """Yield the rows of a scan as readers must see them. ``patches`` scans the patches of the same range.
+
+    Raises:
+        CorruptLog: The scan has reached a patch whose row is missing or too short.
+    """
+    with closing(rows), closing(patches):
+        current = next(rows, None)
+        for patch_key, patch in patches:
+            key = patch_key[len(PATCHES) :]
+            while current is not None and (current[0] > key if reverse else current[0] < key):
+                yield current
+                current = next(rows, None)
+            row = current[1] if current is not None and current[0] == key else None
+            yield key, apply_stored_patch(key, row, patch, failed)
+            current = next(rows, None)
+        if current is not None:
+            yield current
+            yield from rows
 
 
 class Patcher:

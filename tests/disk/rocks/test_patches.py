@@ -199,6 +199,27 @@ def test_patch_without_its_row_is_corruption(store: Store) -> None:
     assert reported == [raised.value]
 
 
+@pytest.mark.parametrize("reverse", [False, True])
+def test_scan_reports_a_patch_without_its_row_only_within_its_range(
+    store: Store, reverse: bool
+) -> None:
+    apply(store, END)
+    intact = {
+        bounds: list(store.engine.scan(*bounds, reverse=reverse))
+        for bounds in ((b"", b"k89"), (b"k89\0", None))
+    }
+    store.close()
+    database = Rdict(str(store.engine.path), Options(raw_mode=True))
+    del database[b"k89"]
+    database.close()
+    with closing(RocksEngine(store.engine.path, CONFIG, create=False)) as engine:
+        for bounds, expected in intact.items():
+            assert list(engine.scan(*bounds, reverse=reverse)) == expected
+        for bounds in ((b"", None), (b"k89", None), (b"", b"k89\0"), (b"k89", b"k89\0")):
+            with pytest.raises(CorruptLog, match="does not match its patch"):
+                list(engine.scan(*bounds, reverse=reverse))
+
+
 @pytest.mark.parametrize(
     "use",
     [
