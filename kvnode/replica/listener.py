@@ -17,6 +17,7 @@ from kvnode.replica.requests.service import PeerService
 from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.snapshot_receiver import SnapshotReceiver
 from kvnode.replica.unavailable import stopping_error
+from kvnode.space.window import EntryWindow
 
 
 class TransportListener:
@@ -44,6 +45,7 @@ class TransportListener:
         self._forks = forks
         self._on_stepped = on_stepped
         self._on_hello = on_hello
+        self._window = EntryWindow(self._unstored_bytes)
         self.is_removed = node.is_removed
         self.is_rolled_back = rollback.is_rolled_back
         self.is_witness = rollback.is_witness
@@ -65,11 +67,12 @@ class TransportListener:
         ignored = (InstallSnapshot, AppendEntries) if drops_entries else InstallSnapshot
         try:
             for message in messages:
-                if isinstance(message, ignored) or (
-                    node.write_refusal and self._is_excessive(message)
-                ):
+                if isinstance(message, ignored):
                     continue
-                node.raft.step(message)
+                if isinstance(message, AppendEntries) and message.entries:
+                    self._append(message)
+                else:
+                    node.raft.step(message)
         except CommitConflict as conflict:
             self._forks.stop(str(conflict))
             return
@@ -80,19 +83,29 @@ class TransportListener:
             self._contact.heard()
         self._on_stepped()
 
-    def _is_excessive(self, message: Message) -> bool:
-        """Return whether entries must be dropped because earlier ones have yet to take their space (RC-70).
+    def _append(self, message: AppendEntries) -> None:
+        """Pass on as many entries as the free space allows (RC-70). The leader sends the rest again.
 
-        A node that catches up could otherwise fill its volume between two checks. Entries that only wait
-        for their commit do not count, because that may depend on later ones.
+        A node that catches up could otherwise fill its volume between two checks.
         """
-        if not isinstance(message, AppendEntries):
-            return False
         node = self._node
-        log = node.raft.log
-        unsaved = log.bytes_after(log.stable_index)
-        unapplied = log.bytes_after(log.applied_index) - log.bytes_after(log.commit_index)
-        return unsaved + unapplied > node.volume.thresholds.unstored_log_at(node.free_bytes)
+        entries = message.entries
+        limit = node.volume.thresholds.unstored_log_at(node.free_bytes)
+        count = self._window.admit([len(entry.data) for entry in entries], limit)
+        if count == len(entries):
+            node.raft.step(message)
+        elif count:
+            node.raft.step(message._replace(entries=entries[:count]))
+
+    def _unstored_bytes(self) -> int:
+        """Return the size of the entries that wait to be saved or applied.
+
+        Entries that only wait for their commit do not count, because that may depend on later ones.
+        """
+        log = self._node.raft.log
+        unapplied = log.bytes_after(log.applied_index)
+        uncommitted = log.bytes_after(log.commit_index) - log.bytes_after(log.stable_index)
+        return unapplied - max(0, uncommitted)
 
     def _listens_to(self, sender: Hello) -> bool:
         node = self._node

@@ -99,8 +99,15 @@ class Thresholds:
         return max(self.unchecked_log, (free - self.reserve) // _BYTES_PER_LOGGED_BYTE)
 
     def unstored_log_at(self, free: int) -> int:
-        """Return the bytes that may wait to be saved or applied on a follower below the reserve."""
+        """Return the bytes that may wait to be saved or applied on a follower."""
         return max(self.unchecked_log, free // _BYTES_PER_LOGGED_BYTE)
+
+    def unapplied_log_at(self, free: int) -> int:
+        """Return the bytes that may wait to be applied on a leader.
+
+        It is half of a follower's limit, so that a follower with the same volume rarely drops entries.
+        """
+        return self.unstored_log_at(free) // 2
 
     @staticmethod
     def of_volume(size_bytes: int) -> Thresholds:

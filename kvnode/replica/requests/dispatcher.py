@@ -72,7 +72,7 @@ class Dispatcher:
             forwarder: Sends requests to the leader.
             large_commands: Defers large deletes while they are precomputed.
             wave: Delays reads and forwarding while clients are expected to send more requests.
-            space_gate: Screens writes while disk space is short.
+            space_gate: Rejects or delays the writes for which there is no disk space.
             check_level: Returns an error if a ``MAY_BE_NEW`` command exceeds the cluster's feature level.
             check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
@@ -186,8 +186,8 @@ class Dispatcher:
 
     def _propose(self, batch: list[WriteRequest]) -> None:
         node, pending = self._node, self._pending
-        if batch and (node.write_refusal or node.quorum_refusal):
-            batch = self._space_gate.screen(batch)
+        if batch:
+            batch = self._space_gate.admit(batch)
         if not batch:
             return
         if self._is_overloaded():

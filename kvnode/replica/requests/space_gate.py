@@ -7,17 +7,23 @@ rejecting its own clients' writes.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 from kvnode.errors import DiskNearlyFull
 from kvnode.features import Feature
+from kvnode.raft.types import Index
 from kvnode.replica.node import NodeContext
-from kvnode.replica.requests.pending import PendingRequests, WriteRequest
+from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
+from kvnode.space.window import EntryWindow
 from kvnode.store.commands.base import Command, adds_data
 from kvnode.store.commands.restore import RestorePiece
 
+_STORED_COPIES: Final = 3
+"""During a flush, a write is in the Raft log, in RocksDB's log and in a table."""
+
 
 class SpaceGate:
-    """Screens the writes that a leader is about to propose while space is short."""
+    """Screens the writes that a leader is about to propose."""
 
     def __init__(
         self, node: NodeContext, pending: PendingRequests, expects_successor: Callable[[], bool]
@@ -28,9 +34,45 @@ class SpaceGate:
         self._expects_successor = expects_successor
         self._held: list[WriteRequest] = []
         """The writes that wait for a successor. The limits and deadlines of ``pending`` still apply."""
+        self._window = EntryWindow(
+            lambda: node.raft.log.bytes_after(Index(node.store.applied_index))
+        )
+        self._excess: list[WriteRequest] = []
+        """The writes that wait for earlier ones to be applied, under the same limits and deadlines."""
+
+    def admit(self, batch: list[WriteRequest]) -> list[WriteRequest]:
+        """Return the writes of a non-empty batch that may be proposed now. The others fail or wait."""
+        node = self._node
+        if node.write_refusal or node.quorum_refusal:
+            batch = self.screen(batch)
+        if node.free_bytes < _STORED_COPIES * node.settings.command_bytes_max:
+            batch = self._reject_oversized(batch)
+        if not batch or batch[0].stage == DEFERRED:
+            return batch  # a precomputed command comes alone, and would lose its reserved index
+        limit = node.volume.thresholds.unapplied_log_at(node.free_bytes)
+        count = 0 if self._excess else self._window.admit([len(r.data) for r in batch], limit)
+        self._excess += batch[count:]
+        return batch[:count]
+
+    def _reject_oversized(self, batch: list[WriteRequest]) -> list[WriteRequest]:
+        """Fail each write that could fill the volume by itself. A restore checks its own space."""
+        free = self._node.free_bytes  # 0 before the first measurement
+        accepted = []
+        for request in batch:
+            command = request.command
+            needed = _STORED_COPIES * len(request.data)
+            if 0 < free < needed and adds_data(command) and type(command) is not RestorePiece:
+                error = DiskNearlyFull(
+                    f"the write needs up to {needed >> 10} KiB, but the leader's volume has "
+                    f"{free >> 10} KiB free; write less at a time"
+                )
+                self._pending.finish(request, None, error)
+            else:
+                accepted.append(request)
+        return accepted
 
     def screen(self, batch: list[WriteRequest]) -> list[WriteRequest]:
-        """Return the writes that may be proposed. The others fail, or wait for a successor."""
+        """Return the writes that a shortage permits. The others fail, or wait for a successor."""
         node = self._node
         should_hold = self._expects_successor()
         accepted = []
@@ -45,10 +87,13 @@ class SpaceGate:
         return accepted
 
     def tick(self) -> None:
-        """Requeue the held writes once the search for a successor has ended, whatever its outcome."""
+        """Requeue the excess writes, and the held ones once the search for a successor has ended."""
+        due, self._excess = self._excess, []
         if self._held and not self._expects_successor():
-            held, self._held = self._held, []
-            self._pending.put_back(held)
+            due = self._held + due
+            self._held = []
+        if due:
+            self._pending.put_back(due)
             self._node.wake()
 
     def _needs_space(self, command: Command) -> bool:

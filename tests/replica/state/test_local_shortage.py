@@ -248,7 +248,7 @@ def test_pause_outlasts_a_change_of_leader() -> None:
     assert not small.events("replication_resumed")
 
 
-@fails_with(TransportListener.on_messages, "self._is_excessive(message)", "False")
+@fails_with(TransportListener.on_messages, "self._append(message)", "node.raft.step(message)")
 def test_short_follower_accepts_no_more_unsaved_entries_than_fit() -> None:
     cluster, small = unequal()
     cluster.fill(small)

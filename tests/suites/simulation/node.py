@@ -69,7 +69,6 @@ class SimNode(Machine):
                 replace(self.settings, log_bytes_max=CAPACITY // 16), CAPACITY
             )
         self.on_state_discarded = lambda: None
-        self._capacity = CAPACITY
         self._waits_for_space = False
         self.expects_fatal = False
         """Whether a fault was injected that may stop the node."""
@@ -86,8 +85,8 @@ class SimNode(Machine):
     def repair(self) -> bool:
         """Clear the disk's faults, and return whether it had any."""
         disk = self.disk
-        was_faulty = disk.fails_writes or disk.fails_syncs or disk.capacity != self._capacity
-        disk.fails_writes, disk.fails_syncs, disk.capacity = False, False, self._capacity
+        was_faulty = disk.fails_writes or disk.fails_syncs or disk.capacity != CAPACITY
+        disk.fails_writes, disk.fails_syncs, disk.capacity = False, False, CAPACITY
         return was_faulty
 
     def corrupt(self, path: str, at: int, data: bytes) -> None:
@@ -272,7 +271,7 @@ class SimNode(Machine):
         self._waits_for_space = isinstance(error, DiskFull) and not self.expects_fatal
         expected = (
             isinstance(error, Removed)
-            or (self._waits_for_space and self._explain_full_volume())
+            or (self._waits_for_space and self._is_filled_by_fault())
             or (isinstance(error, DiskFailed) and self.expects_fatal)
             or (isinstance(error, CorruptLog) and (self.decayed or self.outdated))
         )
@@ -281,15 +280,9 @@ class SimNode(Machine):
         if self.replica is not None:
             self.cluster.world.after(0.0, self._exit)
 
-    def _explain_full_volume(self) -> bool:
-        """Return whether a fault has filled the volume between two checks. If data has, enlarge it."""
-        if "large_values" not in self.cluster.swarm.faults:
-            return self.ballast_bytes not in (0, CAPACITY // 2)
-        # On so small a volume, one batch of entries can exceed the reserve.
-        self.cluster.note("volume enlarged")
-        used = max(self._capacity, self.disk.used_bytes())  # the simulated engine can overshoot
-        self._capacity = self.disk.capacity = used + CAPACITY // 2
-        return True
+    def _is_filled_by_fault(self) -> bool:
+        """Return whether a fault may have filled the volume between two checks. Data alone must not."""
+        return self.ballast_bytes not in (0, CAPACITY // 2)
 
     def _is_too_old(self, error: MustStop) -> bool:
         """Return whether the released build was started after the feature level was raised.
