@@ -5,8 +5,8 @@ under the same cluster ID. They may even reuse terms, so Raft's own log matching
 
 When a node first meets a process of a peer, it therefore asks whether the peer has this node's newest
 committed entry. It ignores the Raft messages of a peer that has committed a different one, so that neither
-history overwrites the other. It forwards requests only to a leader that has the entry. If a leader with a
-quorum lacks the entry, this node is in the minority and stops.
+history overwrites the other. It forwards requests to a leader, and accepts its entries, only if the leader
+has the entry. If a leader with a quorum lacks the entry, this node is in the minority and stops.
 """
 
 from __future__ import annotations
@@ -126,13 +126,19 @@ class ForkCheck:
         """Whether the peer has every entry that this node had committed when they met."""
         return peer not in self._unverified
 
-    def screen(self, messages: Sequence[Message]) -> list[Message]:
-        """Drop the messages of an unverified peer that leads an earlier term.
+    def screen(self, sender: Hello, messages: Sequence[Message]) -> list[Message]:
+        """Drop the entries of an unverified peer, and also its heartbeats if it leads an earlier term.
 
-        A response would depose it before it could show that it has a quorum. This node might then win the
-        election, and replace the writes that the majority has acknowledged.
+        Its entries could extend another history. After a restart of either node, the next check would
+        compare those entries and find no fork. A peer without ``has_entry`` is exempt, because it is verified
+        by a read index, for which it may need this node's acknowledgement.
+
+        A response to the leader of an earlier term would depose it before it could show that it has a quorum.
+        This node might then win the election, and replace the writes that the majority has acknowledged.
         """
         term = self._node.raft.term
+        if HAS_ENTRY.is_known_to(sender):
+            messages = [message for message in messages if not isinstance(message, AppendEntries)]
         return [
             message
             for message in messages

@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.disk.quarantine import MARK_NAME
 from kvnode.errors import CorruptLog, Removed, StateDiverged
+from kvnode.feature_levels import LEVEL
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.state import fork_check
@@ -96,6 +97,7 @@ def test_nodes_with_different_histories_elect_no_leader() -> None:
     kill(n1)
     restart(n0, ahead)
     assert serving(cluster) == []
+    assert cluster.leader() is None
     assert n0.fatal is ahead.fatal is None
     assert "n2 has a different history" in n0.replica.status().reason
 
@@ -145,6 +147,32 @@ def test_follower_serves_no_read_while_the_leader_gives_no_verdict() -> None:
         ahead.start()
         assert serving(cluster, 1.0) == cluster.machines[:2]
         assert ahead.fatal is None
+
+
+@pytest.mark.parametrize("restarted", ["follower", "majority"])
+@fails_with(ForkCheck.screen, "HAS_ENTRY.is_known_to(sender)", "False")
+def test_restart_before_a_delayed_verdict_does_not_hide_the_fork(restarted: str) -> None:
+    cluster, ahead = rolled_back(elections=1, new_writes=40, compare_interval_s=3600.0)
+    majority = cluster.machines[:2]
+    with mock.patch.object(ForkCheck, "poll"):
+        ahead.start()
+        cluster.run(1.0)
+        restart(*([ahead] if restarted == "follower" else majority))
+    assert serving(cluster) == majority
+    assert isinstance(ahead.fatal, StateDiverged)
+    assert ahead.replica.store.get(b"new") is None
+
+
+@pytest.mark.parametrize("level", [2, LEVEL])
+def test_leader_that_needs_a_restarted_follower_commits_after_a_delayed_verdict(level: int) -> None:
+    cluster = established(level=level)
+    n0, n1, n2 = cluster.machines
+    kill(n2)
+    with mock.patch.object(ForkCheck, "poll"):
+        restart(n0, n1)
+        cluster.until(cluster.leader)
+        cluster.run(1.0)
+    assert serving(cluster, 1.0) == [n0, n1]
 
 
 def test_data_that_is_marked_as_diverged_is_not_also_quarantined() -> None:
