@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import signal
-import ssl
 from functools import partial
 from pathlib import Path
 
 import pytest
 
 from tests.suites.chaos.guarantees import digests_equal
+from tests.suites.chaos.rotation import BOTH_CAS, ONE, TWO, Material, rotate, trusting
 from tests.support.processes import (
     LONG_TIMEOUTS,
     Cluster,
@@ -21,31 +21,8 @@ from tests.support.processes import (
     running,
 )
 from tests.support.waiting import HANG_S
-from tests.tls.conftest import Files, ca
 
 pytestmark = pytest.mark.integration
-
-ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
-
-
-class Material:
-    """The TLS files and the peer secret file of one node."""
-
-    def __init__(self, directory: Path) -> None:
-        self.tls = Files(directory / "tls")
-        self.secret = directory / "secret"
-
-    def secrets(self, *lines: str) -> None:
-        self.secret.write_text("\n".join(lines) + "\n")
-
-    @property
-    def flags(self) -> list[str]:
-        return [
-            f"--tls-cert-file={self.tls.cert}",
-            f"--tls-key-file={self.tls.key}",
-            f"--tls-ca-file={self.tls.ca}",
-            f"--peer-secret-file={self.secret}",
-        ]
 
 
 def make(directory: Path, scheme: str) -> tuple[list[Node], list[Material]]:
@@ -53,40 +30,21 @@ def make(directory: Path, scheme: str) -> tuple[list[Node], list[Material]]:
     for node in nodes:
         node.scheme = scheme
         node.directory.mkdir()
-        material = Material(node.directory)
-        material.tls.issue()
-        material.secrets(ONE)
-        materials.append(material)
+        materials.append(Material(node.directory))
     return nodes, materials
 
 
 async def test_credentials_are_rotated_without_a_failed_write(tmp_path: Path) -> None:
-    """Rotates the CA, certificates and secret. Nodes reload on SIGHUP, and once by polling."""
     nodes, materials = make(tmp_path, "https")
     for node, material in zip(nodes, materials, strict=True):
         node.flags += material.flags
-    trusting = ssl.create_default_context(cadata=(ca("first").cert + ca("second").cert).decode())
-    both = ("first", "second")
-    steps = [
-        (lambda m: m.tls.trust(*both), (ONE, TWO)),
-        (lambda m: m.tls.issue("second", trust=both), (TWO, ONE)),
-        (lambda m: m.tls.trust("second"), (TWO,)),
-    ]
-    async with running(nodes, trusting) as cluster:
+    async with running(nodes, trusting(*BOTH_CAS)) as cluster:
         await cluster.ready()
         # Otherwise aiohttp would retry and hide a broken connection.
         cluster.session._retry_connection = False
         async with Writers(cluster, 3, "rotation", paced=True, timeout_s=HANG_S) as writers:
             await writers.progress()
-            for number, (change, secrets) in enumerate(steps, 1):
-                for node, material in zip(nodes, materials, strict=True):
-                    start = node.log_end
-                    change(material)
-                    material.secrets(*secrets)
-                    if (number, node) != (1, nodes[0]):  # this change must be found by polling
-                        node.signal(signal.SIGHUP)
-                    for event in ("certificate_reloaded", "peer_secret_reloaded"):
-                        await cluster.until(partial(node.events, event, since=start), event)
+            await rotate(cluster, materials)
             assert not writers.broken, "an open connection was broken"
             assert not writers.unknown
             cluster.session._retry_connection = True
