@@ -148,6 +148,11 @@ bench: compiled system-packages ## compare the compiled build with etcd and Cons
 bench-large: compiled ## compare the cost of puts and gets at a million keys of 1 kB and at a thousand
 	$(ON_COMPILED) benchmarks/scale.py --keys 1000000 --value-bytes 1000 --costs-only $(BENCH_ARGS)
 
+ENDURANCE_ARGS ?=
+.PHONY: endurance
+endurance: compiled system-packages ## 90 minutes of faults, backups, a rotation and an upgrade; fails if resources grow (needs root)
+	$(ON_COMPILED) benchmarks/soak.py --minutes 90 --rest-seconds 60 --upgrade-from 0.5.0 --rotate --check-trends $(ENDURANCE_ARGS)
+
 # An environment variable with this common name must not cause a push.
 TO :=
 IMAGE_ARGS ?=

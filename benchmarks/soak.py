@@ -4,44 +4,66 @@
 
 It needs root. Each round saves a backup, and then breaks the leader or a follower. All faults occur in both
 roles before any is repeated. The output is a table with one row per round, in which resources are the maximum
-over the three servers. A failed check ends the run with exit code 1.
+over the three servers, and a plot. A failed check ends the run with exit code 1.
+
+`make endurance` adds a rolling upgrade, a rotation of the credentials, and the verdicts of `trends.py`.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import json
 import re
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import asdict
 from itertools import cycle, product
 from pathlib import Path
 
 if __name__ == "__main__":  # make the packages importable when run as a script
     sys.path.append(str(Path(__file__).resolve().parents[1]))
 
+from benchmarks import trends
 from benchmarks.rounds import progress
+from benchmarks.stats import percentile
+from benchmarks.trend_plot import plot
+from kvnode.process.build_info import is_compiled
+from tests.suites.chaos.guarantees import digests_equal
 from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import SERVERS, Fault
-from tests.suites.lived_in.real import CHART_VOLUME_MIB, RealHosting, lacks_hosting, real_hosting
-from tests.suites.lived_in.workload import FAULT_S, ROLES, lived_in
+from tests.suites.lived_in.real import (
+    CHART_VOLUME_MIB,
+    OLDEST_RELEASE,
+    RealHosting,
+    lacks_hosting,
+    real_hosting,
+)
+from tests.suites.lived_in.workload import FAULT_S, ROLES, LivedIn, lived_in
+from tests.suites.upgrades import released
 
 _QUIET_ROUND_S = 60.0
+_SAMPLE_S = 10.0
 
 
-def resources(hosting: RealHosting, server: int) -> dict[str, int]:
-    """Return a server's current use of memory, descriptors, threads and its volume."""
+def resources(hosting: RealHosting, server: int) -> dict[str, float]:
+    """Return a server's current use of memory, descriptors, threads and its volume.
+
+    Raises:
+        OSError, KeyError: The process has exited.
+    """
     node = hosting.nodes[server]
     process = Path(f"/proc/{node.process.pid}")
     status = dict(re.findall(r"(\w+):\s+(\d+)", (process / "status").read_text()))
     return {
-        "private MiB": int(status["RssAnon"]) >> 10,
-        "peak MiB": node.peak_mib,
+        "private MiB": int(status["RssAnon"]) / 1024,
+        "peak MiB": int(status["VmHWM"]) / 1024,
         "descriptors": len(list((process / "fd").iterdir())),
         "threads": int(status["Threads"]),
-        "volume %": round(100 * hosting.fullness(server)),
+        "volume %": 100 * hosting.fullness(server),
     }
 
 
@@ -53,38 +75,123 @@ async def back_up(hosting: RealHosting, server: int) -> None:
             pass
 
 
-async def soak(options: argparse.Namespace, directory: Path, timing: Timing) -> None:
+class Observer:
+    """Samples the cluster into a recording, and prints the table of rounds."""
+
+    def __init__(self, hosting: RealHosting, cluster: LivedIn, recording: trends.Recording) -> None:
+        self._hosting = hosting
+        self._environment = cluster.environment
+        self._recording = recording
+        self._began = time.monotonic()
+        self._latencies_s: list[float] = []
+        self._has_header = False
+        self._environment.on_served = self._latencies_s.append
+        self._sample()
+
+    @property
+    def minute(self) -> float:
+        return (time.monotonic() - self._began) / 60
+
+    def close(self) -> None:
+        self._timer.cancel()
+
+    def _sample(self) -> None:
+        self._timer = asyncio.get_running_loop().call_later(_SAMPLE_S, self._sample)
+        try:
+            usage = [resources(self._hosting, server) for server in SERVERS]
+        except (OSError, KeyError):  # a server is down, so the next sample covers more time
+            return
+        values = {name: [each[name] for each in usage] for name in usage[0]}
+        if self._latencies_s:
+            values[trends.LATENCY] = [1000 * percentile(self._latencies_s, 0.99)]
+        self._latencies_s.clear()
+        boots = [self._hosting.boot(server) for server in SERVERS]
+        self._recording.samples.append(trends.Sample(self.minute, values, boots))
+
+    @contextmanager
+    def event(self, kind: str) -> Iterator[None]:
+        """Record the duration of a ``with`` block, also if it fails."""
+        began = self.minute
+        try:
+            yield
+        finally:
+            self._recording.events.append(trends.Event(kind, began, self.minute))
+
+    def print_row(self, title: str) -> None:
+        """Print the current resources, and the requests and delays since the previous row."""
+        usage = [resources(self._hosting, server) for server in SERVERS]
+        row = {
+            "minute": f"{self.minute:.1f}",
+            "fault": title,
+            **{kind: self._environment.attempts.pop(kind, 0) for kind in ("served", "failed")},
+            **{name: round(max(each[name] for each in usage)) for name in usage[0]},
+            "longest delays": self._environment.take_delays(),
+        }
+        if not self._has_header:
+            print("|", " | ".join(row), "|\n" + "|---" * len(row) + "|")
+            self._has_header = True
+        print("|", " | ".join(map(str, row.values())), "|", flush=True)
+
+
+async def upgrade(hosting: RealHosting, cluster: LivedIn) -> None:
+    """Replace the servers in the order of a StatefulSet, and finalize the upgrade."""
+    for server in reversed(SERVERS):
+        await hosting.replace(server)
+        await cluster.wait_for_applications()
+        await cluster.wait_for_servers()
+    await hosting.finalize()
+
+
+async def run_rounds(
+    options: argparse.Namespace, hosting: RealHosting, cluster: LivedIn, observer: Observer
+) -> None:
     """Run rounds until ``options.minutes`` have passed, and at least one."""
+    is_rotation_pending = options.rotate
+    rounds = list(product(options.faults, ROLES)) or [(None, "")]
+    for number, (fault, role) in enumerate(cycle(rounds)):
+        if is_rotation_pending and observer.minute >= options.minutes / 3:
+            is_rotation_pending = False
+            with observer.event("rotation"):
+                await hosting.rotate()
+            observer.print_row("rotation")
+        with observer.event("backup"):
+            await back_up(hosting, number % len(SERVERS))
+        if fault is None:
+            await asyncio.sleep(_QUIET_ROUND_S)
+        else:
+            with observer.event("fault"):
+                await cluster.suffer(fault, role, FAULT_S[fault])
+        await asyncio.sleep(options.rest_seconds)
+        observer.print_row(f"{fault or 'none'} {role}")
+        if observer.minute >= options.minutes and not is_rotation_pending:
+            break
+
+
+async def soak(
+    options: argparse.Namespace, directory: Path, timing: Timing, recording: trends.Recording
+) -> None:
+    """Run the cluster and fill the recording. A failed check raises ``AssertionError``."""
     settings = (setting.partition("=") for setting in options.set)
     flags = [f"--{name.replace('_', '-')}={value}" for name, _, value in settings]
     async with (
-        real_hosting(directory, options.volume_mib, flags) as hosting,
+        real_hosting(
+            directory,
+            options.volume_mib,
+            flags,
+            release=options.upgrade_from,
+            with_tls=options.rotate,
+        ) as hosting,
         lived_in(hosting, options.seed, timing) as cluster,
     ):
-        began = time.monotonic()
-        rounds = list(product(options.faults, ROLES)) or [(None, "")]
-        for number, (fault, role) in enumerate(cycle(rounds)):
-            await back_up(hosting, number % len(SERVERS))
-            if fault is None:
-                await asyncio.sleep(_QUIET_ROUND_S)
-            else:
-                await cluster.suffer(fault, role, FAULT_S[fault])
-            samples = [resources(hosting, server) for server in SERVERS]
-            minutes = (time.monotonic() - began) / 60
-            row = {
-                "minute": f"{minutes:.1f}",
-                "fault": f"{fault or 'none'} {role}",
-                **{
-                    kind: cluster.environment.attempts.pop(kind, 0) for kind in ("served", "failed")
-                },
-                **{name: max(sample[name] for sample in samples) for name in samples[0]},
-                "longest delays": cluster.environment.take_delays(),
-            }
-            if number == 0:
-                print("|", " | ".join(row), "|\n" + "|---" * len(row) + "|")
-            print("|", " | ".join(map(str, row.values())), "|", flush=True)
-            if minutes >= options.minutes:
-                break
+        with closing(Observer(hosting, cluster, recording)) as observer:
+            if options.upgrade_from:  # comes first, because later restarts would hide a leak
+                with observer.event("upgrade"):
+                    await upgrade(hosting, cluster)
+                observer.print_row(f"upgrade from {options.upgrade_from}")
+            await run_rounds(options, hosting, cluster, observer)
+        if options.rotate:  # only new connections between the servers use the new credentials
+            await hosting.replace(0)
+        await digests_equal(hosting)
 
 
 def fault_list(text: str) -> list[Fault]:
@@ -101,18 +208,43 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--set", action="append", default=[], help="node setting as NAME=VALUE")
     parser.add_argument("--data-dir", type=Path, help="default: the temporary directory")
+    parser.add_argument("--rest-seconds", type=float, default=0.0, help="pause after each round")
+    releases = released.versions()
+    parser.add_argument(
+        "--upgrade-from",
+        choices=releases[releases.index(OLDEST_RELEASE) :],
+        help="start with this release, and upgrade it before the first round",
+    )
+    parser.add_argument(
+        "--rotate", action="store_true", help="use TLS and a peer secret, and rotate them once"
+    )
+    parser.add_argument(
+        "--check-trends", action="store_true", help="fail unless resources and latency level off"
+    )
     return parser.parse_args(argv)
 
 
-def main(argv: Sequence[str]) -> int:
+def main(argv: Sequence[str], timing: Timing | None = None) -> int:
     options = parse(argv)
     if reason := lacks_hosting():
         progress(f"FAILED {reason}")
         return 1
     directory = Path(tempfile.mkdtemp(prefix="kvnode-soak-", dir=options.data_dir)).resolve()
-    progress(f"the servers' logs are in {directory}")
-    asyncio.run(soak(options, directory, Timing()))
-    return 0
+    build = "compiled" if is_compiled() else "interpreted"
+    progress(f"the build is {build}; the servers' logs are in {directory}")
+    recording = trends.Recording()
+    try:
+        asyncio.run(soak(options, directory, timing or Timing(), recording))
+    finally:
+        if recording.samples:
+            (directory / "samples.json").write_text(json.dumps(asdict(recording)))
+            (directory / "plot.svg").write_text(plot(recording))
+            progress(f"plot.svg and samples.json are in {directory}")
+    if not options.check_trends:
+        return 0
+    verdicts = trends.assess(recording)
+    print(f"\n{trends.table(verdicts)}")
+    return 0 if all(verdict.outcome is trends.Outcome.LEVEL for verdict in verdicts) else 1
 
 
 if __name__ == "__main__":

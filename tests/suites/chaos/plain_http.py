@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -100,11 +101,18 @@ class Connection(StreamConnection):
         super().__init__(partial(open_streams, make_socket, host, port), host)
 
 
-async def open_streams(make_socket: Callable[[], socket.socket], host: str, port: int) -> Streams:
+async def open_streams(
+    make_socket: Callable[[], socket.socket],
+    host: str,
+    port: int,
+    tls: ssl.SSLContext | None = None,
+) -> Streams:
     sock = make_socket()
     try:
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
-        return await asyncio.open_connection(sock=sock, limit=16 << 20)
+        return await asyncio.open_connection(
+            sock=sock, limit=16 << 20, ssl=tls, server_hostname=host if tls else None
+        )
     except BaseException:
         sock.close()
         raise

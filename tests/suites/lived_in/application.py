@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, ClassVar
@@ -55,6 +55,8 @@ class Environment:
     """The number of requests that were ``served`` and that ``failed``."""
     longest_s: dict[str, float] = field(default_factory=dict)
     """The longest delay of each kind."""
+    on_served: Callable[[float], None] | None = None
+    """Receives the seconds that each request took with its retries, except for blocking queries."""
 
     def check_delay(self, kind: str, since: float, problem: str) -> None:
         """Record that something has been outstanding ``since`` a time, and fail if that is too long."""
@@ -80,6 +82,8 @@ class Client:
         self._server: int | None = None
         self._connection = StreamConnection(self._connect, CLUSTER_HOST)
         self.close = self._connection.close
+        self.is_timed = True
+        """Whether ``Environment.on_served`` receives this client's requests."""
 
     async def _connect(self) -> Streams:
         balancer = self._environment.balancer
@@ -126,6 +130,8 @@ class Client:
                 environment.check_delay(kind, began, report)
             if is_served:
                 assert response.status in statuses, report
+                if environment.on_served and self.is_timed and not wait_s:
+                    environment.on_served(now() - began)
                 return response
             self.close()
             await asyncio.sleep(RETRY_S)

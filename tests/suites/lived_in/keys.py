@@ -27,6 +27,7 @@ class Configuration(Application):
 
     def __init__(self, environment: Environment, team: str) -> None:
         super().__init__(environment, team)
+        self.client.is_timed = False  # the folder keeps growing, so its lists must get slower
         self._listing = f"/v1/kv/{team}/config/?recurse"
         self._values: dict[str, bytes] = {}
         self._past: list[tuple[int, dict[str, bytes]]] = []

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import socket
+import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from functools import partial
 from pathlib import Path
 
 import aiohttp
 
 from kvnode.agent.settings import volume_bytes
+from kvnode.feature_levels import LEVEL
 from kvnode.space.thresholds import Thresholds
-from tests.suites.chaos import full_cluster
+from tests.suites.chaos import full_cluster, rotation
 from tests.suites.chaos.machines import DEVICE, lacks_strace, lacks_volumes, open_sandbox
 from tests.suites.chaos.plain_http import open_streams
 from tests.suites.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxCluster, node_on
@@ -25,11 +29,16 @@ from tests.suites.lived_in.hosting import (
     Fault,
     Streams,
 )
+from tests.suites.upgrades import released
 
 CHART_VOLUME_MIB = 1024
 _MTU = 60_000
 """The switch handles each packet in Python, and would take minutes to fill the volumes with small ones."""
 _HUNG_SYNC_S = 1800
+OLDEST_RELEASE = "0.5.0"
+"""Earlier releases lack the policy templates and the cluster's address that the applications use."""
+_NEWER_FLAGS = ("--acl-protect-sessions",)
+"""The oldest release lacks these flags, so a server gets them when it is upgraded."""
 
 
 def lacks_hosting() -> str:
@@ -52,6 +61,11 @@ class _Listener:
 class RealHosting(SandboxCluster):
     """Implements ``Hosting``. The instances of services listen on the sandbox's last machine."""
 
+    tls: ssl.SSLContext | None = None
+    """The context of the applications' new connections."""
+    materials: Sequence[rotation.Material] = ()
+    deferred_flags: Sequence[str] = ()
+
     @property
     def volume_bytes(self) -> int:
         return self.nodes[0].volume.size
@@ -61,7 +75,7 @@ class RealHosting(SandboxCluster):
         return self.sandbox.machines[-1].address
 
     async def connect(self, server: int) -> Streams:
-        return await open_streams(self.socket, self.nodes[server].host, HTTP_PORT)
+        return await open_streams(self.socket, self.nodes[server].host, HTTP_PORT, self.tls)
 
     async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> _Listener:
         sock = self.sandbox.machines[-1].socket()
@@ -74,6 +88,36 @@ class RealHosting(SandboxCluster):
 
     def fullness(self, server: int) -> float:
         return full_cluster.fullness(self.nodes[server])
+
+    def boot(self, server: int) -> int:
+        """Return the number of a server's starts. Its process ID stays when it restarts itself."""
+        file = self.nodes[server].seen_data / "identity.json"
+        return json.loads(file.read_text())["identity"]["boot"]
+
+    async def replace(self, server: int) -> None:
+        """Stop a server gracefully, start the current version, and wait until it is ready."""
+        node = self.nodes[server]
+        assert await asyncio.to_thread(node.stop) == 0, node.tail()
+        if node.environment:
+            node.environment = {}
+            node.flags += self.deferred_flags
+        # The first start of a version imports it. Meanwhile, this loop must respond to health checks.
+        await asyncio.to_thread(full_cluster.start, node)
+        await self.until(partial(self.is_ready, node), f"{node.name} is ready")
+
+    async def finalize(self) -> None:
+        """Raise the feature level. The leader rejects that until it knows every member's version."""
+
+        async def is_finalized() -> bool:
+            async with self.session.post(f"{self.nodes[0].url}/upgrade/finalize") as response:
+                return response.ok and (await response.json())["level"] == LEVEL
+
+        await self.until(is_finalized, "the upgrade is finalized")
+
+    async def rotate(self) -> None:
+        """Replace the CA, the certificates and the peer secret. Applications then reject the old CA."""
+        await rotation.rotate(self, self.materials)
+        self.tls = rotation.trusting("second")
 
     @contextmanager
     def broken(self, server: int, fault: Fault) -> Iterator[None]:
@@ -106,9 +150,17 @@ class RealHosting(SandboxCluster):
 
 @asynccontextmanager
 async def real_hosting(
-    directory: Path, volume_mib: int, flags: Sequence[str] = ()
+    directory: Path,
+    volume_mib: int,
+    flags: Sequence[str] = (),
+    *,
+    release: str | None = None,
+    with_tls: bool = False,
 ) -> AsyncIterator[RealHosting]:
-    """Start the servers. On exit, kill them and delete their volumes, but keep their logs."""
+    """Start the servers. On exit, kill them and delete their volumes, but keep their logs.
+
+    The servers run ``release`` until they are replaced. ``with_tls`` also gives them a peer secret.
+    """
     async with AsyncExitStack() as stack:
         sandbox = stack.enter_context(open_sandbox(directory, len(SERVERS) + 1))
         for machine in (*sandbox.machines, sandbox.clients):
@@ -120,16 +172,30 @@ async def real_hosting(
             *(f"--retry-join={machine.address}:{PEER_PORT}" for machine in servers),
             *flags,
         ]
+        deferred = [flag for flag in all_flags if release and flag.startswith(_NEWER_FLAGS)]
         nodes = []
+        materials = []
         for number, machine in enumerate(servers):
             name = f"kvnode-{number}"
-            node = node_on(machine, name, all_flags, volume_mib=volume_mib, fake_clock=False)
+            own_flags = [flag for flag in all_flags if flag not in deferred]
+            if with_tls:
+                materials.append(rotation.Material(machine.directory, (machine.address,)))
+                own_flags += materials[-1].flags
+            node = node_on(machine, name, own_flags, volume_mib=volume_mib, fake_clock=False)
+            if release:
+                node.environment = released.environment(release)
+            node.scheme = "https" if with_tls else "http"
             stack.callback(node.volume.delete)
             stack.callback(node.kill)
             full_cluster.start(node)
             nodes.append(node)
+        tls = rotation.trusting(*rotation.BOTH_CAS) if with_tls else None
         session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(socket_factory=sandbox.clients.socket),
+            connector=aiohttp.TCPConnector(socket_factory=sandbox.clients.socket, ssl=tls or True),
             headers={"X-Consul-Token": MANAGEMENT_TOKEN},
         )
-        yield RealHosting(sandbox, nodes, await stack.enter_async_context(session))
+        cluster = RealHosting(sandbox, nodes, await stack.enter_async_context(session))
+        cluster.tls = tls
+        cluster.materials = materials
+        cluster.deferred_flags = deferred
+        yield cluster

@@ -5,12 +5,16 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from benchmarks import soak as long_form
+from benchmarks.trends import QUANTITIES
+from kvnode import __version__
 from tests.suites.lived_in.application import Timing
-from tests.suites.lived_in.hosting import Fault
-from tests.suites.lived_in.real import lacks_hosting, real_hosting
+from tests.suites.lived_in.hosting import SERVERS, Fault
+from tests.suites.lived_in.real import OLDEST_RELEASE, lacks_hosting, real_hosting
 from tests.suites.lived_in.workload import ROLES, lived_in
 from tests.support.seeds import BASE_SEED
 from tests.support.waiting import HANG_S
@@ -23,10 +27,21 @@ PATIENT = Timing(delay_max_s=60 + HANG_S, request_timeout_s=10, ttl_s=60, probe_
 """A busy machine may pause all processes for seconds. A new leader restarts the TTL of a dead instance."""
 
 
-async def test_long_form_completes_a_round(tmp_path, capsys):
-    options = long_form.parse(["--minutes=0", "--faults=no-network", f"--volume-mib={VOLUME_MIB}"])
-    await long_form.soak(options, tmp_path, PATIENT)
-    assert "| no-network leader |" in capsys.readouterr().out
+@pytest.mark.timeout(900)
+def test_long_form_upgrades_rotates_and_completes_a_round(tmp_path, capsys):
+    size = ["--minutes=0", f"--volume-mib={VOLUME_MIB}", f"--data-dir={tmp_path}"]
+    events = ["--faults=no-network", f"--upgrade-from={OLDEST_RELEASE}", "--rotate"]
+    assert long_form.main([*size, *events], PATIENT) == 0
+    titles = [row.split(" | ")[1] for row in capsys.readouterr().out.splitlines()[2:]]
+    assert titles == [f"upgrade from {OLDEST_RELEASE}", "rotation", "no-network leader"]
+    (directory,) = tmp_path.iterdir()
+    for server in SERVERS:
+        log = (directory / f"machine-{server + 1}/log").read_text().splitlines()
+        starts = [json.loads(line) for line in log if '"node_started"' in line]
+        assert starts[0]["version"].startswith(OLDEST_RELEASE)
+        assert starts[1]["version"] == __version__
+    last = json.loads((directory / "samples.json").read_text())["samples"][-1]
+    assert {quantity.key for quantity in QUANTITIES} <= set(last["values"])
 
 
 @pytest.mark.soak
