@@ -44,6 +44,7 @@ from kvnode.transport import TcpTransport
 from kvnode.transport.handshake import PROTOCOL
 
 _JOIN_S = 120.0
+_SETTLE_S = 3.0
 _CONNECTIONS = 8
 """Number of connections that send writes."""
 _RETAINED = 1000
@@ -99,7 +100,7 @@ class Agent:
             self._transport.request(leader, "read_index", None, 2.0, lambda _value, _error: None)
         asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self._poll_leader)
 
-    # --- transport callbacks ----- ----------------------------------------------------------------
+    # --- transport callbacks ----------------------------------------------------------------------
 
     def on_messages(self, _sender: Hello, messages: Sequence[Message]) -> None:
         raft = self._raft
@@ -207,7 +208,7 @@ def measure(cluster: Kvnode, options: argparse.Namespace) -> list[dict[str, Any]
         if not ours.poll(_JOIN_S + count):
             raise HarnessError("the agents did not join in time")
         ours.recv()
-        time.sleep(3.0)
+        time.sleep(_SETTLE_S)
         row: dict[str, Any] = {"agents": count}
         before, began = cluster.cpu_s()[leader], time.monotonic()
         time.sleep(options.seconds)

@@ -63,7 +63,7 @@ def main() -> None:
     parser.add_argument("--nodes", default="1,3,5,9", help="cluster sizes; default %(default)s")
     parser.add_argument("--only", default="get", help="loads; default %(default)s")
     parser.add_argument("--connections", type=int, default=32, help="default %(default)s")
-    parser.add_argument("--seconds", type=int, default=3, help="per round; default %(default)s")
+    parser.add_argument("--seconds", type=float, default=3, help="per round; default %(default)s")
     parser.add_argument("--rounds", type=int, default=3, help="default %(default)s")
     options = parser.parse_args()
     print("| Nodes | Request | Leader, µs | Follower, µs | Projected requests/s |")

@@ -30,12 +30,14 @@ from benchmarks.values import KINDS, value
 
 Batch = list[tuple[str, bytes]]
 TIMEOUT_S = 1800.0
+COMPACTION_TIMEOUT_S = 60.0
 SMALL_WRITES = 6500
 """More than etcd's 5,000 retained entries plus its snapshot interval."""
 
 
 class KvnodeCluster(Kvnode):
     proof, snapshot_event = '"Errors":null', "snapshot_loaded"
+    compaction_event = "log_compacted"
     log_hold_s = 2.0
 
     def _argv(self, node: int) -> Sequence[str]:
@@ -51,6 +53,7 @@ class KvnodeCluster(Kvnode):
 
 class EtcdCluster(Etcd):
     proof, snapshot_event = '"succeeded":true', "restored snapshot"
+    compaction_event = "saved snapshot"
     log_hold_s = 31.0
     """etcd does not compact its log for 30 s after it has sent a snapshot."""
 
@@ -71,12 +74,19 @@ def measure(cluster: KvnodeCluster | EtcdCluster, batches: Iterable[Batch]) -> f
     leader = cluster.leader()
     follower, marker = (leader + 1) % NODES, b"%d" % time.monotonic_ns()
     cluster.processes[follower].stop()
+    leader_log = cluster.processes[leader].log
+    compactions = leader_log.read_text().count(cluster.compaction_event)
     for part, connections in ((batches, 4), ([[("marker", marker)]] * SMALL_WRITES, 32)):
         requests = (cluster.transaction(batch).encode("") for batch in part)
         port = cluster.http_ports[leader]
         load(port, requests, cluster.proof, connections=connections, timeout_s=TIMEOUT_S)
     log = cluster.processes[follower].log
     snapshots = log.read_text().count(cluster.snapshot_event)
+    deadline = time.monotonic() + COMPACTION_TIMEOUT_S
+    while leader_log.read_text().count(cluster.compaction_event) == compactions:
+        if time.monotonic() > deadline:
+            raise HarnessError(f"{cluster.name} did not compact its log")
+        time.sleep(0.1)
     time.sleep(2)  # kvnode compacts its log once a second
     began = time.monotonic()
     cluster.restart(follower)

@@ -28,6 +28,7 @@ from benchmarks.watchers import raise_file_limit
 
 INTERVAL_S = 10
 CHECKS_PER_SERVICE = 10
+_REPEAT_TIMEOUT_S = 60
 TARGET = "127.0.0.2"
 """A check of 127.0.0.1 would stay with the node that received it."""
 
@@ -56,11 +57,14 @@ def register(url: str, port: int, count: int) -> None:
 async def measure(cluster: Kvnode, count: int, seconds: float, kill: str | None) -> None:
     loop = asyncio.get_running_loop()
     arrivals: dict[int, list[float]] = defaultdict(list)
+    has_repeat = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with suppress(OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
             number = int((await reader.readuntil(b"\r\n\r\n")).split()[1][1:])
             arrivals[number].append(loop.time())
+            if len(arrivals[number]) > 1:
+                has_repeat.set()
             if number % 10:
                 writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok")
             else:
@@ -72,6 +76,7 @@ async def measure(cluster: Kvnode, count: int, seconds: float, kill: str | None)
     await asyncio.to_thread(register, cluster.url(node), server.sockets[0].getsockname()[1], count)
     await asyncio.sleep(2 * INTERVAL_S)  # until the first result of every check has been written
     arrivals.clear()
+    has_repeat.clear()
     if kill:
         await asyncio.sleep(INTERVAL_S)
         victim = node if kill == "leader" else (node + 1) % cluster.nodes
@@ -80,6 +85,7 @@ async def measure(cluster: Kvnode, count: int, seconds: float, kill: str | None)
     cpu_s = cluster.processes[node].cpu_s()
     await asyncio.sleep(seconds)
     cpu_s = cluster.processes[node].cpu_s() - cpu_s
+    await asyncio.wait_for(has_repeat.wait(), _REPEAT_TIMEOUT_S)  # a delay needs two probes
     delays = sorted(b - a - INTERVAL_S for times in arrivals.values() for a, b in pairwise(times))
     since = loop.time() - 1.5 * INTERVAL_S
     repeated = sum(len(times) > 1 and times[-1] > since for times in arrivals.values())

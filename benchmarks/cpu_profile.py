@@ -67,7 +67,7 @@ def part_of(frame: FrameType | None) -> int:
     return 0
 
 
-def measure(cluster: Profiled, name: str, connections: int, seconds: int, serial: int) -> str:
+def measure(cluster: Profiled, name: str, connections: int, seconds: float, serial: int) -> str:
     """Put the leader under load and return one table row."""
     leader = cluster.leader()
     generate = cluster.prepare(name, leader, serial)
@@ -76,7 +76,7 @@ def measure(cluster: Profiled, name: str, connections: int, seconds: int, serial
     generate(connections=connections, seconds=seconds)
     kernel = 100 * (process.kernel_s() - kernel_s) / (process.cpu_s() - cpu_s)
     seen = Counter(samples.read_bytes()[started:])
-    share = (100 - kernel) / seen.total()
+    share = (100 - kernel) / max(1, seen.total())
     each = [kernel, *(share * seen[part] for part in range(len(PARTS)))]
     return f"| {name}, {connections} | {' | '.join(f'{percent:.0f}' for percent in each)} |"
 
@@ -87,7 +87,7 @@ def main() -> None:
     parser.add_argument("--only", default="put,get", help="loads; default %(default)s")
     parser.add_argument("--connections", default="1,32", help="default %(default)s")
     parser.add_argument(
-        "--seconds", type=int, default=5, help="duration of each load; default %(default)s"
+        "--seconds", type=float, default=5, help="duration of each load; default %(default)s"
     )
     options = parser.parse_args()
     loads = product(options.only.split(","), map(int, options.connections.split(",")))

@@ -3,6 +3,7 @@
 Usage: python -m benchmarks.python_clients
 """
 
+import argparse
 import statistics
 import tempfile
 import time
@@ -16,6 +17,7 @@ ROUNDS, CALLS = 5, 500
 
 
 def main() -> None:
+    argparse.ArgumentParser(description=__doc__).parse_args()
     with tempfile.TemporaryDirectory() as folder, Cluster(folder, size=1) as cluster:
         cluster.client.put("a", bytes(100))
         url = URL(cluster.addresses[0])

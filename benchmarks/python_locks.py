@@ -5,8 +5,8 @@ Usage: python -m benchmarks.python_locks [LOCKS [SECONDS]]
 
 from __future__ import annotations
 
+import argparse
 import os
-import sys
 import tempfile
 import time
 
@@ -19,8 +19,13 @@ def count(kind: str) -> int:
     return len(os.listdir(f"/proc/self/{kind}"))
 
 
-def main(locks: int = 1000, seconds: int = 30) -> None:
+def main() -> None:
     """Hold the locks on a temporary node, with the default TTL."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
+    parser.add_argument("locks", type=int, nargs="?", default=1000)
+    parser.add_argument("seconds", type=float, nargs="?", default=30)
+    options = parser.parse_args()
+    locks, seconds = options.locks, options.seconds
     with (
         tempfile.TemporaryDirectory() as folder,
         Cluster(folder, size=1) as cluster,
@@ -40,4 +45,4 @@ def main(locks: int = 1000, seconds: int = 30) -> None:
 
 
 if __name__ == "__main__":
-    main(*map(int, sys.argv[1:]))
+    main()
