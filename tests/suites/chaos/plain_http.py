@@ -110,12 +110,19 @@ async def open_streams(
     sock = make_socket()
     try:
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
-        return await asyncio.open_connection(
-            sock=sock, limit=16 << 20, ssl=tls, server_hostname=host if tls else None
-        )
+        reader, writer = await asyncio.open_connection(sock=sock, limit=16 << 20)
     except BaseException:
         sock.close()
         raise
+    if (
+        tls
+    ):  # a separate step, because a cancelled ``open_connection`` can leave a TLS transport open
+        try:
+            await writer.start_tls(tls, server_hostname=host)
+        except BaseException:
+            writer.transport.abort()
+            raise
+    return reader, writer
 
 
 async def read_response(reader: asyncio.StreamReader) -> Response:
