@@ -23,15 +23,22 @@ WHY = lacks_hosting()
 pytestmark = [pytest.mark.integration, pytest.mark.skipif(bool(WHY), reason=WHY or "-")]
 
 VOLUME_MIB = 256
+ONE_ROUND = ["--minutes=0", "--faults=no-network", f"--volume-mib={VOLUME_MIB}"]
 PATIENT = Timing(delay_max_s=60 + HANG_S, request_timeout_s=10, ttl_s=60, probe_timeout_s=10)
 """A busy machine may pause all processes for seconds. A new leader restarts the TTL of a dead instance."""
 
 
+def test_long_form_completes_a_round(tmp_path, capsys):
+    assert long_form.main([*ONE_ROUND, f"--data-dir={tmp_path}"], PATIENT) == 0
+    assert "| no-network leader |" in capsys.readouterr().out
+    assert list(tmp_path.glob("*/plot.svg"))
+
+
+@pytest.mark.soak
 @pytest.mark.timeout(900)
-def test_long_form_upgrades_rotates_and_completes_a_round(tmp_path, capsys):
-    size = ["--minutes=0", f"--volume-mib={VOLUME_MIB}", f"--data-dir={tmp_path}"]
-    events = ["--faults=no-network", f"--upgrade-from={OLDEST_RELEASE}", "--rotate"]
-    assert long_form.main([*size, *events], PATIENT) == 0
+def test_long_form_upgrades_and_rotates(tmp_path, capsys):
+    events = [f"--upgrade-from={OLDEST_RELEASE}", "--rotate"]
+    assert long_form.main([*ONE_ROUND, *events, f"--data-dir={tmp_path}"], PATIENT) == 0
     titles = [row.split(" | ")[1] for row in capsys.readouterr().out.splitlines()[2:]]
     assert titles == [f"upgrade from {OLDEST_RELEASE}", "rotation", "no-network leader"]
     (directory,) = tmp_path.iterdir()
