@@ -791,7 +791,7 @@ class Config:
         5.0,
         "How long a node keeps serving after SIGTERM while the other voters that are up to date "
         "do not form a quorum. 0 disables the wait. The node does not wait if all voters are "
-        "stopping or after SIGINT, and a second signal ends the wait. This is in addition to "
+        "stopping or after SIGINT, and a second signal stops it immediately. The wait is added to "
         "--shutdown-s; keep the sum below the pod's termination grace period.",
         bounds=(0, 3600),
     )
