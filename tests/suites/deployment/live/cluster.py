@@ -10,7 +10,7 @@ import subprocess
 import textwrap
 import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -48,23 +48,31 @@ helm() {{
 
 @contextmanager
 def kubernetes(directory: Path, *, compiled: bool) -> Iterator[None]:
-    """Start the cluster with the images loaded. One that is already running is used as it is."""
-    if subprocess.run([SCRIPT, "run", "true"], capture_output=True, check=False).returncode == 0:
-        yield
-        return
-    archive = save_images(directory, compiled=compiled)
-    try:
-        subprocess.run([SCRIPT, "up"], check=True)
-        subprocess.run([SCRIPT, "load", archive], check=True)
-        archive.unlink()
-        yield
-    finally:
-        subprocess.run([SCRIPT, "down"], check=True)
-
-
-def save_images(directory: Path, *, compiled: bool) -> Path:
-    """Build an archive with the current image, one for each release, and the pods' sandbox image."""
+    """Provide a cluster with the working tree's image. One that is already running stays up."""
     containers.build_image(compiled=compiled)
+    with ExitStack() as stack:
+        if subprocess.run([SCRIPT, "run", "true"], capture_output=True, check=False).returncode:
+            stack.callback(subprocess.run, [SCRIPT, "down"], check=True)
+            subprocess.run([SCRIPT, "up"], check=True)
+        load_images(directory)
+        yield
+
+
+def load_images(directory: Path) -> None:
+    """Load the images unless the nodes have this build. A cluster can outlive a killed test run."""
+    image_id = containers.podman("image", "inspect", "--format={{.Id}}", containers.IMAGE).stdout
+    loaded = STATE / "image-id"
+    if loaded.exists() and loaded.read_text() == image_id:
+        return
+    loaded.unlink(missing_ok=True)
+    archive = save_images(directory)
+    subprocess.run([SCRIPT, "load", archive], check=True)
+    archive.unlink()
+    loaded.write_text(image_id)
+
+
+def save_images(directory: Path) -> Path:
+    """Build an archive with the current image, one for each release, and the pods' sandbox image."""
     containers.podman("tag", containers.IMAGE, IMAGE)
     recipes = {"localhost/pause:1": 'ENTRYPOINT ["sleep", "infinity"]\nCMD []'}
     for version in released.versions():
