@@ -14,6 +14,13 @@ from tests.suites.deployment.live.cluster import Namespace, kubernetes, until
 
 MODE = os.environ.get("KVNODE_TEST_KUBERNETES", "")
 collect_ignore_glob = [] if MODE else ["test_*.py"]
+DEFAULT_CPU_REQUEST = {
+    "apiVersion": "v1",
+    "kind": "LimitRange",
+    "metadata": {"name": "default-cpu-request"},
+    "spec": {"limits": [{"type": "Container", "defaultRequest": {"cpu": "50m"}}]},
+}
+"""Without a request, a container has 2 % of a server's CPU weight, and starves on a busy machine."""
 
 
 @pytest.hookimpl(wrapper=True)
@@ -42,6 +49,7 @@ def restricted_namespace(directory: Path) -> Iterator[Namespace]:
     namespace.sh(f"kubectl create namespace {namespace.name}")
     label = "pod-security.kubernetes.io/enforce=restricted"
     namespace.sh(f"kubectl label namespace {namespace.name} {label}")
+    namespace.apply(DEFAULT_CPU_REQUEST)
     until(lambda: "default" in namespace.sh("kubectl get serviceaccount"), "the service account")
     yield namespace
     # pytest shows this if the test failed.

@@ -39,7 +39,7 @@ class Deployment:
             ],
             "startupProbe": {
                 "exec": {"command": ["test", "-e", "ready"]},
-                "periodSeconds": 1, "failureThreshold": PATIENCE_S,
+                "periodSeconds": 1, "timeoutSeconds": PATIENCE_S, "failureThreshold": PATIENCE_S,
             },
         }  # fmt: skip
         # A changed annotation is also how `kubectl rollout restart` replaces the pods.
