@@ -1,13 +1,16 @@
-"""The setup of ``make test-kubernetes``, with stand-ins for podman and ``kubernetes.sh``."""
+"""The setup of ``make test-kubernetes``, as far as it can be tested without a cluster."""
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from tests.suites.deployment.live import cluster
+from tests.suites.deployment import charts
+from tests.suites.deployment.live import cluster, test_production
+from tests.suites.upgrades import released
 
 
 def test_running_cluster_gets_the_current_image_once(
@@ -35,3 +38,12 @@ def test_running_cluster_gets_the_current_image_once(
     assert commands("first") == ["run", "load"]
     assert commands("first") == ["run"]
     assert commands("second") == ["run", "load"]
+
+
+@pytest.mark.integration
+def test_released_chart_accepts_its_production_values() -> None:
+    values = test_production.production_values("0.2.0")
+    chart = str(released.tree("0.2.0") / "helm/kvnode")
+    done = charts.run("helm-4", "template", chart, "--values=-", input_text=json.dumps(values))
+    assert done.returncode == 0, done.stderr
+    assert all(values[feature]["enabled"] for feature in ("tls", "acl", "backup"))

@@ -8,12 +8,14 @@ import subprocess
 import sys
 import uuid
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
 
 from kvnode import __version__
 from kvnode.tls import authority
+from tests.suites.deployment.charts import ROOT
 from tests.suites.deployment.live.cluster import (
     CONTROL,
     SCRIPT,
@@ -31,6 +33,19 @@ from tests.suites.upgrades import released
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 ACLS = "operations/kubernetes/acls.md"
 VALUES = "helm/kvnode/values-production.yaml"
+
+
+def production_values(version: str) -> Any:
+    """Return the production values, without those that a release's chart rejects as unknown."""
+
+    def known(values: Any, schema: Any) -> Any:
+        if schema.get("additionalProperties", True):
+            return values
+        fields = schema["properties"]
+        return {key: known(value, fields[key]) for key, value in values.items() if key in fields}
+
+    schema_file = released.tree(version) / "helm/kvnode/values.schema.json"
+    return known(yaml.safe_load((ROOT / VALUES).read_text()), json.loads(schema_file.read_text()))
 
 
 def restore_commands() -> str:
@@ -73,9 +88,7 @@ def test_upgrade_scaling_backup_uninstall_and_restore(kv: Namespace) -> None:
     define_monitoring_kinds(kv)
     (install,) = guide("Production")
     old = install.strip().replace(" helm/kvnode ", f" {released.tree('0.2.0')}/helm/kvnode ")
-    values = yaml.safe_load((kv.directory / VALUES).read_text())
-    del values["versionCheck"]  # the released chart rejects values that it does not know
-    (kv.directory / "released.yaml").write_text(yaml.safe_dump(values))
+    (kv.directory / "released.yaml").write_text(yaml.safe_dump(production_values("0.2.0")))
     old = old.replace(VALUES, "released.yaml")
     kv.sh(f"{old} --set spread.hosts=soft")  # five voters must fit on three hosts
     kv.sh(guide("TLS and the peer secret")[1])
