@@ -69,7 +69,7 @@ class Deployment:
         return json.loads(self._kv.sh(f"curl --fail '{address}:8500{path}'"))
 
     def status(self) -> str:
-        return self._kv.kvnode("status")
+        return self._kv.kvnode(f"status --timeout {PATIENCE_S}")
 
     def _pods(self) -> Any:
         return self._kv.get("pods -l app=app")["items"]
