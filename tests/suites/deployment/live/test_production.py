@@ -204,7 +204,8 @@ def test_restore_reports_the_policies_that_its_values_omit(kv: Namespace) -> Non
     kv.sh(f"helm install kv helm/kvnode {common} -f -", text=json.dumps(values))
     kv.run_cron_job(f"{SET}-backup")
     notes = kv.sh(f"{restore_commands().splitlines()[0]} {common}")
-    assert "policy a: deleted" in kv.sh(blocks(notes + "\n")[-1])
+    (command,) = (block for block in blocks(notes + "\n") if "logs job/" in block)
+    assert "policy a: deleted" in kv.sh(command)
 
 
 def test_dns_keeps_the_users_token_and_policy(kv: Namespace) -> None:
