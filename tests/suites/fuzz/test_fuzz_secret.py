@@ -18,6 +18,7 @@ import pytest
 from kvnode.errors import RemoteProtocolError
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
+from kvnode.scheduling.alarm import Alarm
 from kvnode.transport import framing
 from kvnode.transport.connection import PeerConnection
 from kvnode.transport.framing import FrameDecoder, pack_frame, unpack_frame
@@ -75,6 +76,8 @@ class Watcher:
         self.settings = TransportSettings()
         self.secrets = lambda: secrets
         self.reports = Reports(lambda: 0.0)
+        self.sweeps = Alarm(lambda: None)
+        self.sweeps.close()  # no event loop is running
         self.through: list[str] = []
 
     @property
