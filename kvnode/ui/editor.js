@@ -156,14 +156,19 @@ async function showDeleted(name) {
   return true;
 }
 
+let loads = 0; // the number of calls of `openKey`
+
 export async function openKey(name) {
+  const load = ++loads;
+  // The name is not enough, because switching to stale reads loads the same key again.
+  const isCurrent = () => load === loads && key === name;
   watcher.stop();
   $("form").inert = true; // input during loading would be lost
   key = name;
   let entry;
   try {
     const [found, [mayWrite]] = await Promise.all([readKey(name), allowed(`key:write:one:${name}`)]);
-    if (key !== name) return; // another key has been opened since
+    if (!isCurrent()) return;
     [entry, isWritable] = [found.entry, mayWrite];
     if (!entry) {
       if (await showDeleted(name)) return;
@@ -171,7 +176,7 @@ export async function openKey(name) {
     }
   } catch (error) {
     toast(error.message, true);
-    if (key === name) closeKey();
+    if (isCurrent()) closeKey();
     return;
   }
   show(name, entry);

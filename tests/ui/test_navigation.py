@@ -236,3 +236,22 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
         await tab.click("#stale-switch")
         await tab.until("document.getElementById('value').value === 'known'")
         assert await tab.run("document.body.innerText.includes('which may be stale.')")
+
+
+async def test_late_failure_of_an_earlier_read_leaves_the_key_open(site: Site) -> None:
+    await site.put("late", "known")
+    await site.open("late")
+    await site.tab.until("document.getElementById('value').value === 'known'")
+    assert await site.tab.run("""(async () => {
+      const { openKey, openedKey } = await import("./editor.js");
+      const [name, send] = [openedKey(), window.fetch];
+      let fail;
+      const failure = new Promise((_, reject) => { fail = reject; });
+      window.fetch = (path, options) => (path.includes("v1/kv") ? failure : send(path, options));
+      const earlier = openKey(name);
+      window.fetch = send;
+      await openKey(name);
+      fail(new TypeError("lost"));
+      await earlier;
+      return name !== null && openedKey() === name;
+    })()""")
