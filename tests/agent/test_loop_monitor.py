@@ -43,6 +43,9 @@ def counts(monitor: LoopMonitor) -> dict[str, float]:
 
 async def watched(*turns: Callable[[], object]) -> tuple[LoopMonitor, list[dict[str, object]]]:
     """Run each function in its own event-loop iteration under a monitor."""
+    # The threads of closed monitors sleep until this thread works. If they woke during a stall, they
+    # could take the GIL before the new monitor does.
+    work(0.05)
     monitor = LoopMonitor()
     with capture_logs() as lines:
         monitor.start()
