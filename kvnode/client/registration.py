@@ -38,7 +38,15 @@ from kvnode.client.routes import Query, Reply, milliseconds, path_segment, strin
 from kvnode.client.upkeep.loop_monitor import LoopMonitor
 from kvnode.client.upkeep.shared_instance import Heartbeat, SharedInstance
 from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S
-from kvnode.errors import BadRequest, ForeignResponse, KvnodeError, NotNow, Timeout
+from kvnode.errors import (
+    BadRequest,
+    ForeignResponse,
+    KvnodeError,
+    NotNow,
+    Timeout,
+    TransactionFailed,
+)
+from kvnode.net.error_texts import is_record_missing
 
 _CLUSTER_NODE: Final = "_cluster"
 """The catalog node of the instances that were registered through the cluster's address."""
@@ -111,6 +119,8 @@ class Heartbeats:
         self._id = path_segment(definition["ID"], "service ID")
         self._nodes: set[str] = set()
         """The names of the nodes that hold a registration. Consul's agents have an empty name here."""
+        self._copies: set[str] = set()
+        """The nodes on which the latest successful search saw this owner's instance."""
         self._beats = 0
         """The number of successful heartbeats since the latest registration."""
 
@@ -296,6 +306,7 @@ class Heartbeats:
             if instance.service_id == service_id:
                 is_own = any(check.notes == owner for check in instance.checks)
                 (own if is_own else foreign).add(instance.node)
+        self._copies = own
         self._nodes -= foreign - {current}
         if current is None:
             self._nodes |= own
@@ -305,10 +316,30 @@ class Heartbeats:
 
     async def _remove_except(self, current: str) -> None:
         for node in self._nodes - {current, ""}:
-            entry = {"Node": node, "ServiceID": self.registration.service_id}
             with suppress(BadRequest):  # the check expires instead
-                await self._put("/v1/catalog/deregister", entry)
+                await self._remove(node, current)
             self._nodes.discard(node)
+
+    async def _remove(self, node: str, current: str) -> None:
+        """Remove the instance from a node, unless another worker has removed it from ``current``.
+
+        Without the transaction, two workers that register at once could remove each other's copies.
+        """
+        service_id = self.registration.service_id
+        if current and node in self._copies and _CLUSTER_NODE not in self._copies:
+            service = {"ID": service_id, "Service": self._definition["Name"]}
+            operations = [
+                {"Service": {"Verb": "get", "Node": current, "Service": service}},
+                {"Service": {"Verb": "delete", "Node": node, "Service": service}},
+            ]
+            try:
+                await self._put("/v1/txn", operations)
+            except BadRequest as error:  # feature level 0 has no such transactions
+                if isinstance(error, TransactionFailed) and is_record_missing(str(error)):
+                    return
+            else:
+                return
+        await self._put("/v1/catalog/deregister", {"Node": node, "ServiceID": service_id})
 
     async def _put(self, path: str, document: object = None) -> str:
         """Send a write, and return the name of the node that served it."""

@@ -110,6 +110,11 @@ def reason_of_operations(messages: Iterable[str]) -> Reason | None:
     return Reason.CAS_FAILED if all(each.endswith(conflicts) for each in messages) else None
 
 
+def is_record_missing(message: str) -> bool:
+    """Whether an operation of a transaction has failed because its key or catalog record does not exist."""
+    return message.endswith("doesn't exist")
+
+
 def code_of_message(message: str) -> ErrorCode | None:
     """Return the code that the message of a 5xx response implies, apart from those about the leader."""
     text = _unquoted(message)

@@ -33,7 +33,7 @@ class Nodes:
     def __init__(self, addresses: list[str], stack: AsyncExitStack) -> None:
         self.addresses, self._stack = addresses, stack
         self.faults: dict[int, str] = {}
-        """By node: "down", "stalls registrations" or a key of ``READ_FAULTS``. ``direct`` has none."""
+        """By node: a fault that ``application`` injects. ``direct`` has none."""
         self.stalled: list[Outgoing] = []
         self.reads = 0
         self.direct = [KvnodeClient(address) for address in addresses]
@@ -53,6 +53,8 @@ class Nodes:
             if fault == "stalls registrations" and request.url.name == "register":
                 self.stalled.append(request)
                 raise Timeout("no response in time", took_effect="unknown")
+            if fault == "rejects transactions" and request.url.name == "txn":
+                return Reply(400, {"X-Kvnode-Node": SECOND}, b"the feature level is too low")
             if fault in READ_FAULTS and "health" in request.url.path:
                 return READ_FAULTS[fault]
             self.reads += "health" in request.url.path
@@ -168,8 +170,9 @@ async def test_instance_of_the_cluster_is_not_taken_for_a_copy(nodes: Nodes) -> 
     assert not nodes.files()
 
 
-async def test_instance_moves_without_access_to_the_catalog(nodes: Nodes) -> None:
-    nodes.faults = {0: "denies reads", 1: "denies reads"}
+@pytest.mark.parametrize("fault", ["denies reads", "rejects transactions"])
+async def test_instance_moves_with_limited_access_to_the_catalog(nodes: Nodes, fault: str) -> None:
+    nodes.faults = {0: fault, 1: fault}
     async with web(nodes.application()):
         nodes.faults[0] = "down"
         await asyncio.sleep(TTL_S)
@@ -192,3 +195,17 @@ async def test_stable_registration_rarely_reads_the_catalog(nodes: Nodes) -> Non
     async with web(nodes.application()):
         await asyncio.sleep(10 * TTL_S)
         assert nodes.reads == 5  # after heartbeats 1, 2, 4, 8 and 16
+
+
+async def test_workers_that_register_at_once_do_not_remove_both_copies(nodes: Nodes) -> None:
+    """After an outage, each worker uses the node that responds to it first."""
+    workers = [nodes.application(), nodes.application()]
+    nodes.faults = {0: "down"}
+    await workers[1].leader()
+    nodes.faults = {}
+    await asyncio.gather(*(web(worker).start() for worker in workers))
+    assert len(await nodes.holders()) == 1
+    for _ in range(10 * TTL_S):
+        await asyncio.sleep(0.3)
+        assert len(await nodes.direct[0].instances("web")) >= 1
+    assert len(await nodes.holders()) == 1
