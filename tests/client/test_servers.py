@@ -276,15 +276,21 @@ class Server:
         return self.kv.instances(self.name, passing=False)
 
     def restart_leader(self) -> None:
-        def registered_at() -> int:
-            (entry,) = self.kv.request("GET", f"/v1/catalog/service/{self.name}").json()
-            return entry["CreateIndex"]
+        """The instance must stay listed. It moves if the workers use different nodes after an outage."""
 
-        before, leader = registered_at(), self.leader()
-        os.kill(leader, signal.SIGTERM)
-        self.wait("another worker leads", lambda: self.leader() != leader)
-        self.verify()
-        assert registered_at() == before, f"{self.name} was deregistered"
+        def restart() -> None:
+            os.kill(leader := self.leader(), signal.SIGTERM)
+            self.wait("another worker leads", lambda: self.leader() != leader)
+            self.verify()
+
+        path, index = f"/v1/catalog/service/{self.name}", "0"
+        with ThreadPoolExecutor(1) as pool:
+            restarting = pool.submit(restart)
+            while not restarting.done():
+                response = self.kv.request("GET", path, params={"index": index, "wait": "1s"})
+                assert response.json(), f"{self.name} was deregistered"
+                index = response.headers["X-Consul-Index"]
+        restarting.result()
 
     def stop(self) -> None:
         os.killpg(self.process.pid, signal.SIGTERM)
