@@ -111,9 +111,12 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
         check = _check(item, definition, node, f"service:{service.service_id}{suffix}")
         if not check.name:
             check = check._replace(name=f"Service '{service.name}' check")
-        checks.append(_agent_check(check, service.service_id))
+        checks.append(check)
+    if any(check.status not in STATUSES for check in checks):  # Consul reports other errors first
+        raise InvalidDefinition("Status for checks must 'passing', 'warning', 'critical'")
+    attached = tuple(_agent_check(check, service.service_id) for check in checks)
     return Register(
-        node, service=service, checks=tuple(checks), keep_status=True, replace_checks=replace_checks
+        node, service=service, checks=attached, keep_status=True, replace_checks=replace_checks
     )
 
 
@@ -189,8 +192,6 @@ def _check(members: JsonFields, definition: CheckDefinition, node: str, default_
         raise InvalidDefinition(
             "Invalid check: FailuresBeforeWarning can't be higher than FailuresBeforeCritical"
         )
-    if status not in STATUSES:
-        raise InvalidDefinition("Status for checks must 'passing', 'warning', 'critical'")
     if kind == "ttl":  # the client reports the status, so probe settings do not apply
         definition = CheckDefinition(
             deregister_ns=definition.deregister_ns, ttl_ns=definition.ttl_ns

@@ -87,6 +87,10 @@ async def test_service_lifecycle(agent: Agent) -> None:
     ("path", "body", "status", "text"),
     [
         ("service/register", "{}", 400, "Missing service name"),
+        ("service/register", '{"Name":"x","Checks":[{"TTL":"1h","Status":"odd"}]}', 400,
+         "Status for checks must 'passing', 'warning', 'critical'"),
+        ("service/register", '{"Name":"x","Checks":[{"TTL":"1h","Status":"odd"},{"TTL":"0s","Name":"n"}]}',
+         400, "Invalid check: TTL must be > 0 for TTL checks"),
         ("service/register", '{"Name":"x","Port":"y"}', 400, "Request decode failed: json: cannot "
          "unmarshal string into Go struct field .Port of type int"),
         ("service/register", '{"Name":"x","Check":{"TTL":"9"}}', 400,
