@@ -116,6 +116,21 @@ class TestRuns:
         with pytest.raises(CheckoutError, match="not an ancestor"):
             main([f"--since={second}"], both)
 
+    def test_fix_repeats_only_the_failed_step_with_its_seed(
+        self, capsys: pytest.CaptureFixture[str]
+    ) -> None:
+        buggy = [part("a", one="true", two="test -e fix")]
+        assert (main([], buggy), ran()) == (1, "one two")
+        first = git("rev-parse", "HEAD")
+        Path("fix").touch()
+        second = commit()
+        assert (main([f"--since={first}"], buggy), ran()) == (0, "two")
+        assert rows(capsys)["a"][-1] == f"{first[:8]} {second[:8]}"
+        assert len({*Path(".cache/seeds").read_text().split()}) == 1
+        assert main(["--table"], buggy) == 1, "the earlier step counts only on request"
+        assert (main([], buggy), ran()) == (0, "one")
+        assert rows(capsys)["a"][-1] == second[:8]
+
     def test_results_of_two_machines_are_merged_by_copying(self) -> None:
         both = [part("a", one="true"), part("b", two="true")]
         main(["a", "--results=.cache/here"], both)

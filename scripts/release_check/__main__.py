@@ -42,7 +42,7 @@ def main(arguments: Sequence[str], parts: Sequence[Part]) -> int:
     try:
         for part in parts:
             if part.name in pending and not options.table:
-                run_part(part, commits[0], results)
+                run_part(part, commits, results)
     except KeyboardInterrupt:
         sys.stderr.write("interrupted; run the same command to resume\n")
         return 130

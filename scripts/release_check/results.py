@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -28,11 +28,20 @@ class Result:
     """The duration of each step's latest run."""
     failures: int = 0
     """Includes steps that passed later, so that repeating a step cannot hide a failure."""
+    earlier: dict[str, str] = field(default_factory=dict)
+    """The commit of each step that passed before ``commit``."""
 
     @property
     def has_passed(self) -> bool:
         """Whether every step has passed."""
         return bool(self.steps) and all(self.steps.values())
+
+    def continued_on(self, commit: str, accepted: Sequence[str]) -> Result:
+        """Return the progress for a commit. A step stays passed only if its own commit is accepted."""
+        origins = {name: self.earlier.get(name, self.commit) for name in self.steps}
+        steps = {name: self.steps[name] if origins[name] in accepted else None for name in origins}
+        earlier = {name: at for name, at in origins.items() if steps[name] and at != commit}
+        return replace(self, commit=commit, steps=steps, earlier=earlier)
 
 
 class Results:
@@ -53,11 +62,11 @@ class Results:
         temporary.replace(self._file(result.commit, result.part, "json"))
 
     def latest(self, part: str, commits: Sequence[str]) -> Result | None:
-        """Return a part's result for the first of ``commits`` that has one."""
+        """Return a part's result for the first of ``commits`` that has one. Only their steps count."""
         for commit in commits:
             file = self._file(commit, part, "json")
             if file.exists():
-                return Result(**json.loads(file.read_text()))
+                return Result(**json.loads(file.read_text())).continued_on(commit, commits)
         return None
 
     def _file(self, commit: str, part: str, extension: str) -> Path:
@@ -80,10 +89,11 @@ def table(results: Mapping[str, Result | None]) -> str:
 
 
 def _row(result: Result) -> tuple[str, ...]:
-    minutes = sum(result.seconds.values()) / 60
+    minutes = sum(result.seconds.get(name, 0) for name in result.steps) / 60
     note = f" (over {PART_MINUTES_MAX}: split it)" if minutes > PART_MINUTES_MAX else ""
     steps = f"{sum(map(bool, result.steps.values()))} of {len(result.steps)}"
-    return result.part, _status(result), steps, f"{minutes:.1f}{note}", result.commit[:8]
+    commits = dict.fromkeys(commit[:8] for commit in (*result.earlier.values(), result.commit))
+    return result.part, _status(result), steps, f"{minutes:.1f}{note}", " ".join(commits)
 
 
 def _status(result: Result) -> str:
