@@ -54,10 +54,9 @@ class MemorySnapshot:
 
     __slots__ = ("_keys", "_rows")
 
-    def __init__(self, rows: dict[bytes, bytes]) -> None:
-        """Copy ``rows``, which are in byte order."""
-        self._rows = dict(dict.items(rows))  # the items of a sorted dictionary are much slower
-        self._keys = list(rows)
+    def __init__(self, rows: dict[bytes, bytes], keys: list[bytes]) -> None:
+        """``keys`` are in byte order. Neither argument may change afterwards."""
+        self._rows, self._keys = rows, keys
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value, or None."""
@@ -115,7 +114,7 @@ class MemoryBulkWriter:
 class MemoryEngine:
     """An ordered map in memory, see ``Engine``."""
 
-    __slots__ = ("_closed", "_disk", "_rows", "get")
+    __slots__ = ("_closed", "_copy", "_disk", "_rows", "get")
     is_settled = True
 
     def __init__(self, disk: MemoryDisk | None = None) -> None:
@@ -125,6 +124,7 @@ class MemoryEngine:
         self._disk = disk
         self._rows: SortedDict = SortedDict(disk.durable if disk is not None else {})
         self._closed = False
+        self._copy: tuple[dict[bytes, bytes], list[bytes]] | None = None
         self.get = self._rows.get
         """Return the value, or None."""
 
@@ -138,6 +138,7 @@ class MemoryEngine:
         """Apply a batch."""
         if self._closed:
             raise InvariantBroken("a closed engine was written")
+        self._copy = None
         _apply(self._rows, batch)
         if self._disk is not None:
             self._disk.unsynced.append(batch)
@@ -207,7 +208,14 @@ class MemoryEngine:
 
     def snapshot(self) -> MemorySnapshot:
         """Copy the rows."""
-        return MemorySnapshot(self._rows)
+        return MemorySnapshot(*self._copied())
+
+    def _copied(self) -> tuple[dict[bytes, bytes], list[bytes]]:
+        """Return the rows and their keys. Snapshots share this copy until the next write."""
+        if self._copy is None:
+            # The items of a sorted dictionary are much slower.
+            self._copy = dict(dict.items(self._rows)), list(self._rows)
+        return self._copy
 
     def close(self) -> None:
         """Reject further writes."""

@@ -20,8 +20,10 @@ class _Snapshot(MemorySnapshot):
 
     __slots__ = ("_readers",)
 
-    def __init__(self, rows: dict[bytes, bytes], readers: set[_Snapshot]) -> None:
-        super().__init__(rows)
+    def __init__(
+        self, rows: dict[bytes, bytes], keys: list[bytes], readers: set[_Snapshot]
+    ) -> None:
+        super().__init__(rows, keys)
         self._readers = readers
         readers.add(self)
 
@@ -60,7 +62,7 @@ class _Engine(MemoryEngine):
         return 0 if self._closed else self._live_bytes + self._garbage_bytes
 
     def snapshot(self) -> MemorySnapshot:
-        return _Snapshot(self._rows, self._readers)
+        return _Snapshot(*self._copied(), self._readers)
 
     def reclaim(self, after: bytes, free: int) -> bytes | None:
         if self._readers:
