@@ -11,8 +11,9 @@ is then served from the old state, as if it had arrived just before the restore,
 any session anyway. A session missing from the old state may exist in the new one, which other nodes may
 already serve, so that renewal is retried.
 
-A large entry can take as long. A renewal that has waited ``PATIENCE_S`` for it is served from the old
-state too, unless an unapplied entry may invalidate its session (``ending_sessions``).
+A large entry can take as long, and so can the disk work that follows it. A renewal that has waited
+``PATIENCE_S`` is served from the old state too, unless an unapplied entry may invalidate its session
+(``ending_sessions``).
 """
 
 from __future__ import annotations
@@ -235,13 +236,12 @@ class Renewals:
         return self._node.life.is_restoring and node.raft.log.term_at(applied) == node.raft.term
 
     def _complete_early(self, now: float) -> None:
-        """Complete the batches that have waited too long for the entry that is being applied."""
+        """Complete the batches that have waited too long for the store."""
         node, waiting = self._node, self._confirmed
         overdue = now + node.settings.read_index_timeout_s - PATIENCE_S
         if not waiting or waiting[0].deadline > overdue:
             return
-        is_applying = node.raft.log.applied_index > node.store.applied_index
-        if not is_applying or self._clock.term is None or self._node.life.is_restoring:
+        if self._clock.term is None or not node.life.may_apply:
             return
         scanned = self._ending.scan()
         while waiting and waiting[0].index <= scanned:

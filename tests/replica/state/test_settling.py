@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.store.commands.sessions import SessionDestroy
+from tests.replica.clocks.sessions import A, B, create, done, renew, submit
 from tests.store.memory import MemoryEngine
 from tests.support.cluster import Cluster
 
@@ -42,3 +44,25 @@ def test_restarted_node_settles_without_a_new_entry(steps_left: list[None]) -> N
     cluster.machines[1].start()
     cluster.until(lambda: not steps_left)
     assert not cluster.machines[1].replica.node.is_leader
+
+
+@pytest.mark.parametrize("through", [0, 1])
+def test_sessions_are_renewed_while_the_leader_settles(
+    steps_left: list[None], through: int
+) -> None:
+    cluster = Cluster(3)
+    leader = cluster.found().led_by(0)
+    for session in (A, B):
+        submit(cluster, leader, create(session))
+    for machine in cluster.machines:
+        machine.worker.hold = True
+    # The engine is unsettled after the next entry, while the applier holds no other entry.
+    leader.replica.node.events.applied.append(lambda _: steps_left.append(None))
+    done(cluster, leader.write(b"large"))
+    destruction = leader.submit(SessionDestroy(B))
+    cluster.run(0.5)
+    surviving, ending = (renew(cluster.machines[through], session) for session in (A, B))
+    cluster.run(2)
+    assert (surviving.calls, surviving.error) == (1, None)
+    assert surviving.value == leader.replica.store.session(A) is not None
+    assert (destruction.calls, ending.calls) == (0, 0)
