@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from tests.suites.upgrades.differential.outcomes import Outcome, normalized
 from tests.suites.upgrades.differential.server import JWT_KEY, KEYS, Server
+from tests.support.waiting import block_until
 
 Send = Callable[[list[str]], Outcome]
 """Sends one request with a group of parameters."""
@@ -188,6 +189,11 @@ def _login() -> dict[str, str]:
     return {"AuthMethod": "web", "BearerToken": jwt.decode()}
 
 
+def _without_measurements(sample: dict[str, Any]) -> bytes:
+    """Return the names in a sample of the node's activity. Its rates and latencies differ in every run."""
+    return re.sub(r": (null|[\d.e-]+)", ": 1", json.dumps(sample)).encode()
+
+
 def _send(server: Server, route: str, body: Any, group: list[str]) -> Outcome:
     request = route
     for pattern, replacement in _TARGETS.items():
@@ -211,6 +217,11 @@ def _send(server: Server, route: str, body: Any, group: list[str]) -> Outcome:
         status, token = server.send("POST /v1/acl/login", _login())
         headers["X-Consul-Token"] = json.loads(token)["SecretID"] if status == 200 else ""
     status, response = server.send(request, body, headers)
+    if route == "GET /ui/api/activity" and status == 200:
+        samples = block_until(
+            lambda: json.loads(server.send(request, body, headers)[1]), "a sample"
+        )
+        response = _without_measurements(samples[0])
     return {
         "succeeded": status < 400,
         "status": status,
