@@ -234,6 +234,12 @@ class PendingRequests:
         request.deadline = deadline
         self._earliest = min(self._earliest, deadline)
 
+    def extend_confirmed_reads(self, deadline: float) -> None:
+        """Let the reads that wait only for the store do so until at least ``deadline``."""
+        for _, _, reads in self._awaiting_store:
+            for read in reads:
+                read.deadline = max(read.deadline, deadline)
+
     def is_open(self, request: PendingRequest) -> bool:
         """Whether the request is still pending."""
         return request in self._open

@@ -54,6 +54,9 @@ DEFERRED_MAX: Final = 64
 DEFERRED_WHILE_SAVING_MAX: Final = 128
 """Replaces ``DEFERRED_MAX`` while newer entries are being saved, because the leader is waiting for those."""
 
+LONG_WORK_S: Final = 2.0
+"""Entries that take this long are assumed to be large, so that another node would serve no read sooner."""
+
 _COMMAND: Final = int(EntryKind.COMMAND)
 
 
@@ -92,6 +95,7 @@ class Applier:
         self._stamps: dict[int, bytes] = {}
         """The encoded stamps of those entries, by log index."""
         self._waits_for_worker = False
+        self._extend_reads_at: float | None = None
         self._due = 0
         """Entries up to this index are applied as soon as possible instead of being deferred."""
 
@@ -138,6 +142,7 @@ class Applier:
         """
         assert not self.is_busy, "earlier entries are still being applied"
         self._work = self._applying(committed)
+        self._extend_reads_at = None
         self.resume()
 
     def resume(self) -> None:
@@ -154,10 +159,20 @@ class Applier:
         except StopIteration:
             self._work = None
             return
+        self._note_progress()
         if job is not None:
             self._delegate(work, job)
         else:
             node.wake()
+
+    def _note_progress(self) -> None:
+        """Keep reads waiting while long work advances. They still time out if the disk hangs."""
+        now = self._node.scheduler.time()
+        if self._extend_reads_at is None:
+            self._extend_reads_at = now + LONG_WORK_S
+        elif now >= self._extend_reads_at:
+            self._extend_reads_at = now + LONG_WORK_S
+            self._pending.extend_confirmed_reads(self._extend_reads_at + self._node.stall_timeout_s)
 
     def _delegate(self, work: Steps[None], job: Job) -> None:
         """Run a job on the worker, and resume ``work`` afterwards."""

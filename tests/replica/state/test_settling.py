@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.errors import Timeout
+from kvnode.replica.facade import Consistency
 from kvnode.store.commands.sessions import SessionDestroy
 from tests.replica.clocks.sessions import A, B, create, done, renew, submit
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster
+from tests.support.cluster import Cluster, Completion
 
 pytestmark = pytest.mark.slow
 
@@ -66,3 +68,20 @@ def test_sessions_are_renewed_while_the_leader_settles(
     assert (surviving.calls, surviving.error) == (1, None)
     assert surviving.value == leader.replica.store.session(A) is not None
     assert (destruction.calls, ending.calls) == (0, 0)
+
+
+@pytest.mark.parametrize("is_hung", [False, True])
+def test_read_waits_for_long_work_unless_it_hangs(steps_left: list[None], is_hung: bool) -> None:
+    cluster = Cluster(1)
+    leader = cluster.found().led_by(0)
+    leader.worker.hold = True
+    steps_left += [None] * 20
+    leader.write(b"key")
+    cluster.run(0.5)
+    leader.replica.read(Consistency.CONSISTENT, read := Completion())
+    for second in range(25):
+        cluster.run(1)
+        if second < 5 or not is_hung:
+            leader.worker.release()
+    assert read.calls == 1
+    assert isinstance(read.error, Timeout) if is_hung else read.error is None
