@@ -165,10 +165,13 @@ def test_table_marks_a_part_that_takes_too_long(minutes: int, is_marked: bool) -
 
 
 def test_every_soak_file_is_in_exactly_one_part(monkeypatch: pytest.MonkeyPatch) -> None:
-    files = [f"tests/test_{number}.py" for number in range(100)]
+    files = [f"tests/test_{number}.py" for number in range(100)] + [*parts.LONG_SOAK_FILES]
     monkeypatch.setattr(soak_files, "list_files", lambda _python: files)
     soak = [each for each in all_parts() if each.name.startswith("soak-")]
     assert sorted(step for each in soak for step in each.steps(1)) == sorted(files)
+    for file in parts.LONG_SOAK_FILES:
+        assert (ROOT / file).exists()
+        assert [file] in [[*each.steps(1)] for each in soak]
 
 
 def test_every_test_target_is_in_a_part() -> None:

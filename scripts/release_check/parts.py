@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -16,7 +16,9 @@ Steps = dict[str, Command]
 """Commands by name. An interrupted part resumes with the first step that has not passed."""
 
 PYTHON: Final = ".venv/bin/python"
-SOAK_PARTS: Final = 8
+SHARED_SOAK_PARTS: Final = 8
+LONG_SOAK_FILES: Final = ("tests/suites/chaos/test_nearly_full_cluster.py",)
+"""Each of these needs more than half of a part's time, so it gets a part of its own."""
 SIMULATOR_PARTS: Final = 2
 SIMULATOR_STEPS: Final = 5
 SEEDS_PER_STEP: Final = 100
@@ -46,9 +48,11 @@ def all_parts() -> list[Part]:
     ]
 
 
-def soak_share(files: Iterable[str], number: int) -> list[str]:
-    """Return the files of a soak part, numbered from 1. A file's name alone determines its part."""
-    return [file for file in files if zlib.crc32(file.encode()) % SOAK_PARTS + 1 == number]
+def _soak_part_of(file: str) -> int:
+    """Return the number of a file's part. It depends only on the name, so a new file moves no other."""
+    if file in LONG_SOAK_FILES:
+        return SHARED_SOAK_PARTS + LONG_SOAK_FILES.index(file) + 1
+    return zlib.crc32(file.encode()) % SHARED_SOAK_PARTS + 1
 
 
 def _make(name: str, *arguments: str) -> Part:
@@ -80,10 +84,10 @@ def _simulator_parts() -> Iterator[Part]:
 
 def _soak_parts() -> Iterator[Part]:
     def steps(number: int, seed: int) -> Steps:
-        files = soak_share(soak_files.list_files(PYTHON), number)
+        files = [file for file in soak_files.list_files(PYTHON) if _soak_part_of(file) == number]
         return {file: soak_files.file_command(PYTHON, file, seed) for file in files}
 
-    for number in range(1, SOAK_PARTS + 1):
+    for number in range(1, SHARED_SOAK_PARTS + len(LONG_SOAK_FILES) + 1):
         yield Part(f"soak-{number}", partial(steps, number), ["make", "system-packages", "tools"])
 
 
