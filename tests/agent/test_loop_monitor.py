@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import multiprocessing
+import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 from structlog.testing import capture_logs
@@ -43,9 +46,6 @@ def counts(monitor: LoopMonitor) -> dict[str, float]:
 
 async def watched(*turns: Callable[[], object]) -> tuple[LoopMonitor, list[dict[str, object]]]:
     """Run each function in its own event-loop iteration under a monitor."""
-    # The threads of closed monitors sleep until this thread works. If they woke during a stall, they
-    # could take the GIL before the new monitor does.
-    work(0.05)
     monitor = LoopMonitor()
     with capture_logs() as lines:
         monitor.start()
@@ -70,16 +70,31 @@ async def test_stall_is_counted_and_logged() -> None:
     assert line["seconds"] >= line["processor_seconds"] > 0.1
 
 
-@pytest.mark.parametrize(
-    "long", [lambda: work(0.15), lambda: sum(range(30_000_000))], ids=["in Python", "in C"]
-)
-async def test_log_line_names_the_running_functions(long: Callable[[], object]) -> None:
+async def functions_during(stall: Callable[[], object]) -> list[object]:
+    """Return the stacks that are logged for a stall inside ``finish``."""
+
     def steps() -> Steps[None]:
-        long()
+        stall()
         yield
 
     _, lines = await watched(lambda: finish(steps()))
-    assert "scheduling.steps:finish" in [line["doing"] for line in lines]
+    return [line["doing"] for line in lines]
+
+
+async def test_log_line_names_the_running_functions() -> None:
+    assert "scheduling.steps:finish" in await functions_during(lambda: work(0.15))
+
+
+def functions_during_c_call() -> list[object]:
+    # Otherwise the loop takes the GIL back if the system pauses the monitor for 5 ms.
+    sys.setswitchinterval(0.1)
+    return asyncio.run(functions_during(lambda: sum(range(60_000_000))))
+
+
+def test_log_line_names_the_caller_of_c_code() -> None:
+    """The monitor must be the next thread to get the GIL, so this needs a process without other threads."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        assert "scheduling.steps:finish" in process.submit(functions_during_c_call).result()
 
 
 async def test_a_cause_is_logged_once_a_minute_and_counted_each_time() -> None:
