@@ -31,6 +31,7 @@ BODIES = {
     "/v1/txn?stale": [{"KV": {"Verb": "get-tree", "Key": ""}}],
     "/v1/catalog/register": {"Node": "n", "Address": "10.0.0.1"},
     "/v1/session/create": {},
+    f"/v1/session/renew/{TOKEN}": "",
     "/v1/event/fire/e": "",
     "/v1/acl/token": {},
     "/v1/acl/policy": {"Name": "p"},

@@ -134,10 +134,7 @@ class SessionRoutes:
     def renew(self, request: Request) -> ReplicaCall | Read:
         """Renew a session's TTL. Returns 404 if the session no longer exists."""
         session_id, raw_id = _id_in_path(request)
-        renewal = ReplicaCall(
-            lambda replica, done: replica.renew_session(session_id, done),
-            lambda session: _renewed(raw_id, session),
-        )
+        renewal = _renewal(session_id, raw_id)
         if self._settings.acl_enabled and not _is_known(request, session_id):
             # The leader may know a session that this node does not, so authorize again after catching up.
             return Read(NO_OPTIONS, lambda *_: renewal)
@@ -171,6 +168,14 @@ def _created(command: SessionCreate, head: bytes, result: Result) -> Response:
     # An idempotent retry gets the ID that the first request generated.
     session_id = result.value if isinstance(result.value, str) else command.session_id
     return json_response({"ID": session_id}, head=head + _INDEX_HEAD % result.index)
+
+
+def _renewal(session_id: str, raw_id: str) -> ReplicaCall:
+    # Compiled lambdas of one function share their variables, so inside ``renew`` these would form a cycle.
+    return ReplicaCall(
+        lambda replica, done: replica.renew_session(session_id, done),
+        lambda session: _renewed(raw_id, session),
+    )
 
 
 def _renewed(raw_id: str, session: Session | None) -> Response:
