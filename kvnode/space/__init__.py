@@ -6,6 +6,7 @@
 - ``strain`` detects a follower that receives more data than it has space to compact.
 - ``history_limit`` decides how much of the history is given up.
 - ``reclaimer`` decides when the space of overwritten and deleted rows is freed.
+- ``file_merger`` decides when the engine merges its small files.
 - ``quarantine_cleanup`` decides when old copies of the data are deleted.
 - ``volume`` is the interface to the data volume.
 

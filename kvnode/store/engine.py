@@ -271,6 +271,13 @@ class Engine(ReadableEngine, Protocol):
         """
         ...
 
+    def plan_file_merge(self, usable: int) -> Job | None:
+        """Return a slow job for another thread that merges some small files, or None if there are none.
+
+        The job does nothing if it needs more than ``usable`` bytes of temporary space.
+        """
+        ...
+
     def delete_range(self, start: bytes, stop: bytes) -> None:
         """Delete the history rows with ``start <= key < stop`` in constant time, as a batch of its own."""
         ...

@@ -168,6 +168,9 @@ class MemoryEngine:
         """Complete the sweep, because deleted rows take no space."""
         return None
 
+    def plan_file_merge(self, usable: int) -> None:
+        """There are no files."""
+
     def review_bursts(self, *, is_allowed: bool) -> None:
         """Do nothing, because all values are stored alike."""
 

@@ -73,10 +73,12 @@ from kvnode.disk.rocks.priority import lower_compaction, yield_gil
 from kvnode.disk.rocks.reclaim import (
     backlog_bytes,
     retained_bytes,
+    rewrite,
     run_step,
 )
 from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.disk.rocks.scratch import ScratchFile
+from kvnode.disk.rocks.small_files import range_to_merge
 from kvnode.disk.rocks.table import SstFile
 from kvnode.errors import CorruptLog, InvariantBroken, MustStop
 from kvnode.scheduling.steps import Job, Steps
@@ -610,9 +612,25 @@ class RocksEngine:
         with self._reclaiming, translating(self.failed, "compacted"):
             if self._closed:
                 return None
-            if self.snapshots and retained_bytes(self._db) > self._file_bytes:
-                return after  # a long read retains the replaced files, so compacting would only use space
+            if self._readers_retain_files():
+                return after
             return run_step(self._db, after, free, self._file_bytes, partial(self.scan, b"", None))
+
+    def plan_file_merge(self, usable: int) -> Job | None:
+        """Return the job that merges some small files, if there are any; see ``Engine``."""
+        with suppress(DbClosedError):
+            if keys := range_to_merge(self._db, self._file_bytes):
+                return partial(self._merge_files, keys[0], keys[1], usable)
+        return None
+
+    def _merge_files(self, first: bytes, last: bytes, usable: int) -> None:
+        with self._reclaiming, translating(self.failed, "compacted"):
+            if not self._closed and not self._readers_retain_files():
+                rewrite(self._db, first, last, usable, self._file_bytes)
+
+    def _readers_retain_files(self) -> bool:
+        """Return whether a long read keeps replaced files, so that a compaction would only use space."""
+        return bool(self.snapshots) and retained_bytes(self._db) > self._file_bytes
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in a range; see ``Engine``."""

@@ -17,15 +17,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from rocksdict import BottommostLevelCompaction, CompactOptions
-
 from kvnode.disk.rocks.bursts import Bursts
-from kvnode.disk.rocks.errors import background_failures, check_background
+from kvnode.disk.rocks.errors import check_background
 from kvnode.disk.rocks.reclaim import (
     COMPACTION_FILES,
     backlog_bytes,
-    compaction_bytes,
     retained_bytes,
+    rewrite,
 )
 from kvnode.store.engine import Erasure, Obstacle
 
@@ -84,7 +82,7 @@ def _compact_range(
         usable = usable_bytes()
         count = min(max(1, usable // (COMPACTION_FILES * file_bytes)), _SLICE_FILES_MAX, len(ends))
         last = ends[count - 1]
-        if _compact(database, start, last, usable, file_bytes):
+        if rewrite(database, start, last, usable, file_bytes):
             start = last + b"\0"
             del ends[:count]
             yield None
@@ -98,19 +96,6 @@ def _file_ends(database: Any, start: bytes, stop: bytes) -> list[bytes]:
     lowest = max((file["level"] for file in files), default=0)
     ends = {file["end_key"] for file in files if file["level"] == lowest}
     return sorted(end for end in ends if start < end < stop)
-
-
-def _compact(database: Any, first: bytes, last: bytes, usable: int, file_bytes: int) -> bool:
-    """Compact one slice through all levels. Return False if there is not enough space."""
-    if compaction_bytes(database, first, last, file_bytes) > usable:
-        return False
-    options = CompactOptions()
-    # A file of the last level has several versions of a row if a snapshot was open when it was written.
-    options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
-    failures = background_failures(database)
-    database.compact_range(first, last, options)  # it reports no errors
-    check_background(database)
-    return background_failures(database) == failures
 
 
 def _unused_files(database: Any) -> set[str]:

@@ -12,6 +12,9 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
+from rocksdict import BottommostLevelCompaction, CompactOptions
+
+from kvnode.disk.rocks.errors import background_failures, check_background
 from kvnode.disk.rocks.priority import yield_gil
 from kvnode.store.engine import Rows
 
@@ -28,7 +31,9 @@ class Step(NamedTuple):
     """The temporary space that the step needs if it drops no row."""
 
 
-class _File(NamedTuple):
+class TableFile(NamedTuple):
+    """An SST file, with its first and last key."""
+
     level: int
     first: bytes
     last: bytes
@@ -64,23 +69,24 @@ def _fit(rows: Rows, free: int) -> bool:
 
 def _next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
     """Return the step that follows the one at key ``after``, or None if the sweep is complete."""
-    upper = [file for file in _live_files(database) if file.level < LAST_LEVEL]
+    upper = [file for file in live_files(database) if file.level < LAST_LEVEL]
     key = min((file.first for file in upper if file.first > after), default=None)
     if key is None:
         return None
     return Step(key, compaction_bytes(database, key, key, file_bytes))
 
 
-def _live_files(database: Any) -> list[_File]:
+def live_files(database: Any) -> list[TableFile]:
+    """Return the files of the current state."""
     return [
-        _File(file["level"], file["start_key"], file["end_key"], file["size"])
+        TableFile(file["level"], file["start_key"], file["end_key"], file["size"])
         for file in database.live_files()
     ]
 
 
 def compaction_bytes(database: Any, first: bytes, last: bytes, file_bytes: int) -> int:
     """Return the temporary space for compacting a short range through all levels, if no row is dropped."""
-    files = _live_files(database)
+    files = live_files(database)
     upper = [file for file in files if file.level < LAST_LEVEL]
     needed = [(COMPACTION_FILES + 1) * file_bytes]
     for file in upper:
@@ -94,6 +100,19 @@ def compaction_bytes(database: Any, first: bytes, last: bytes, file_bytes: int) 
         base = database.property_int_value("rocksdb.base-level")
         needed.append(_size(newest) + _size([file for file in files if file.level == base]))
     return min(max(needed), _size(files))
+
+
+def rewrite(database: Any, first: bytes, last: bytes, usable: int, file_bytes: int) -> bool:
+    """Compact a short range through all levels. Return False if there is not enough space."""
+    if compaction_bytes(database, first, last, file_bytes) > usable:
+        return False
+    options = CompactOptions()
+    # A file of the last level has several versions of a row if a snapshot was open when it was written.
+    options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
+    failures = background_failures(database)
+    database.compact_range(first, last, options)  # it reports no errors
+    check_background(database)
+    return background_failures(database) == failures
 
 
 def retained_bytes(database: Any) -> int:
@@ -113,5 +132,5 @@ def backlog_bytes(database: Any, file_bytes: int) -> int:
     return size if size > 2 * COMPACTION_FILES * file_bytes else 0
 
 
-def _size(files: list[_File]) -> int:
+def _size(files: list[TableFile]) -> int:
     return sum(file.size for file in files)

@@ -16,6 +16,8 @@ from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.shortage_reports import ShortageReporter, ShortMembers
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
+from kvnode.scheduling.steps import Job
+from kvnode.space.file_merger import FileMerger
 from kvnode.space.monitor import DiskSpaceMonitor
 from kvnode.space.quarantine_cleanup import Position, QuarantineCleaner
 from kvnode.space.reclaimer import Reclaimer, Usage
@@ -26,7 +28,7 @@ _CLOCK_MARGIN_S: Final = 30.0
 
 
 class DiskSpace:
-    """Runs the monitor, the reclaimer and the quarantine cleanup, and publishes the monitor's verdict."""
+    """Runs the monitor and the cleanups, and publishes the monitor's verdict."""
 
     def __init__(
         self,
@@ -72,6 +74,7 @@ class DiskSpace:
             usage=self._usage,
             step=lambda after: node.store.engine.reclaim(after, volume.free_bytes()),
         )
+        self._merger = FileMerger(volume, node.scheduler, node.trace, self._plan_file_merge)
         self._cleaner = QuarantineCleaner(volume, node.scheduler, node.trace, self._expired_until)
         self.monitor = DiskSpaceMonitor(
             volume,
@@ -131,6 +134,7 @@ class DiskSpace:
             may_sweep=not self._sender.retains_files,
             is_peer_short=self.short_members.has_reports,
         )
+        self._merger.poll(free)
         self._sender.give_way(self._reclaimer.is_urgent)
         if node.life.is_running:
             is_short = bool(
@@ -147,6 +151,11 @@ class DiskSpace:
         if not node.write_refusal and store.staging() is not None:
             return None
         return Usage(store.applied_index, store.count(), store.engine.size_bytes())
+
+    def _plan_file_merge(self, usable: int) -> Job | None:
+        if self._reclaimer.is_running or self._sender.retains_files or self._usage() is None:
+            return None
+        return self._node.store.engine.plan_file_merge(usable)
 
     def _committed(self, is_short: bool) -> Position | None:
         """Return an entry that the cluster has committed, if this node has caught up or lacks space."""
