@@ -53,7 +53,7 @@ def run_agent(
         The exit code. After a fatal error the process exits without returning.
     """
     die_with_parent()
-    with _directory(loaded.config) as config:
+    with tuned_allocator(), _directory(loaded.config) as config:
         stored, host_name = stored_record(config), socket.gethostname()
         config = replace(config, node_name=stored.name if stored else config.node_name or host_name)
         logs = Logs(
@@ -69,7 +69,6 @@ def run_agent(
         try:
             _tune_interpreter()
             with (
-                tuned_allocator(),
                 _pid_file(config.pid_file),
                 asyncio.Runner(loop_factory=loop_factory()) as runner,
             ):
