@@ -42,6 +42,9 @@ os.environ["SSL_CERT_DIR"] = os.devnull
 # A shell starts background jobs with SIGINT ignored, and child processes would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+# The same holds for SIGHUP under nohup. Unlike an ignored signal, a handler is not inherited by a program.
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # Hypothesis deadlines are disabled because the machine may be busy; pytest's timeout still applies.
 # This must run before test modules are imported, because ``@given`` captures the current settings.
