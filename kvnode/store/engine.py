@@ -272,9 +272,10 @@ class Engine(ReadableEngine, Protocol):
         ...
 
     def plan_file_merge(self, usable: int) -> Job | None:
-        """Return a slow job for another thread that merges some small files, or None if there are none.
+        """Return a job that merges small files, or None if no files need merging.
 
-        The job does nothing if it needs more than ``usable`` bytes of temporary space.
+        The job is slow, and any thread may run it. It does nothing if it needs more than ``usable`` bytes
+        of temporary space.
         """
         ...
 

@@ -22,6 +22,7 @@ from kvnode.disk.rocks.errors import check_background
 from kvnode.disk.rocks.reclaim import (
     COMPACTION_FILES,
     backlog_bytes,
+    live_files,
     retained_bytes,
     rewrite,
 )
@@ -92,9 +93,9 @@ def _compact_range(
 
 def _file_ends(database: Any, start: bytes, stop: bytes) -> list[bytes]:
     """Return the sorted last keys of the lowest level's files, as far as they are inside a range."""
-    files = database.live_files()
-    lowest = max((file["level"] for file in files), default=0)
-    ends = {file["end_key"] for file in files if file["level"] == lowest}
+    files = live_files(database)
+    lowest = max((file.level for file in files), default=0)
+    ends = {file.last for file in files if file.level == lowest}
     return sorted(end for end in ends if start < end < stop)
 
 

@@ -13,7 +13,7 @@ from kvnode.disk.rocks.reclaim import LAST_LEVEL, TableFile, live_files
 
 
 def range_to_merge(database: Any, file_bytes: int) -> tuple[bytes, bytes] | None:
-    """Return the first and last key of the most neighbouring files that fit into half a file, or None.
+    """Return the key range of the longest run of adjacent files that fit into half a file, or None.
 
     Rewriting them costs less than the compaction that left one of them.
     """
