@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import shutil
+import struct
 from pathlib import Path
+
+from kvnode.disk.rocks import file_check
 
 
 def newest_file(directory: Path, pattern: str) -> Path:
@@ -26,3 +29,10 @@ def copy_open(source: Path, target: Path) -> Path:
                 return target
         shutil.rmtree(target, ignore_errors=True)
     raise AssertionError(f"the files in {source} kept changing")
+
+
+def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:
+    """Return a record of a manifest or a write-ahead log."""
+    if checksum is None:
+        checksum = file_check._masked(file_check._crc32c(bytes([kind]) + content))
+    return struct.pack("<IHB", checksum, len(content), kind) + content

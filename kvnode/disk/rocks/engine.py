@@ -47,7 +47,7 @@ from kvnode.disk.rocks.errors import (
     translate,
     translating,
 )
-from kvnode.disk.rocks.file_check import check_records
+from kvnode.disk.rocks.file_check import check_records, truncate_torn_manifests
 from kvnode.disk.rocks.iterators import read_rows, seek
 from kvnode.disk.rocks.lock import open_anywhere
 from kvnode.disk.rocks.memory import spare_bytes
@@ -245,6 +245,7 @@ class RocksEngine:
         try:
             if not create:
                 check_records(path)
+                truncate_torn_manifests(path)
                 for left in path.glob(f"{TABLE_NAME}*"):
                     left.unlink()
             self._db = open_anywhere(path, partial(engine_options, config, create=create))

@@ -5,15 +5,21 @@ that is reserved for recycled files but the earlier records do not, RocksDB reje
 again instead of skipping it (facebook/rocksdb#13333). kvnode never recycles files, so such a record is
 corruption and can be detected in advance (RC-71).
 
+RocksDB accepts a manifest whose last record is incomplete, but not one whose last record has unwritten
+sectors. A power failure can leave either, so the second is turned into the first. If the record had been
+synced after all, the loss is detected like that of any truncated manifest; see ``milestones``.
+
 Format: https://github.com/facebook/rocksdb/wiki/Write-Ahead-Log-File-Format
 """
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from kvnode.disk.files import SECTOR
 from kvnode.errors import CorruptLog
 
 _BLOCK_BYTES: Final = 32 * 1024
@@ -38,6 +44,42 @@ def check_records(directory: Path) -> None:
                 if at is not None:
                     raise CorruptLog(f"{path}: the record at {offset + at} has an invalid type")
                 offset += len(block)
+
+
+def truncate_torn_manifests(directory: Path) -> None:
+    """Remove the remains of an interrupted write from the manifests of a closed engine."""
+    for path in directory.glob("MANIFEST-*"):
+        offset, block = _last_written_block(path)
+        at = _find_torn_write(block)
+        if at is not None and offset + at < path.stat().st_size and _is_valid_until(block, at):
+            os.truncate(path, offset + at)
+
+
+def _last_written_block(path: Path) -> tuple[int, bytes]:
+    """Return the offset and the content of the last block that is not all zeros."""
+    with path.open("rb") as file:
+        for offset in reversed(range(0, path.stat().st_size, _BLOCK_BYTES)):
+            file.seek(offset)
+            if any(block := file.read(_BLOCK_BYTES)):
+                return offset, block
+    return 0, b""
+
+
+def _find_torn_write(block: bytes) -> int | None:
+    """Return the start of the block's last record if it is torn, and otherwise its end.
+
+    As in the Raft log, a record is torn if it is invalid and its part of some sector is all zeros. Return
+    None if the block has no complete last record.
+    """
+    start = end = 0
+    written = len(block.rstrip(b"\0"))
+    while end < written and end + _HEADER.size <= len(block):
+        start, end = end, end + _HEADER.size + _HEADER.unpack_from(block, end)[1]
+    if not 0 < written <= end <= len(block):
+        return None
+    sectors = range(start - start % SECTOR, end, SECTOR)
+    lacks_sector = any(not any(block[max(at, start) : at + SECTOR]) for at in sectors)
+    return start if lacks_sector and not _is_valid_until(block, end) else end
 
 
 def _find_invalid_type(block: bytes) -> int | None:
@@ -74,7 +116,7 @@ def _masked(crc: int) -> int:
 
 
 def _crc32c(data: bytes) -> int:
-    """Compute CRC-32C (RFC 3720, appendix B.4). Slow, but used for at most one block of a corrupt file."""
+    """Compute CRC-32C (RFC 3720, appendix B.4). Slow, but used for at most one block of a suspect file."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc ^= byte

@@ -17,15 +17,9 @@ from kvnode.disk.rocks.file_check import check_records
 from kvnode.errors import CorruptLog
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.support.engine_files import copy_open, newest_file
+from tests.support.engine_files import copy_open, newest_file, record
 
 STRANGE = (5, 6, 7, 8, 9, 10, 11, 0x81)
-
-
-def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:
-    if checksum is None:
-        checksum = file_check._masked(file_check._crc32c(bytes([kind]) + content))
-    return struct.pack("<IHB", checksum, len(content), kind) + content
 
 
 def check_log_of(directory: Path, *records: bytes) -> str:
