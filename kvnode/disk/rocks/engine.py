@@ -72,6 +72,7 @@ from kvnode.disk.rocks.patches import (
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
 from kvnode.disk.rocks.reclaim import (
     backlog_bytes,
+    readers_retain_files,
     retained_bytes,
     rewrite,
     run_step,
@@ -613,7 +614,7 @@ class RocksEngine:
         with self._reclaiming, translating(self.failed, "compacted"):
             if self._closed:
                 return None
-            if self._readers_retain_files():
+            if readers_retain_files(self._db, self.snapshots, self._file_bytes):
                 return after
             return run_step(self._db, after, free, self._file_bytes, partial(self.scan, b"", None))
 
@@ -626,12 +627,9 @@ class RocksEngine:
 
     def _merge_files(self, first: bytes, last: bytes, usable: int) -> None:
         with self._reclaiming, translating(self.failed, "compacted"):
-            if not self._closed and not self._readers_retain_files():
-                rewrite(self._db, first, last, usable, self._file_bytes)
-
-    def _readers_retain_files(self) -> bool:
-        """Return whether a long read keeps replaced files, so that a compaction would only use space."""
-        return bool(self.snapshots) and retained_bytes(self._db) > self._file_bytes
+            if self._closed or readers_retain_files(self._db, self.snapshots, self._file_bytes):
+                return
+            rewrite(self._db, first, last, usable, self._file_bytes)
 
     def compact(self, start: bytes, stop: bytes) -> None:
         """Free the disk space of deleted rows in a range; see ``Engine``."""

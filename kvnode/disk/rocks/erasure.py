@@ -23,7 +23,7 @@ from kvnode.disk.rocks.reclaim import (
     COMPACTION_FILES,
     backlog_bytes,
     live_files,
-    retained_bytes,
+    readers_retain_files,
     rewrite,
 )
 from kvnode.store.engine import Erasure, Obstacle
@@ -78,8 +78,8 @@ def _compact_range(
         for _ in range(_BACKLOG_WAITS_MAX):
             if backlog_bytes(database, file_bytes):
                 yield Obstacle.ENGINE
-        while snapshots and retained_bytes(database) > file_bytes:
-            yield Obstacle.READER  # a compaction would only use more space
+        while readers_retain_files(database, snapshots, file_bytes):
+            yield Obstacle.READER
         usable = usable_bytes()
         count = min(max(1, usable // (COMPACTION_FILES * file_bytes)), _SLICE_FILES_MAX, len(ends))
         last = ends[count - 1]

@@ -8,7 +8,7 @@ the engine is.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import closing
 from typing import Any, Final, NamedTuple
 
@@ -119,6 +119,11 @@ def retained_bytes(database: Any) -> int:
     """Return the size of the replaced files that open snapshots still use."""
     measure = database.property_int_value
     return int(measure("rocksdb.total-sst-files-size") - measure("rocksdb.live-sst-files-size"))
+
+
+def readers_retain_files(database: Any, snapshots: Collection[object], file_bytes: int) -> bool:
+    """Return whether a long read keeps replaced files, so that a compaction would only use space."""
+    return bool(snapshots) and retained_bytes(database) > file_bytes
 
 
 def backlog_bytes(database: Any, file_bytes: int) -> int:

@@ -66,6 +66,18 @@ def test_merge_without_space_does_nothing(aged):
     assert files(aged) == before
 
 
+def test_merge_waits_while_a_long_read_retains_replaced_files(aged):
+    with closing(aged.snapshot()) as snapshot, closing(snapshot.scan(b"", None)) as rows:
+        next(rows)
+        aged.write([(b"kstatic/%04d" % number, b"new") for number in range(1000, 2000)])
+        aged.compact(b"kstatic/1000", b"kstatic/2000")
+        before = files(aged)
+        aged.plan_file_merge(AMPLE)()
+        assert files(aged) == before
+    aged.plan_file_merge(AMPLE)()
+    assert len(files(aged)) < len(before)
+
+
 def test_restore_may_close_the_engine_before_the_merge(aged):
     job = aged.plan_file_merge(AMPLE)
     aged.close()
