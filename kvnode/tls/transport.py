@@ -17,6 +17,10 @@ _RECORD_BYTES: Final = 16_384
 """Maximum payload of a TLS record (RFC 8446 §5.1). A read of this size leaves nothing buffered in
 OpenSSL.
 """
+_SLICE_BYTES: Final = 4 * _RECORD_BYTES
+"""A ``MemoryBIO`` never shrinks, so data passes through it in slices. Otherwise, an idle connection would
+retain the memory of its largest message.
+"""
 _NO_PROTOCOL: Final = asyncio.Protocol()
 """Placeholder for the application's protocol before the handshake and after the connection is lost."""
 
@@ -98,11 +102,11 @@ class TlsTransport(asyncio.Protocol):
         """Continue the handshake, or decrypt the data and pass it to the application."""
         if self._input_closed:
             return
-        self._incoming.write(data)
         if self._protocol is _NO_PROTOCOL:
+            self._incoming.write(data)
             self._handshake()
         else:
-            self._read()
+            self._read(data)
 
     def eof_received(self) -> bool:
         """Pass EOF to the application, and keep the connection open if it still wants to write."""
@@ -140,20 +144,14 @@ class TlsTransport(asyncio.Protocol):
         self._protocol.connection_made(cast("asyncio.Transport", self))
         self.outcome.set_result(None)
         if not self._input_closed:
-            self._read()
+            self._read(b"")  # records may have arrived together with the handshake
 
-    def _read(self) -> None:
-        chunks = []
+    def _read(self, data: bytes) -> None:
+        chunks: list[bytes] = []
         is_broken = False
         try:
-            while self._incoming.pending and not self._input_closed:
-                chunk = self._tls.read(_RECORD_BYTES)
-                if chunk:
-                    chunks.append(chunk)
-                else:
-                    self._input_closed = True
-        except ssl.SSLWantReadError:
-            pass  # the rest of the record has not arrived yet
+            for at in range(0, max(len(data), 1), _SLICE_BYTES):
+                self._decrypt(data[at : at + _SLICE_BYTES], chunks)
         except ssl.SSLError:
             is_broken = True
         self._flush()  # OpenSSL responds to some records itself
@@ -163,6 +161,25 @@ class TlsTransport(asyncio.Protocol):
             self._close_after_error()
         elif self._input_closed:
             self._deliver_eof()
+
+    def _decrypt(self, data: bytes, chunks: list[bytes]) -> None:
+        """Append the content of each record that ``data`` completes to ``chunks``."""
+        self._incoming.write(data)
+        try:
+            while self._incoming.pending and not self._input_closed:
+                chunk = self._tls.read(_RECORD_BYTES)
+                if chunk:
+                    chunks.append(chunk)
+                else:
+                    self._input_closed = True
+        except ssl.SSLWantReadError:
+            pass  # the rest of the record has not arrived yet
+
+    def _encrypt(self, data: bytes | bytearray | memoryview) -> bytes:
+        sent = self._tls.write(data)
+        while sent < len(data):  # a partial write: encrypt the rest record by record
+            sent += self._tls.write(memoryview(data)[sent:])
+        return self._outgoing.read()
 
     def _deliver_eof(self) -> None:
         self._eof_pending = self._is_paused
@@ -187,12 +204,11 @@ class TlsTransport(asyncio.Protocol):
         """Encrypt and send ``data``."""
         if self._is_closing or not data:
             return
-        sent = self._tls.write(data)
-        if sent < len(data):  # a partial write: send the rest record by record
-            rest = memoryview(data)
-            while sent < len(data):
-                sent += self._tls.write(rest[sent:])
-        self._socket.write(self._outgoing.read())
+        if len(data) <= _SLICE_BYTES:
+            self._socket.write(self._encrypt(data))
+            return
+        view, starts = memoryview(data), range(0, len(data), _SLICE_BYTES)
+        self._socket.write(b"".join([self._encrypt(view[at : at + _SLICE_BYTES]) for at in starts]))
 
     def set_protocol(self, protocol: asyncio.Protocol) -> None:
         """Replace the application's protocol."""
