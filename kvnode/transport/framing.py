@@ -53,9 +53,9 @@ _ENTRIES_DEPTH: Final = 3
 """Nesting depth of a list of entries: frame, message, list."""
 _LONG_ARRAYS: Final = b"\xdc\xdd"
 
-_packer: Final = msgpack.Packer(autoreset=False)
-_packed: Final = _packer.getbuffer
-"""Returns a view of the packed data. The packer cannot be reset while such a view exists."""
+_packer = msgpack.Packer(autoreset=False)
+_REUSED_BYTES_MAX: Final = 1536 * 1024
+"""A packer's buffer never shrinks, so the packer is replaced after a larger frame, as in a catch-up."""
 
 
 class FrameDecoder:
@@ -135,18 +135,22 @@ def pack_frame(frame: tuple[Any, ...], frame_bytes_max: int = FRAME_BYTES_MAX) -
         LocalProtocolError: The frame is not plain data or exceeds the receiver's limit. This indicates
             a bug or a missing limit in the caller. Nothing was sent.
     """
+    global _packer
+    size = 0
     try:
         _packer.pack(frame)
         # Copy once from the packer's buffer. For a large frame, ``pack`` and ``+`` take six times as
-        # long.
-        size = len(_packed())
+        # long. The packer cannot be reset while a view of its buffer exists.
+        size = len(_packer.getbuffer())
         if size > frame_bytes_max:
             raise LocalProtocolError(f"frame of {size} bytes; the limit is {frame_bytes_max}")
-        return b"".join((size.to_bytes(HEADER_BYTES, "big"), _packed()))
+        return b"".join((size.to_bytes(HEADER_BYTES, "big"), _packer.getbuffer()))
     except (TypeError, ValueError, OverflowError) as error:
         raise LocalProtocolError(f"cannot be sent: {error}") from error
     finally:
         _packer.reset()
+        if size > _REUSED_BYTES_MAX:
+            _packer = msgpack.Packer(autoreset=False)
 
 
 def pack_messages(
