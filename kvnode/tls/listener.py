@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from kvnode.net.addresses import listen_hosts
+from kvnode.tls.handshake import finish_handshake
 from kvnode.tls.ssl_context import describe_error
 from kvnode.tls.transport import TlsTransport
 
@@ -270,15 +271,8 @@ class TlsListener:
         tls = TlsTransport(
             self._context(), self._make_protocol, shutdown_timeout_s=self._shutdown_timeout_s
         )
-        transport, _ = await connect(lambda: tls, accepted)
-        try:
-            async with asyncio.timeout(self._handshake_timeout_s):
-                failure = await tls.outcome
-        except (TimeoutError, asyncio.CancelledError):
-            transport.abort()
-            raise
-        if failure is not None:
-            raise failure
+        await connect(lambda: tls, accepted)
+        await finish_handshake(tls, self._handshake_timeout_s)
 
     async def _first_byte(self, accepted: socket.socket) -> bytes:
         """Wait for the first byte without consuming it. Return empty bytes at EOF."""

@@ -1,8 +1,8 @@
-"""Server-side TLS as a layer between the event loop's transport and the application's protocol.
+"""TLS as a layer between the event loop's transport and the application's protocol.
 
 The TLS support of asyncio and uvloop is not used, because it closes the connection as soon as the
 client half-closes and drops later writes. A client that sends a request, half-closes and then reads
-would get no response.
+would get no response. It also retains the memory of its largest backlog until the connection closes.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ _NO_PROTOCOL: Final = asyncio.Protocol()
 
 
 class TlsTransport(asyncio.Protocol):
-    """The server side of a TLS connection: a protocol for the socket, and a transport for the
-    application.
+    """One end of a TLS connection: a protocol for the socket, and a transport for the application.
 
     As without TLS, a client can half-close and still receive its response. Both ``close_notify`` and a
     TCP FIN without it count as EOF. Truncation is not a risk, because HTTP and peer frames delimit
@@ -57,16 +56,23 @@ class TlsTransport(asyncio.Protocol):
         make_protocol: Callable[[], asyncio.Protocol],
         *,
         shutdown_timeout_s: float,
+        server_name: str | None = None,
     ) -> None:
-        """Create the TLS layer for a newly accepted connection.
+        """Create the TLS layer for a new connection.
 
         Args:
             context: The context for the handshake.
             make_protocol: Creates the application's protocol, after the handshake.
-            shutdown_timeout_s: How long ``close`` waits for the client to close its side.
+            shutdown_timeout_s: How long ``close`` waits for the peer to close its side.
+            server_name: For a client, the name that the server's certificate must have.
         """
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._tls = context.wrap_bio(
+            self._incoming,
+            self._outgoing,
+            server_side=server_name is None,
+            server_hostname=server_name,
+        )
         self._tls_info: dict[str, Any] = {"sslcontext": context, "ssl_object": self._tls}
         self._make_protocol = make_protocol
         self._shutdown_timeout_s = shutdown_timeout_s
@@ -85,8 +91,10 @@ class TlsTransport(asyncio.Protocol):
     # -- protocol methods, called by the socket's transport ----------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Store the socket's transport and wait for the client to start the handshake."""
+        """Store the socket's transport. A client also starts the handshake."""
         self._socket = cast("asyncio.Transport", transport)
+        if not self._tls.server_side:
+            self._handshake()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail an unfinished handshake, or notify the application."""
@@ -127,7 +135,7 @@ class TlsTransport(asyncio.Protocol):
 
     def _handshake(self) -> None:
         if self.outcome.done():
-            return  # the listener has given up on this handshake
+            return  # the handshake has timed out or was canceled
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -220,19 +228,19 @@ class TlsTransport(asyncio.Protocol):
         return self._socket
 
     def can_write_eof(self) -> bool:
-        """Return False, because the server side cannot be half-closed."""
+        """Return False, because this end cannot be half-closed."""
         return False
 
     def close(self) -> None:
-        """Flush buffered data, then wait briefly for the client to close its side.
+        """Flush buffered data, then wait briefly for the peer to close its side.
 
-        An immediate close would reset the connection if the client is still sending, and the client
+        An immediate close would reset the connection if the peer is still sending, and the peer
         might never see the response.
         """
         if self._is_closing:
             return
         self._is_closing = True
-        with suppress(ssl.SSLError):  # the client has not sent its ``close_notify`` yet
+        with suppress(ssl.SSLError):  # the peer has not sent its ``close_notify`` yet
             self._tls.unwrap()
         self._flush()
         if self._input_closed:

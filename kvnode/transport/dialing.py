@@ -12,6 +12,8 @@ from typing import Any
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.net.addresses import Address
 from kvnode.ports import Done, Hello
+from kvnode.tls.handshake import finish_handshake
+from kvnode.tls.transport import TlsTransport
 from kvnode.transport.connection import ConnectionOwner, PeerConnection
 from kvnode.transport.handshake import Lane
 from kvnode.transport.peer_tls import PeerTls, describe_dial_error
@@ -174,21 +176,12 @@ class Dialer:
     ) -> PeerConnection | KvnodeError:
         settings = self._owner.settings
         connection = PeerConnection(self._owner, lane, expected)
-        timeout_s, options = settings.connect_timeout_s, dict[str, Any]()
-        if tls is not None:
-            timeout_s += settings.greet_timeout_s
-            name = tls.server_name or name.rstrip(".")
-            options = {
-                "ssl": tls.client(),
-                "server_hostname": name,
-                "ssl_handshake_timeout": settings.greet_timeout_s,
-                "ssl_shutdown_timeout": settings.greet_timeout_s,
-            }
         try:
-            async with asyncio.timeout(timeout_s):
-                await self._owner.loop.create_connection(
-                    lambda: connection, target.host, target.port, **options
-                )
+            if tls is None:
+                await self._connect(target, connection)
+            else:
+                name = tls.server_name or name.rstrip(".")
+                await self._connect_with_tls(target, connection, tls, name)
             async with asyncio.timeout(settings.greet_timeout_s):
                 outcome = await asyncio.shield(connection.outcome)
         except TimeoutError:
@@ -201,6 +194,23 @@ class Dialer:
             connection.abort("no longer needed")
             raise
         return connection if isinstance(outcome, Hello) else outcome
+
+    async def _connect(self, target: Address, protocol: asyncio.Protocol) -> None:
+        async with asyncio.timeout(self._owner.settings.connect_timeout_s):
+            await self._owner.loop.create_connection(lambda: protocol, target.host, target.port)
+
+    async def _connect_with_tls(
+        self, target: Address, connection: PeerConnection, tls: PeerTls, name: str
+    ) -> None:
+        timeout_s = self._owner.settings.greet_timeout_s
+        layer = TlsTransport(
+            tls.client(), lambda: connection, shutdown_timeout_s=timeout_s, server_name=name
+        )
+        await self._connect(target, layer)
+        try:
+            await finish_handshake(layer, timeout_s)
+        except TimeoutError:
+            raise ConnectionError("the TLS handshake timed out") from None
 
 
 def _discard(task: asyncio.Task[PeerConnection | PeerUnreachable]) -> None:

@@ -110,8 +110,6 @@ def describe_dial_error(error: Exception, name: str) -> str:
         if error.reason in _PLAIN_REASONS:
             return "it does not use TLS: give it --tls-cert-file, --tls-key-file and --tls-ca-file"
         return f"TLS failed: {describe_error(error)}"
-    if isinstance(error, ConnectionAbortedError) and "longer than" in str(error):
-        return "the TLS handshake timed out"
     if isinstance(error, ConnectionAbortedError | ConnectionResetError):
         return f"it closed the connection during the TLS handshake ({error})"
     return str(error)
