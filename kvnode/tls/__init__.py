@@ -9,7 +9,8 @@ Modules:
   external servers.
 - ``contexts``: builds contexts from the files and validates them with a trial handshake.
 - ``reloader``: rebuilds the contexts when the files change. ``expiry`` warns about their dates.
-- ``listener``, ``transport``: accept and encrypt connections. ``plain`` listens on a port without TLS.
+- ``listener``, ``handshake``, ``transport``: accept and encrypt connections. ``plain`` listens on a port
+  without TLS.
 - ``names``: matches host names. ``pem`` recognizes files that are mistaken for PEM.
 - ``authority``: creates CAs and certificates for ``kvnode tls`` and ``kvnode dev --tls``.
 

@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import platform
-import subprocess
-import sys
-
 import pytest
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="the allocator is not glibc's"),
-]
+from tests.support.memory import measure_in_process, needs_glibc
+
+pytestmark = [pytest.mark.slow, needs_glibc]
 
 # The process's memory is measured, because OpenSSL does not report the capacity of a buffer.
 ECHO = """
-import asyncio, ctypes, os, pathlib, re, socket, ssl, sys
+import asyncio, os, socket, ssl, sys
 from kvnode.process.allocator import tuned_allocator
 from kvnode.tls.transport import TlsTransport
+from tests.support.memory import private_kib
 
 CONNECTIONS, MESSAGE = 40, os.urandom(1_000_000)
 server_context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
@@ -33,10 +29,6 @@ class Echo(asyncio.Protocol):
         if len(self.received) == len(MESSAGE):
             self.transport.write(bytes(self.received))
             self.received.clear()
-
-def private_kib():
-    ctypes.CDLL(None).malloc_trim(0)
-    return int(re.search(r"RssAnon:\\s+(\\d+)", pathlib.Path("/proc/self/status").read_text())[1])
 
 def measure(address):
     clients = [
@@ -58,7 +50,31 @@ with tuned_allocator():
     asyncio.run(main())
 """
 
+CATCH_UP = """
+import asyncio, sys
+from kvnode.process.allocator import tuned_allocator
+from kvnode.tls.contexts import TlsFiles, build
+from kvnode.transport.peer_tls import PeerTls
+from tests.support.memory import private_kib
+from tests.support.waiting import HANG_S
+from tests.transport.conftest import PATIENT, Net
+
+async def main():
+    net, contexts = Net(), build(TlsFiles(cert=sys.argv[1], key=sys.argv[2], ca=sys.argv[3]))
+    a, b = await net.pair(tls=PeerTls(lambda: contexts), settings=PATIENT)
+    b.recorder.respond = lambda method, payload: len(payload)
+    before = private_kib()
+    assert await net.request(a, "b", "m", bytes(6 << 20), HANG_S) == (6 << 20, None)
+    print(private_kib() - before)
+
+with tuned_allocator():
+    asyncio.run(main())
+"""
+
+
+def test_peers_retain_little_after_a_large_frame(files):
+    assert measure_in_process(CATCH_UP, files.cert, files.key, files.ca) < 3000, "KiB"
+
 
 def test_connection_retains_little_after_a_large_request_and_response(files):
-    output = subprocess.check_output([sys.executable, "-c", ECHO, files.cert, files.key, files.ca])
-    assert int(output) < 256, "KiB per connection"
+    assert measure_in_process(ECHO, files.cert, files.key, files.ca) < 256, "KiB per connection"

@@ -296,6 +296,29 @@ async def test_idle_and_broken_handshakes_are_limited(net, node_files):
             await writer.wait_closed()
 
 
+@pytest.mark.parametrize(
+    ("closes", "reason"), [(False, "handshake timed out"), (True, "during the TLS handshake")]
+)
+async def test_dialer_reports_and_closes_an_unfinished_handshake(net, node_files, closes, reason):
+    closed = asyncio.Event()
+
+    async def serve(reader, writer):
+        await reader.read(1)
+        if closes:
+            writer.write_eof()
+        with contextlib.suppress(ConnectionResetError):
+            await reader.read()
+        writer.close()
+        closed.set()
+
+    a = await net.start("a", tls=tls(node_files()))
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        _, error = await net.request_address(a, f"127.0.0.1:{port}", timeout_s=60.0)
+        assert reason in str(error)
+        await net.until(closed.is_set)
+
+
 async def test_tcp_probe_without_data_is_ignored(net, node_files):
     with capture_logs() as logs:
         a = await net.start("a", tls=tls(node_files()))

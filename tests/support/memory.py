@@ -1,0 +1,30 @@
+"""Measures retained memory in a process of its own, where no other test allocates."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import platform
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+needs_glibc = pytest.mark.skipif(
+    platform.libc_ver()[0] != "glibc", reason="the allocator is not glibc's"
+)
+
+
+def private_kib() -> int:
+    """Return this process's private memory, after returning its free pages as a node does."""
+    ctypes.CDLL(None).malloc_trim(0)
+    return int(re.search(r"RssAnon:\s+(\d+)", Path("/proc/self/status").read_text())[1])
+
+
+def measure_in_process(script: str, *arguments: str) -> int:
+    """Run a Python script with this process's import path, and return the number that it prints last."""
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    output = subprocess.check_output([sys.executable, "-c", script, *arguments], env=environment)
+    return int(output.splitlines()[-1])
