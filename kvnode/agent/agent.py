@@ -103,7 +103,6 @@ class _Disk(NamedTuple):
     data_dir: DataDir
     worker: ThreadWorker
     journal: ThreadJournal
-    recovered: Recovered
     snapshots: ReportingSnapshotStore
 
 
@@ -170,12 +169,13 @@ class Agent:
             await wait_for_free_space(self._config.data_dir, progress, self._process.stop)
             if self._process.stop.is_set():
                 return 0
-            disk = await self._open_disk(progress)
+            disk, recovered = await self._open_disk(progress)
             bootstrap = self._decide_bootstrap(disk.data_dir)
             files = file_bounds(raise_file_limit())
-            transport = self._build_transport(disk, files, bootstrap.expect)
+            transport = self._build_transport(disk, recovered, files, bootstrap.expect)
             api = self._build_kubernetes_client()
-            replica = self._build_replica(disk, transport, api, bootstrap)
+            replica = self._build_replica(disk, recovered, transport, api, bootstrap)
+            del recovered  # it would keep the log's entries in memory after their compaction
             self._access = AccessControl.if_enabled(replica, self._config)
             ownership = Ownership(self._config)
             monitors = self._build_monitors(replica, files)
@@ -217,7 +217,7 @@ class Agent:
             probes.report(step)
             systemd.starting(step)
 
-    async def _open_disk(self, progress: Callable[[str], None]) -> _Disk:
+    async def _open_disk(self, progress: Callable[[str], None]) -> tuple[_Disk, Recovered]:
         """Open the data directory, and adapt the settings to its node name and volume."""
         config, loop, stack = self._config, self._loop, self._stack
         progress(f"opening {config.data_dir}")
@@ -236,10 +236,12 @@ class Agent:
         snapshots = ReportingSnapshotStore(data_dir.snapshots_path, progress)
         journal = ThreadJournal(core, loop)
         stack.callback(journal.close)
-        return _Disk(data_dir, worker, journal, recovered, snapshots)
+        return _Disk(data_dir, worker, journal, snapshots), recovered
 
-    def _build_transport(self, disk: _Disk, files: FileBounds, expect: int) -> TcpTransport:
-        config, record, recovered = self._config, disk.data_dir.record, disk.recovered
+    def _build_transport(
+        self, disk: _Disk, recovered: Recovered, files: FileBounds, expect: int
+    ) -> TcpTransport:
+        config, record = self._config, disk.data_dir.record
         hello = Hello(
             protocol=PROTOCOL,
             cluster_id=record.cluster_id,
@@ -282,12 +284,13 @@ class Agent:
     def _build_replica(
         self,
         disk: _Disk,
+        recovered: Recovered,
         transport: TcpTransport,
         api: ApiServer | None,
         bootstrap: BootstrapDecision,
     ) -> Replica:
         config, loop, stack = self._config, self._loop, self._stack
-        data_dir, worker, journal, recovered, snapshots = disk
+        data_dir, worker, journal, snapshots = disk
         thresholds = Thresholds.of_volume(volume_bytes(config.data_dir))
         # The jobs that enforce limits have their own threads, so that no long job delays them (RC-67).
         poller, flusher, sweeper = (

@@ -20,7 +20,11 @@ needs_glibc = pytest.mark.skipif(
 def private_kib() -> int:
     """Return this process's private memory, after returning its free pages as a node does."""
     ctypes.CDLL(None).malloc_trim(0)
-    return int(re.search(r"RssAnon:\s+(\d+)", Path("/proc/self/status").read_text())[1])
+    return private_kib_of(os.getpid())
+
+
+def private_kib_of(pid: int) -> int:
+    return int(re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1])
 
 
 def measure_in_process(script: str, *arguments: str) -> int:
