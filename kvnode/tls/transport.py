@@ -35,6 +35,7 @@ class TlsTransport(asyncio.Protocol):
 
     __slots__ = (
         "_eof_pending",
+        "_error",
         "_incoming",
         "_input_closed",
         "_is_closing",
@@ -85,6 +86,8 @@ class TlsTransport(asyncio.Protocol):
         self._eof_pending = False
         """EOF arrived while reading was paused, and is delivered when the application resumes."""
         self._is_closing = False
+        self._error: ssl.SSLError | None = None
+        """Why a record could not be decrypted. The application gets it when the connection is lost."""
         self.outcome: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         """Resolves to the handshake error, or to None once the application has the connection."""
 
@@ -104,7 +107,7 @@ class TlsTransport(asyncio.Protocol):
         if not self.outcome.done():
             self.outcome.set_result(exc or ConnectionResetError("closed during the handshake"))
         protocol, self._protocol = self._protocol, _NO_PROTOCOL
-        protocol.connection_lost(exc)
+        protocol.connection_lost(self._error or exc)
 
     def data_received(self, data: bytes) -> None:
         """Continue the handshake, or decrypt the data and pass it to the application."""
@@ -156,16 +159,15 @@ class TlsTransport(asyncio.Protocol):
 
     def _read(self, data: bytes) -> None:
         chunks: list[bytes] = []
-        is_broken = False
         try:
             for at in range(0, max(len(data), 1), _SLICE_BYTES):
                 self._decrypt(data[at : at + _SLICE_BYTES], chunks)
-        except ssl.SSLError:
-            is_broken = True
+        except ssl.SSLError as error:
+            self._error = error.with_traceback(None)  # a traceback would form a reference cycle
         self._flush()  # OpenSSL responds to some records itself
         if chunks:
             self._protocol.data_received(chunks[0] if len(chunks) == 1 else b"".join(chunks))
-        if is_broken:
+        if self._error is not None:
             self._close_after_error()
         elif self._input_closed:
             self._deliver_eof()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import select
 from collections.abc import Callable, Mapping
+from ssl import SSLError
 from time import monotonic
 from typing import Any, Protocol, cast
 
@@ -212,7 +213,7 @@ class PeerConnection(asyncio.Protocol):
         self._queue.clear()
         self._queued_bytes = 0
         if not self.outcome.done():
-            if self._is_tls and self.reason == _LOST and exc is None:
+            if self._is_tls and self.reason == _LOST and (exc is None or isinstance(exc, SSLError)):
                 reason = _LOST_TLS  # this is how TLS 1.3 shows a rejected client certificate
             self.outcome.set_result(PeerUnreachable(reason, took_effect="no"))
         if not self.closed.done():

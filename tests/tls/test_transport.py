@@ -27,7 +27,8 @@ def run(request: pytest.FixtureRequest) -> Run:
 class Application(asyncio.Protocol):
     """Records protocol events. The test writes the responses."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, expects_error: bool = False) -> None:
+        self.expects_error = expects_error
         self.received = b""
         self.ended = asyncio.Event()
         self.lost = asyncio.Event()
@@ -47,7 +48,7 @@ class Application(asyncio.Protocol):
         return True
 
     def connection_lost(self, exc: Exception | None) -> None:
-        assert exc is None
+        assert isinstance(exc, ssl.SSLError) if self.expects_error else exc is None
         self.lost.set()
 
 
@@ -174,7 +175,7 @@ def test_client_that_never_closes_is_disconnected(run: Run, files: Files) -> Non
 
 def test_tampered_record_closes_the_connection(run: Run, files: Files) -> None:
     async def scenario() -> None:
-        application = Application()
+        application = Application(expects_error=True)
         async with (
             serve(files, application) as (port, _),
             HalfOpen(port, trusting(files)) as client,

@@ -362,3 +362,12 @@ def test_tls_and_secret_on_uvloop(net_tools, node_files):
         await a.close()
 
     uvloop.run(scenario())
+
+
+async def test_both_ends_report_a_corrupt_record_as_a_tls_error(net, node_files):
+    a, b = await net.pair(tls=tls(node_files()))
+    closed = [connection.closed for connection in (*a._connections, *b._connections)]
+    next(iter(a._connections))._transport.socket_transport.write(
+        b"\x17\x03\x03\x00\x20" + b"x" * 32
+    )
+    await net.until(lambda: sum(end.done() and "[SSL:" in end.result() for end in closed) == 2)
