@@ -5,12 +5,13 @@ from __future__ import annotations
 import ctypes
 import os
 import platform
-import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+from benchmarks.processes import parse_status
 
 needs_glibc = pytest.mark.skipif(
     platform.libc_ver()[0] != "glibc", reason="the allocator is not glibc's"
@@ -24,7 +25,7 @@ def private_kib() -> int:
 
 
 def private_kib_of(pid: int) -> int:
-    return int(re.search(r"RssAnon:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1])
+    return parse_status(Path(f"/proc/{pid}/status").read_text()).anonymous
 
 
 def measure_in_process(script: str, *arguments: str) -> int:
