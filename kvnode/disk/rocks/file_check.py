@@ -1,4 +1,4 @@
-"""Checks RocksDB's manifest and write-ahead logs before RocksDB reads them.
+"""Checks RocksDB's manifest and write-ahead logs before RocksDB reads them, and repairs a torn manifest.
 
 One flipped bit can make RocksDB 9.8 loop forever and block the whole process. If a record has a type
 that is reserved for recycled files but the earlier records do not, RocksDB rejects it and reads it
