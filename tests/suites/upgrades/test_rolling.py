@@ -29,6 +29,7 @@ from tests.suites.upgrades.level_one import ACL_FLAGS
 from tests.suites.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 from tests.support.processes import Cluster, Node, running_cluster
 from tests.support.seeds import BASE_SEED
+from tests.support.tiers import sized
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
@@ -53,7 +54,7 @@ later then print this traceback.
 """
 
 
-@pytest.mark.parametrize("operations", [100, pytest.param(3000, marks=pytest.mark.soak)])
+@sized("operations", 100, 3000)
 @pytest.mark.parametrize("before", RELEASES)
 async def test_upgrade_and_rollback_do_not_disturb_clients(
     before: str, operations: int, tmp_path: Path
