@@ -17,8 +17,12 @@ Steps = dict[str, Command]
 
 PYTHON: Final = ".venv/bin/python"
 SHARED_SOAK_PARTS: Final = 8
-LONG_SOAK_FILES: Final = ("tests/suites/chaos/test_nearly_full_cluster.py",)
-"""Each of these needs more than half of a part's time, so it gets a part of its own."""
+LONG_SOAK_FILES: Final = (
+    "tests/suites/chaos/test_nearly_full_cluster.py",
+    "tests/suites/upgrades/test_rolling.py",
+    "tests/store/retention/test_fairness.py",
+)
+"""Each of these needs about half of a part's time or more, so it gets a part of its own."""
 SIMULATOR_PARTS: Final = 2
 SIMULATOR_STEPS: Final = 5
 SEEDS_PER_STEP: Final = 100
