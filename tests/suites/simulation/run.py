@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import sys
 import time
 from collections.abc import Iterator
 from dataclasses import replace
 
 from tests.suites.simulation.cluster import run_seed
+from tests.suites.simulation.soak import GARBAGE
 from tests.suites.simulation.swarm import Swarm, draw, undisturbed
 
 
@@ -138,4 +140,5 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
+    gc.set_threshold(*GARBAGE)
     sys.exit(main())
