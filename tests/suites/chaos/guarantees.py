@@ -19,7 +19,7 @@ _ALARMS = frozenset({"callback_failed", "http_request_failed", "http_request_hit
 
 
 async def healthy(cluster: Cluster, timeout_s: float = CLOSING_TIMEOUT_S) -> None:
-    """Wait until every node is running, ready and a voter in the same cluster."""
+    """Wait until every node is ready and a voter in the same cluster. Fail if a node has exited."""
 
     async def all_vote() -> bool:
         leader = await cluster.leader()
@@ -31,6 +31,8 @@ async def healthy(cluster: Cluster, timeout_s: float = CLOSING_TIMEOUT_S) -> Non
 
     await cluster.ready(timeout_s)
     await cluster.until(all_vote, "every node is a voter", timeout_s)
+    for node in cluster.nodes:  # ``ready`` omits a node that has exited, and it remains a voter
+        assert node.is_running, f"{node.name} is not running\n{node.tail()}"
 
 
 async def digests_equal(
