@@ -17,6 +17,7 @@ from benchmarks.stats import Figures, percentile
 from benchmarks.systems import Cluster
 from benchmarks.tasks import run_tasks, sleep_until
 from benchmarks.usage import UsageMeter
+from tests.support.listener import Listener
 
 _SERVICES = 30
 _REPLACEMENTS_PER_S = 5
@@ -105,7 +106,8 @@ class _FleetRun:
         self._applications: list[Application] = []
 
     async def measure(self, seconds: float) -> Figures:
-        with closing(await asyncio.start_server(self._serve_probe, ADDRESS, 0)) as server:
+        server = await asyncio.start_server(self._serve_probe, ADDRESS, 0)
+        with closing(Listener(server)):
             await self._install(health_port=server.sockets[0].getsockname()[1])
             async with asyncio.TaskGroup() as group:
                 jobs = [job for application in self._applications for job in application.jobs()]

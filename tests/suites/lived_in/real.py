@@ -30,6 +30,7 @@ from tests.suites.lived_in.hosting import (
     Streams,
 )
 from tests.suites.upgrades import released
+from tests.support.listener import Listener
 
 CHART_VOLUME_MIB = 1024
 _MTU = 60_000
@@ -44,18 +45,6 @@ _NEWER_FLAGS = ("--acl-protect-sessions",)
 def lacks_hosting() -> str:
     """Return why the cluster cannot run on this host, or an empty string if it can."""
     return lacks_volumes() or lacks_strace()
-
-
-class _Listener:
-    """Stops accepting before it closes, because asyncio would leak a connection that it has just accepted."""
-
-    def __init__(self, server: asyncio.Server) -> None:
-        self._server = server
-
-    def close(self) -> None:
-        loop = self._server.get_loop()
-        loop.remove_reader(self._server.sockets[0].fileno())
-        loop.call_soon(self._server.close)
 
 
 class RealHosting(SandboxCluster):
@@ -77,11 +66,11 @@ class RealHosting(SandboxCluster):
     async def connect(self, server: int) -> Streams:
         return await open_streams(self.socket, self.nodes[server].host, HTTP_PORT, self.tls)
 
-    async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> _Listener:
+    async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> Listener:
         sock = self.sandbox.machines[-1].socket()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((self.instance_ip, port))
-        return _Listener(await asyncio.get_running_loop().create_server(make_protocol, sock=sock))
+        return Listener(await asyncio.get_running_loop().create_server(make_protocol, sock=sock))
 
     async def find_leader(self) -> int:
         return self.nodes.index(await self.leader())
