@@ -13,7 +13,15 @@ from enum import Enum
 from pathlib import Path
 from typing import Final
 
-RELEASES: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0", 4: "0.5.0", 5: "0.6.0"}
+RELEASES: Final = {
+    0: "0.1.0",
+    1: "0.2.0",
+    2: "0.3.0",
+    3: "0.4.0",
+    4: "0.5.0",
+    5: "0.6.0",
+    6: "0.7.0",
+}
 """The first release that supports each level."""
 
 

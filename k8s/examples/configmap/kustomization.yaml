@@ -23,4 +23,4 @@ configMapGenerator:
     files: [files/app.toml]
 images:
   - name: kvnode
-    newTag: 0.6.0-dev
+    newTag: 0.7.0-dev

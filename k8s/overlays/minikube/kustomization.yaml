@@ -1,6 +1,6 @@
 # A single host with statically provisioned volumes:
 #
-#   minikube image build -t kvnode:0.6.0-dev .        # or: docker build … && minikube image load kvnode:0.6.0-dev
+#   minikube image build -t kvnode:0.7.0-dev .        # or: docker build … && minikube image load kvnode:0.7.0-dev
 #   kubectl apply -k k8s/overlays/minikube
 #   kubectl port-forward svc/kvnode 8500
 apiVersion: kustomize.config.k8s.io/v1beta1
@@ -20,4 +20,4 @@ patches:
   - path: owner.yaml
 images:
   - name: kvnode
-    newTag: 0.6.0-dev
+    newTag: 0.7.0-dev
