@@ -18,6 +18,7 @@ from pathlib import Path
 
 from tests.suites.upgrades import released
 from tests.suites.upgrades.compare import differences
+from tests.suites.upgrades.level_five import LevelFiveAuthor
 from tests.suites.upgrades.level_four import LevelFourAuthor
 from tests.suites.upgrades.level_one import LevelOneAuthor
 from tests.suites.upgrades.level_three import LevelThreeAuthor
@@ -40,6 +41,7 @@ AUTHORS = {
     "0.3.0": LevelTwoAuthor,
     "0.4.0": LevelThreeAuthor,
     "0.5.0": LevelFourAuthor,
+    "0.6.0": LevelFiveAuthor,
 }
 _INTERRUPTED_RECOVERY = """
 import os, sys

@@ -14,7 +14,7 @@ import pytest
 from kvnode.replica.codec import encode, stamp_prefix
 from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Register
+from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.commands.cluster_node import SetProbers
 from kvnode.store.commands.handover import HandOver, TakeBack
@@ -23,13 +23,21 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
+from kvnode.store.commands.probe_report import ReportProbe
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.retention import RetentionPlan
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.commands.use import RecordUse
-from kvnode.store.encoding.catalog import AnyRecord, Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
+    AnyRecord,
+    Check,
+    CheckDefinition,
+    Node,
+    Service,
+)
 from kvnode.store.encoding.records import RELEASE
 from tests.store.random_entries import entries
 from tests.suites.upgrades import released
@@ -175,6 +183,44 @@ def level_four(seed: int) -> Log:
     return log
 
 
+def level_five(seed: int) -> Log:
+    """Return a random log at feature level 5, with shared IDs, probe reports and protected sessions."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(5))]
+    session = f"{0:036}"
+    registered_at = 0
+    for index, command in level_four(seed)[1:]:
+        sender = f"192.0.2.{rng.randrange(3)}"
+        name = f"web-{rng.randrange(3)}"
+        status = rng.choice(("passing", "critical"))
+        service = Service(CLUSTER_NODE, name, name, address=sender, source=sender)
+        check = Check(CLUSTER_NODE, "beat", "c", status, service_id=name, type="ttl", is_local=True)
+        unbound = check._replace(service_id="", source=sender)
+        local = Service("n1", name, name, via_cluster=True)
+        upto = max(0, index - 10)
+        plan = RetentionPlan(
+            retain=tuple((at, rng.randrange(5)) for at in range(max(1, upto - 20), upto)),
+            surplus=tuple(range(1, upto, 3)),
+        )
+        lock = KvLock(b"a/%d" % rng.randrange(12), b"", session)
+        added = (
+            Register(CLUSTER_NODE, None, service, (check,), keep_status=True, sender=sender),
+            Register(CLUSTER_NODE, None, None, (unbound,), sender=sender),
+            Register("n1", None, local, (check._replace(node="n1"),), sender=sender),
+            Deregister(CLUSTER_NODE, name, sender=sender),
+            ReportProbe("beat", status, "output", "n1", registered_at),
+            TrimHistory(upto, plan=plan),
+            Permitted(index - 1, lock, write_bounds=(b"a/", b"a/5")),
+        )
+        chosen = rng.choice(added) if index > 3 and rng.random() < 0.4 else command
+        if chosen in added[:2]:
+            registered_at = index
+        elif isinstance(chosen, SessionCreate):
+            session = chosen.session_id
+        log.append((index, chosen))
+    return log
+
+
 def large_release(keys: int, history_bytes: int) -> Log:
     """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
     session = f"{1:036}"
@@ -219,8 +265,9 @@ def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         for size in (200_000, 1 << 30)
     ]
     fifth = [(f"level 4, seed {seed}", sizes, level_four(seed)) for seed in range(SEEDS // 2)]
+    sixth = [(f"level 5, seed {seed}", sizes, level_five(seed)) for seed in range(SEEDS // 2)]
     files = []
-    for level, chosen in enumerate((first, second, third, fourth, fifth)):
+    for level, chosen in enumerate((first, second, third, fourth, fifth, sixth)):
         packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
         files.append(tmp_path_factory.mktemp("logs") / "logs")
         files[level].write_bytes(msgpack.packb(packed))

@@ -19,6 +19,7 @@ RELEASED_DIGESTS = {
     2: "d9e892a90377565c",
     3: "96a3c61dbca312ef",
     4: "4890ec056da1d301",
+    5: "0c95faecd35e6d6c",
 }
 """The digest of the lines of each released feature level. These lines never change."""
 

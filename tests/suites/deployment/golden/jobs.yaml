@@ -312,7 +312,7 @@ metadata:
     cost: '7'
     helm.sh/chart: kvnode-0.1.0
     team: stores
-  name: kvnode-backup-c3d7
+  name: kvnode-backup-2070
   namespace: default
 spec:
   backoffLimit: 3
