@@ -139,6 +139,15 @@ class Feature(Enum):
     CHECK_RENEWALS = 5
     """A follower asks the leader to restart a check's TTL without a log entry (RC-61)."""
 
+    ID_CONFLICTS = (
+        6,
+        "rejecting [another team's ID](../concepts/cluster-address.md#acls) when two registrations race",
+    )
+    CLEAN_TAKEOVER = 6
+    """An instance that takes over a shared ID does not inherit the output of failed checks."""
+    INITIAL_CLUSTER_ADDRESS = 6
+    """The node ``_cluster`` is created with a server's address."""
+
 
 def with_table(page: str) -> str:
     """Return the page on upgrades with a current table of levels."""

@@ -1,21 +1,26 @@
-"""Authorizes transactions, filters their results, and handles commands whose target does not exist."""
+"""Authorizes transactions and the IDs of registrations, filters results, and handles missing targets."""
 
 from __future__ import annotations
 
 from itertools import compress
+from typing import Final
 
 from kvnode.acl.authorizer import Authorizer
-from kvnode.acl.errors import OperationsDenied
+from kvnode.acl.errors import OperationsDenied, denial_of
 from kvnode.acl.rules import Access
+from kvnode.gocompat.go_text import quote
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck, as_register
 from kvnode.store.commands.catalog_apply import missing_service_message
+from kvnode.store.commands.id_conflicts import Conflict, conflicts_of
 from kvnode.store.commands.permissions import Permission as Permission
 from kvnode.store.commands.permissions import of_operations, read_permission
-from kvnode.store.commands.txn import Txn, Verb
+from kvnode.store.commands.txn import ADDING_VERBS, Txn, Verb
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import RefusalReason, Refused, TxnOutcome
+
+_DENIED: Final = "Permission denied"
 
 
 def result_if_absent(
@@ -42,6 +47,41 @@ def result_if_absent(
     return None
 
 
+def authorize_ids(
+    authorizer: Authorizer, command: Register, store: ReadableStore
+) -> list[Permission]:
+    """Require write on the records that have a registration's IDs, and return those permissions.
+
+    Authorize the registration itself first, because the error reveals that the ID exists.
+    """
+    used: list[Permission] = []
+    for conflict in conflicts_of(command, store.engine):
+        if not authorizer.grants(conflict.owner):
+            raise denial_of(conflict.owner, _message_for(conflict))
+        used.append(conflict.owner)
+    return used
+
+
+def _message_for(conflict: Conflict) -> str:
+    """Explain a denial without naming the owner. A conflict within one node has Consul's message."""
+    if not conflict.is_at_cluster_address:
+        return _DENIED
+    return (
+        f"{_DENIED}: the {conflict.kind} ID {quote(conflict.record_id)} is in use by a registration "
+        "that this token may not write; choose another ID"
+    )
+
+
+def writable_owners(granted: list[Permission]) -> tuple[tuple[str, bytes], ...]:
+    """Return ``Permitted.owners`` for the permissions that a command was granted."""
+    owners = {
+        (each.resource, each.name)
+        for each in granted
+        if each.resource != "key" and each.access is Access.WRITE and each.alternative is None
+    }
+    return tuple(sorted(owners))
+
+
 def authorize_operations(
     authorizer: Authorizer, command: Txn, store: ReadableStore
 ) -> list[Permission]:
@@ -60,8 +100,16 @@ def authorize_operations(
                 missing[position] = permission
                 break
             used.append(permission)
+    message = _DENIED if missing else ""  # all denied operations share one
+    for position, op in enumerate(command.ops):
+        if op.record is not None and op.verb in ADDING_VERBS and position not in missing:
+            for conflict in conflicts_of(as_register(op.record), store.engine):
+                if not authorizer.grants(conflict.owner):
+                    missing[position] = conflict.owner
+                    message = message or _message_for(conflict)
+                used.append(conflict.owner)
     if missing:
-        raise OperationsDenied(missing)
+        raise OperationsDenied(dict(sorted(missing.items())), message)
     return used
 
 

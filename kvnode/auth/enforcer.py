@@ -20,7 +20,13 @@ from kvnode.acl.errors import acl_not_found
 from kvnode.acl.filtered_store import AclFilteredStore
 from kvnode.acl.lookup import find, find_by_secret, rules_of
 from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed, public_id_of
-from kvnode.acl.permissions import authorize_operations, result_if_absent, with_hidden_ranges
+from kvnode.acl.permissions import (
+    authorize_ids,
+    authorize_operations,
+    result_if_absent,
+    with_hidden_ranges,
+    writable_owners,
+)
 from kvnode.acl.session_protection import authorize_sessions
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
@@ -35,6 +41,7 @@ from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import Permitted, read_acl_index
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
+from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.permissions import Permission
@@ -280,6 +287,11 @@ class AccessControl:
             used = list(declared.permissions(inner, store.engine))
             for permission in used:
                 found.authorizer.require(permission)
+            if isinstance(inner, Register):
+                used += authorize_ids(found.authorizer, inner, store)
+        owners: tuple[tuple[str, bytes], ...] = ()
+        if declared.registrations and store.level() >= Feature.ID_CONFLICTS.level:
+            owners = writable_owners(used)
         write_bounds: tuple[bytes, ...] = ()
         if self._protects_sessions and declared.uses_sessions and declared.uses_sessions(inner):
             write_bounds = self._authorize_sessions(
@@ -296,7 +308,7 @@ class AccessControl:
             name = found.author_name
             if name and store.level() < Feature.OIDC.level:  # a restore brought the token
                 name = b""
-            inner = named(Permitted, (self._as_of, inner, author, name, write_bounds))
+            inner = named(Permitted, (self._as_of, inner, author, name, write_bounds, owners))
         return inner, found.authorizer
 
     def _authorize_sessions(

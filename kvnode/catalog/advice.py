@@ -28,6 +28,14 @@ NOT_APPLIED_TO_CLUSTER: Final = (
     "this node does not have the ID; the cluster's record with that ID was left alone, and can be reached "
     "through an address in cluster_hosts"
 )
+REMOVED_FROM_CLUSTER: Final = (
+    "the named node does not have the ID, so the request was applied to the cluster's record; set Node to "
+    "_cluster"
+)
+KEPT_IN_CLUSTER: Final = (
+    "the named node does not have the ID; the cluster's record with that ID was left alone, and can be "
+    "removed with Node set to _cluster"
+)
 ENDLESS_SESSION: Final = (
     "the session has neither a TTL nor a check that can fail, so its locks stay held if its client exits; "
     "set a TTL and renew the session"
@@ -103,7 +111,8 @@ def shared_check_id(check: Check) -> Finding:
     """Describe a check ID that several clients have registered."""
     text = (
         f"several clients seem to share the check ID {SUBJECT}, so one's requests can reach another's "
-        "check; give each check its own ID"
+        "check; behind a proxy their heartbeats cannot be told apart, and the earlier replica loses its "
+        "listing and its locks; give each replica its own check ID"
     )
     return _about(check, "shared check ID", text)
 

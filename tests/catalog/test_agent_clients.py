@@ -112,6 +112,39 @@ async def test_displaced_replicas_leave_their_successor_alone(servers, replicas)
     assert await passing(servers) == []
 
 
+async def test_displaced_replica_takes_the_id_back_when_its_successor_expires(servers, replicas):
+    beat, check = "agent/check/pass/service:web-1", {"TTL": "5s"}
+    for client, address in zip(replicas[:3], ADDRESSES, strict=False):
+        await client.register(address=address, Check=check)
+    assert advice.DISPLACED in warning_of(await replicas[0].put(beat))  # critical, but new
+    await asyncio.sleep(7)
+    assert await servers.client(0, source=ADDRESSES[0], token="").status(beat) == 403
+    response = await replicas[0].request("PUT", beat)
+    assert response.status == 500
+    assert response.text == 'CheckID "service:web-1" does not have associated TTL'
+    assert advice.DISPLACED in warning_of(await replicas[0].put(DEREGISTER))
+    await replicas[0].register(address=ADDRESSES[0], Check=check)
+    # An error here would make the two survivors displace each other before every heartbeat.
+    assert advice.DISPLACED in warning_of(await replicas[1].put(beat))
+    await replicas[0].put(beat)
+    assert await passing(servers) == [ADDRESSES[0]]
+
+
+@pytest.mark.parametrize(
+    ("level", "number", "verb", "output"),
+    [(6, 0, "fail", ""), (6, 0, "pass", "x"), (6, 1, "fail", "x"), (5, 0, "fail", "x")],
+)
+async def test_only_a_takeover_clears_the_output_of_a_failed_check(level, number, verb, output):
+    async with Balanced(level=level) as servers:
+        clients = [servers.client(0, source=address) for address in ADDRESSES[:2]]
+        for client, address in zip(clients, ADDRESSES, strict=False):
+            await client.register(address=address)
+        await clients[1].put(f"agent/check/{verb}/service:web-1?note=x")
+        await clients[number].register(address=ADDRESSES[number])
+        [check] = await clients[0].get("health/checks/web")
+        assert check["Output"] == output
+
+
 async def test_deregistration_that_races_with_the_successor_leaves_it_alone(servers, replicas):
     await replicas[1].register(address=ADDRESSES[1])
     await asyncio.gather(replicas[0].register(address=ADDRESSES[0]), replicas[1].put(DEREGISTER))
@@ -313,3 +346,52 @@ async def test_check_without_a_service_neither_fails_nor_wakes_services(servers,
     assert not watcher.done()
     await client.put(DEREGISTER)
     assert await watcher == []
+
+
+# -- a catalog deregistration under a server's name -----------------------------------------------
+
+
+@pytest.mark.parametrize("node", ["kvnode-0", "KVNODE-1"])
+async def test_catalog_deregistration_under_a_servers_name_reaches_the_cluster(servers, node):
+    client = servers.lb(0, await servers.token('service "web" { policy = "write" }'))
+    stranger = servers.lb(0, await servers.token('service "bank" { policy = "write" }'))
+    await client.register()
+    for record in ({"CheckID": "service:web-1"}, {"ServiceID": "web-1"}):
+        assert await stranger.status("catalog/deregister", {"Node": node} | record) == 403
+        response = await client.put("catalog/deregister", {"Node": node} | record)
+        assert response.json is True
+        assert "_cluster" in warning_of(response)
+        assert await servers.lb(0).get("health/checks/web") == []
+    assert await passing(servers) == []
+
+
+async def test_catalog_deregistration_of_a_servers_own_instance_spares_the_clusters(servers):
+    await servers.lb(0).register()
+    await servers.pod(1).register(address="192.0.2.2")
+    for number, node, is_warned in (
+        (0, "external", False),
+        (0, "kvnode-0", True),
+        (0, "kvnode-1", False),
+        (1, "kvnode-1", True),
+        (2, "kvnode-1", True),
+    ):
+        body = {"Node": node, "ServiceID": "web-1"}
+        assert (
+            bool(warning_of(await servers.lb(number).put("catalog/deregister", body))) == is_warned
+        )
+    stranger = servers.lb(0, await servers.token('service "bank" { policy = "write" }'))
+    assert warning_of(await stranger.put("catalog/deregister", body)) == ""
+    await servers.pod(0).put("catalog/deregister", {"Node": "kvnode-2", "ServiceID": "web-1"})
+    assert await passing(servers) == ["192.0.2.1"]
+
+
+async def test_catalog_deregistration_under_a_servers_name_spares_other_replicas(servers, replicas):
+    await replicas[0].register(address=ADDRESSES[0])
+    await replicas[1].register(address=ADDRESSES[1])
+    for number in (2, 3):
+        await register_with_check(servers.lb(0), number)
+    before = await replicas[0].get("health/checks/web")
+    for record in ({"CheckID": "service:web-1"}, {"ServiceID": "web-1"}, {"CheckID": "alive"}):
+        response = await replicas[0].put("catalog/deregister", {"Node": "kvnode-0"} | record)
+        assert "left alone" in warning_of(response)
+    assert await replicas[0].get("health/checks/web") == before

@@ -191,3 +191,16 @@ def test_no_member_joins_under_the_name_of_the_node():
     for machine in cluster.machines:
         machine.start()
     cluster.until(lambda: "is reserved" in cluster.machines[1].replica.status().reason)
+
+
+@pytest.mark.parametrize("level", [5, 6])
+async def test_node_is_created_with_the_address_of_a_healthy_server(level, monkeypatch):
+    monkeypatch.setattr(ClusterRecord, "updated", lambda _self, stored, *_: stored)
+    async with Balanced(level=level) as servers:
+        client = servers.lb(1)
+        await servers.handed_over()
+        await servers.kill(0)
+        await asyncio.sleep(30)
+        await client.register()
+        expected = (await node_record(client, "kvnode-1"))["Address"] if level == 6 else ""
+        assert (await node_record(client))["Address"] == expected

@@ -74,6 +74,7 @@ COMMANDS: list[Command] = [
     Permitted(7, KvSet(b"k", b"v"), ID.encode()),
     Permitted(7, KvSet(b"k", b"v"), ID.encode(), b"Alice"),
     Permitted(7, SessionDestroy(ID), write_bounds=(b"", b"a/", b"a0")),
+    Permitted(7, Register("n"), owners=(("service", b"web"),)),
     TrimHistory(2**64 - 1, recording=False),
     KvLock(b"k", b"v", ID, 3, 12),
     KvUnlock(b"k", b"v", "any text", 3),

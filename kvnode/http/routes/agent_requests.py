@@ -21,10 +21,11 @@ from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.store.commands.base import DECLARATIONS, Command, check_command
 from kvnode.store.commands.catalog import Deregister, UpdateCheck
+from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.handover import TakeBack
 from kvnode.store.commands.permissions import read_permission
-from kvnode.store.commands.shared_ids import has_renamed
-from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service
+from kvnode.store.commands.shared_ids import failed_checks, has_renamed
+from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result, Value
 
@@ -58,6 +59,17 @@ class AgentRequests:
     def scope(self, request: Request) -> Scope:
         """Return the scope that the request's ``Host`` header selects."""
         return self.ownership.scope(self._replica.store, request.headers.get("Host", ""))
+
+    def scope_of_node(self, request: Request, node: str) -> Scope | None:
+        """Return the scope of a node that a request names, or None if it cannot be the client's agent."""
+        scope = self.scope(request)
+        is_receiver = fold(node) == fold(scope.node)
+        if not scope.is_cluster:
+            return scope if is_receiver else None
+        # Clients take the name from /v1/agent/self, which any of the servers may have sent.
+        if is_receiver or fold(node) in map(fold, read_front_nodes(self._replica.store.engine.get)):
+            return Scope(node, Addressee.NODE)
+        return None
 
     def target(self, request: Request, kind: type[Service | Check], record_id: str) -> Target:
         """Return the target that an ID in a request stands for."""
@@ -214,6 +226,8 @@ class AgentRequests:
         command = change.command_for(record.node, record_id)
         if successor := self.successor(target, record):
             self._authorize(command, store)
+            if isinstance(command, UpdateCheck) and failed_checks(catalog, successor):
+                return change.respond(False)  # clients register again if their check is unknown
             return self.ignore_displaced(successor)
         if isinstance(record, Check) and target.is_ambiguous(catalog, record):
             self._authorize(command, store)

@@ -23,6 +23,7 @@ from kvnode.catalog import advice
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.catalog.ownership import Addressee, placed_on, reason_to_stay
+from kvnode.catalog.targets import Target
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.gocompat.go_text import FALSE, TRUE, quote
 from kvnode.http.conditions import SELECTORS
@@ -56,7 +57,7 @@ from kvnode.store.commands.catalog import (
     Register,
     UpdateCheck,
 )
-from kvnode.store.commands.permissions import Permission, check_permission
+from kvnode.store.commands.permissions import Permission, check_permission, read_permission
 from kvnode.store.commands.shared_ids import has_sessions
 from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
@@ -132,11 +133,41 @@ class RegistrationRoutes:
         check_names(command)
         return self._agent.write(command, lambda _value: _TRUE)
 
-    def deregister(self, request: Request) -> Write:
+    def deregister(self, request: Request) -> Write | Read:
         """Deregister a node, a service or a check."""
         command = bodies.catalog_deregistration(request.body, self._datacenter)
         check_names(command)
-        return self._agent.write(command, lambda _value: _TRUE)
+        record_id = command.service_id or command.check_id
+        scope = self._agent.scope_of_node(request, command.node)
+        if not record_id or scope is None or scope.addressee is Addressee.HOST:
+            return self._agent.write(command, lambda _value: _TRUE)
+        target = self._agent.target(request, Service if command.service_id else Check, record_id)
+        plan = partial(self._deregister_on_server, request, command, target._replace(scope=scope))
+        return confirmed(request.options, plan)
+
+    def _deregister_on_server(
+        self, request: Request, command: Deregister, target: Target, store: ReadableStore
+    ) -> Write:
+        """Remove a server's record, or the cluster's if the client takes that server for its agent."""
+        catalog = unfiltered_catalog(store)
+        record = target.in_scope(catalog) or self._agent.fallback(target)
+        warning = ""
+        if record is not None and record.node != CLUSTER_NODE:
+            return self._agent.write(command, lambda _value: _TRUE)
+        if (
+            record is None
+            or self._agent.successor(target, record)
+            or (isinstance(record, Check) and target.is_ambiguous(catalog, record))
+        ):
+            kept = target.in_cluster(catalog)
+            if kept is not None and has_permission(store, read_permission(kept)):
+                warning = advice.KEPT_IN_CLUSTER
+        else:
+            warning = advice.REMOVED_FROM_CLUSTER
+            command = command._replace(node=CLUSTER_NODE, sender=self._agent.sender(request))
+            if isinstance(record, Check):
+                command = command._replace(check_id=record.check_id)
+        return self._agent.write(command, lambda _value: _TRUE, warning)
 
     def register_service(self, request: Request) -> Write:
         """Register a service with its checks, on this node or for the cluster."""

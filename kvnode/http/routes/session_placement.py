@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from kvnode.acl.filtered_store import unfiltered_catalog, unfiltered_store
+from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.catalog import advice
-from kvnode.catalog.ownership import Addressee, Scope
 from kvnode.http.operations import Request
 from kvnode.http.routes.agent_requests import AgentRequests
-from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.sessions import SessionCreate
-from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, fold, is_membership_check
+from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, is_membership_check
 from kvnode.store.readable import ReadableStore
 
 
@@ -23,7 +21,9 @@ def place(
     agent: AgentRequests, request: Request, command: SessionCreate, store: ReadableStore
 ) -> tuple[SessionCreate, str]:
     """Return the command to propose, and a warning or an empty string. The store must be current."""
-    scope = _scope_of_checks(agent.scope(request), command, store)
+    scope = (
+        agent.scope(request) if command.via_cluster else agent.scope_of_node(request, command.node)
+    )
     if scope is None:
         return command, ""
     catalog = unfiltered_catalog(store)
@@ -50,16 +50,3 @@ def place(
         via_cluster=True,
     )
     return command, warning
-
-
-def _scope_of_checks(scope: Scope, command: SessionCreate, store: ReadableStore) -> Scope | None:
-    """Return the scope in which a session's check IDs apply, or None if it names an unrelated node."""
-    if command.via_cluster:
-        return scope
-    is_receiver = fold(command.node) == fold(scope.node)
-    if not scope.is_cluster:
-        return scope if is_receiver else None
-    # Election scripts set Node to the name in /v1/agent/self, which any of the servers may have sent.
-    if is_receiver or command.node in read_front_nodes(unfiltered_store(store).engine.get):
-        return Scope(command.node, Addressee.NODE)
-    return None

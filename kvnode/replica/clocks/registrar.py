@@ -196,7 +196,8 @@ class Registrar:
 
     def _update_cluster_record(self, catalog: CatalogReader, live: list[str]) -> None:
         stored = catalog.node(CLUSTER_NODE)
-        if stored is None or (stored.address and self._rounds % RECORD_ROUNDS):
+        # A new record has no tagged addresses, and is completed without delay.
+        if stored is None or (stored.tagged_addresses and self._rounds % RECORD_ROUNDS):
             return
         membership = self._node.raft.membership
         names = sorted(

@@ -31,6 +31,7 @@ from kvnode.store.commands.catalog_rows import advance_index
 from kvnode.store.commands.check_names import ANY_CHECK
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.held_keys import Bounds, controlled_sessions, held_ranges, is_writable
+from kvnode.store.commands.id_conflicts import conflicts_of
 from kvnode.store.commands.permissions import (
     write,
 )
@@ -60,8 +61,8 @@ QUERY_NAME_KIND: Final = "query-name"
 RULES_CHANGED: Final = 11
 """``Refused.reason`` if the ACLs changed after the command was authorized. ``Refused.number`` is the
 index of that change. Only commands above feature level 0 have this result. It is also the result, with
-the entry's own index, if a session has gained a key outside ``Permitted.write_bounds``. In both cases the
-proposer catches up and authorizes the command again.
+the entry's own index, if a session has gained a key outside ``Permitted.write_bounds``, or an ID an owner
+outside ``Permitted.owners``. In each case the proposer catches up and authorizes the command again.
 """
 _VERSION: Final = 1
 _HEAD: Final = Struct("<BQQ")
@@ -148,6 +149,7 @@ def _is_plain(command: Command) -> bool:
     author=Feature.HISTORY_DETAILS,
     author_name=Feature.OIDC,
     write_bounds=Feature.SESSION_PROTECTION,
+    owners=Feature.ID_CONFLICTS,
 )
 class Permitted(NamedTuple):
     """Wraps a command that was authorized against the ACLs at index ``as_of``.
@@ -163,6 +165,10 @@ class Permitted(NamedTuple):
     """The name of the person who has that token. The history stores it, because tokens expire."""
     write_bounds: Bounds = ()
     """The keys that the token may write. The sessions that the command uses must hold no others."""
+    owners: tuple[tuple[str, bytes], ...] = ()
+    """The services and nodes, as resource and name, for which a registration was authorized. Its IDs must
+    belong to no others.
+    """
 
 
 @applies(Permitted, 41, INTERNAL)
@@ -172,6 +178,8 @@ def run_permitted(batch: Batch, index: int, command: Permitted) -> Result | Step
     if changed > command.as_of:
         return Result(Refused(RULES_CHANGED, changed), index)
     if command.write_bounds and _uses_protected_session(batch, command):
+        return Result(Refused(RULES_CHANGED, index), index)
+    if command.owners and _conflicts_with_other_owner(batch, command):
         return Result(Refused(RULES_CHANGED, index), index)
     if batch.stamp:
         batch.stamp += command.author
@@ -186,6 +194,16 @@ def _uses_protected_session(batch: Batch, command: Permitted) -> bool:
         not is_writable(number)
         for session_id in sorted(set(sessions.values()))
         for number, _ in held_ranges(batch.scan_in_order, session_id, command.write_bounds)
+    )
+
+
+def _conflicts_with_other_owner(batch: Batch, command: Permitted) -> bool:
+    inner = unwrap(command)
+    registrations = DECLARATIONS[type(inner)].registrations
+    return registrations is not None and any(
+        (conflict.owner.resource, conflict.owner.name) not in command.owners
+        for registration in registrations(inner)
+        for conflict in conflicts_of(registration, batch)
     )
 
 

@@ -85,7 +85,9 @@ class Declaration(Generic[C]):
     uses_sessions: Callable[[C], list[SessionUse]] | None = None
     """Returns the sessions that it destroys by their ID or locks keys with (``held_keys``)."""
     registrations: Callable[[C], list[Register]] | None = None
-    """Returns its catalog writes, which the leader checks against the limits (``catalog.growth``)."""
+    """Returns its catalog writes, which the leader checks against the limits (``catalog.growth``).
+    A client also needs write access to the records that have their IDs (``id_conflicts``).
+    """
     checks: Callable[[C], Iterable[Check | UpdateCheck]] | None = None
     """Returns the health checks that it updates. The leader does not expire them while it is in flight."""
     touches_checks: Callable[[C], Iterable[bytes]] | None = None

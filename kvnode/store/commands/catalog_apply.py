@@ -153,6 +153,7 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
             if shared_ids.replaces_live_instance(CatalogReader(batch), service):
                 value = SHARED_SERVICE_ID
             service = shared_ids.with_displaced(batch, service)
+            yield from _clear_inherited_failures(batch, index, service)
         yield from _replace_other_instances(batch, index, service)
         yield from set_service(batch, index, service)
     for position, check in enumerate(command.checks):
@@ -167,6 +168,22 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
             if check.is_local and fold(check.check_id) not in kept:
                 yield from remove_check(batch, index, check)
     return value
+
+
+def _clear_inherited_failures(batch: Batch, index: int, service: Service) -> Steps[None]:
+    """Make the failed checks of a displaced instance count as new ones of its successor.
+
+    Otherwise the successor would not be alive until its first heartbeat, and two displaced clients could
+    take the ID from each other forever.
+    """
+    if not service.displaced or read_level(batch.get) < Feature.CLEAN_TAKEOVER.level:
+        return
+    catalog = CatalogReader(batch)
+    former = catalog.service(service.node, service.service_id)
+    if former is not None and former.address != service.address:
+        for check in shared_ids.failed_checks(catalog, former):
+            yield from set_check(batch, index, check._replace(output=""))
+            yield
 
 
 def _claim_check_id(batch: Batch, index: int, check: Check) -> Steps[bool]:

@@ -58,11 +58,16 @@ def ensure_cluster_node(batch: Batch, index: int) -> None:
     if batch.get(raw) is not None or read_level(batch.get) < Feature.CLUSTER_NODE.level:
         return
     # A restore tells by the ID whether an archive has this cluster's services or another's.
-    servers = CatalogReader(batch).instances(MEMBER_SERVICE)
+    servers = CatalogReader(batch).instances(MEMBER_SERVICE, checks=True)
     seed = pack((index, tuple([server.node.node_id for server in servers])))
     digits = blake2b(seed, digest_size=16).hexdigest()
     node_id = "-".join((digits[:8], digits[8:12], digits[12:16], digits[16:20], digits[20:]))
-    put_record(batch, raw, with_indexes(Node(node_id, CLUSTER_NODE, ""), index, index))
+    address = ""
+    if servers and read_level(batch.get) >= Feature.INITIAL_CLUSTER_ADDRESS.level:
+        # A handler cannot read ``cluster_hosts``, so the leader completes the record (``cluster_record``).
+        healthy = [each for each in servers if all(one.status == PASSING for one in each.checks)]
+        address = (healthy or servers)[0].node.address
+    put_record(batch, raw, with_indexes(Node(node_id, CLUSTER_NODE, address), index, index))
     health = with_indexes(CLUSTER_HEALTH, index, index)
     put_record(batch, check_key(CLUSTER_NODE, MEMBER_CHECK), health)
     batch.overlay[by_service_key(health)] = b""

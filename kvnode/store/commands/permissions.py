@@ -80,18 +80,12 @@ def write_key(command: Any, _source: RowSource) -> list[Permission]:
 def to_register(
     command: Register, source: RowSource, owners: _Owners | None = None
 ) -> Iterator[Permission]:
-    """Require write access to the registered records and to those that they replace."""
+    """Require write access to the registered records. ``id_conflicts`` covers those that they replace."""
     catalog = CatalogReader(source)
     yield from _set_node(command, catalog, owners)
     service = command.service
     if service is not None:
         yield Permission("service", Access.WRITE, service.name.encode())
-        for former in (
-            catalog.service(command.node, service.service_id),
-            catalog.claimed_by(service),
-        ):
-            if former is not None:  # it may have another name
-                yield Permission("service", Access.WRITE, former.name.encode())
     for check in command.checks:
         is_covered = service is not None and check.service_id == service.service_id
         yield from _set_check(check, catalog, is_covered=is_covered)
@@ -99,9 +93,6 @@ def to_register(
 
 def _set_check(check: Check, catalog: CatalogReader, *, is_covered: bool) -> Iterator[Permission]:
     """Require write on the check's service or node. ``is_covered``: its service is already authorized."""
-    replaced = catalog.check(check.node, check.check_id)
-    if replaced is not None:  # it may belong to another service
-        yield check_permission(catalog, replaced)
     if not is_covered or not check.service_id:
         yield check_permission(catalog, check)
     node, service_id = check.definition.alias_node, check.definition.alias_service

@@ -13,7 +13,7 @@ from typing import Final
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.cluster_node import read_items, write_items
-from kvnode.store.encoding.catalog import CRITICAL, Check, Service, fold
+from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, Check, Service, decode_check, fold
 from kvnode.store.encoding.records import BOUND, CHECKS, PARAMETERS, key_range
 from kvnode.store.engine import RowSource
 
@@ -31,12 +31,18 @@ def is_alive(check: Check) -> bool:
     return check.status != CRITICAL or not check.output
 
 
+def failed_checks(catalog: CatalogReader, service: Service) -> list[Check]:
+    """Return the checks of an instance that are not alive."""
+    checks = catalog.checks_of(service.node, service.service_id)
+    return [check for check in checks if not is_alive(check)]
+
+
 def replaces_live_instance(catalog: CatalogReader, service: Service) -> bool:
     """Whether registering a service would remove another instance that may still run."""
     former = catalog.service(service.node, service.service_id)
     if former is None or (former.address, former.port) == (service.address, service.port):
         return False
-    return all(map(is_alive, catalog.checks_of(former.node, former.service_id)))
+    return not failed_checks(catalog, former)
 
 
 def with_displaced(batch: Batch, service: Service) -> Service:
@@ -93,6 +99,13 @@ def free_id(catalog: CatalogReader, check: Check, service: Service) -> str:
 def has_renamed(source: RowSource, check: Check) -> bool:
     """Whether another instance keeps a check that had this one's ID."""
     return _has_rows(source, CHECKS, fold(check.node, check.check_id + _RENAMED))
+
+
+def renamed_checks(source: RowSource, check_id: str) -> list[Check]:
+    """Return the cluster's checks that have lost an ID, by which their clients still reach them."""
+    rows = sorted(source.scan(*key_range(CHECKS, fold(CLUSTER_NODE, check_id + _RENAMED))))
+    checks = [decode_check(*row) for row in rows]
+    return [check for check in checks if fold(check.shared_id) == fold(check_id)]
 
 
 def has_sessions(source: RowSource, check: Check) -> bool:
