@@ -12,6 +12,7 @@ Templates:
       key_prefix "teams/{{.Name}}/" { policy = "write" }
       key_prefix "shared/"          { policy = "read" }
       service "{{.Name}}"           { policy = "write" }
+      node_prefix ""                { policy = "read" }
       session_prefix ""             { policy = "write" }
 
 Roles:

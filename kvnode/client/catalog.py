@@ -5,11 +5,13 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from functools import lru_cache
 from typing import Any, Literal
 
 from kvnode.client import catalog_results
 from kvnode.client.catalog_results import CatalogNode, CheckStatus, HealthCheck, ServiceInstance
 from kvnode.client.concurrency.background import Cleanups
+from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.durations import Duration
 from kvnode.client.handles import ServiceHandle
 from kvnode.client.network.requester import Requester
@@ -87,6 +89,8 @@ class Catalog:
         reply = await self.requester.request(
             "GET", path, [*query, *blocking], safe=True, wait_s=wait_s
         )
+        if permission := reply.headers.get("X-Kvnode-Lacks"):
+            _log_hidden_service(name, permission)
         return with_metadata(catalog_results.parse_instances(reply.body), reply.headers)
 
     def watch_instances(
@@ -234,3 +238,9 @@ class Catalog:
     ) -> None:
         body = None if document is None else json.dumps(dict(document)).encode()
         await self.requester.request("PUT", path, query, body=body, safe=True)
+
+
+@lru_cache(maxsize=256)
+def _log_hidden_service(name: str, permission: str) -> None:
+    """Log why a list of instances is empty. The cache prevents repeated log lines."""
+    LOG.warning("no instance of %r is visible, because the token lacks %s", name, permission)
