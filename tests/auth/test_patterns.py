@@ -175,3 +175,23 @@ def test_writable_prefixes_are_the_outermost_that_no_rule_denies() -> None:
     rules = parse_stored_rules(text).rules
     assert Authorizer(rules, default_allow=False).writable_prefixes() == [b"a/", b"a/c/d/"]
     assert Authorizer((), default_allow=True).writable_prefixes() == [b""]
+
+
+async def test_pattern_survives_a_client_that_does_not_know_it(admin: AclClient) -> None:
+    rule = await admin.make("binding-rule", **RULE)
+    path, pattern = f"binding-rule/{rule['ID']}", rule.pop("BindPattern")
+    assert (await admin.make(path, **rule | {"Description": "new"}))["BindPattern"] == pattern
+    older = json.dumps(rule | {"BindVars": None})
+    assert "BindPattern" in (await admin.request("PUT", f"/v1/acl/{path}", older)).text
+    assert (await login(admin, signed(groups=["Everyone"]))).status == 403
+    await admin.make(path, **rule, bindpattern="")
+    assert (await login(admin, signed(groups=["Everyone"]))).status == 200
+
+
+@pytest.mark.parametrize(
+    "fields", [{"BindVars": {"Name": "shop"}}, {"BindVars": None, "BindType": "role"}]
+)
+async def test_pattern_is_removed_with_its_claim(admin: AclClient, fields: dict[str, Any]) -> None:
+    rule = await admin.make("binding-rule", **RULE)
+    del rule["BindPattern"]
+    assert "BindPattern" not in await admin.make(f"binding-rule/{rule['ID']}", **rule | fields)

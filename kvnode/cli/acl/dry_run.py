@@ -15,7 +15,7 @@ from typing import Final
 
 from kvnode.acl.models import AuthMethod, Document, Policy, Role, Template, Token, put
 from kvnode.auth.method_config import without_credentials
-from kvnode.cli.acl.objects import id_of
+from kvnode.cli.acl.objects import id_of, replacing
 from kvnode.cli.acl.text import Item
 from kvnode.client.acl import AclKind
 from kvnode.feature_levels import LEVEL
@@ -67,6 +67,7 @@ class DryRun:
         Raises:
             ValueError: The server would reject the write.
         """
+        fields = replacing(existing or {}, fields)
         try:
             body = acl_requests.decode_body(json.dumps(fields).encode(), _BODIES[kind])
             written = json.loads(json.dumps(self._response(kind, body, existing)))

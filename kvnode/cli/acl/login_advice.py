@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 
-from kvnode.cli.acl.text import Item
+from kvnode.cli.acl.text import Item, folded
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object
@@ -20,7 +20,7 @@ def warn_about_reference(field: str, value: object, remedy: str) -> None:
 
 def warn_about_binding(rule: Item) -> None:
     """Warn if a rule turns every group into a team."""
-    fields = _folded(rule)
+    fields = folded(rule)
     if re.search(r"\$\{\s*list\.", str(fields.get("bindvars"))) and not fields.get("bindpattern"):
         print_message(
             f"warning: binding rule {fields.get('bindname')}: every group with a valid name gets the "
@@ -30,8 +30,8 @@ def warn_about_binding(rule: Item) -> None:
 
 async def warn_about_provider(kv: KvnodeClient, method: Item) -> None:
     """Warn if a node cannot use a method's provider. A node checks, because its network is what counts."""
-    fields = _folded(method)
-    config = _folded(fields.get("config"))
+    fields = folded(method)
+    config = folded(fields.get("config"))
     if not (config.get("oidcdiscoveryurl") or config.get("jwksurl")):
         return
     start = f"warning: auth method {fields.get('name')}"
@@ -47,8 +47,3 @@ async def warn_about_provider(kv: KvnodeClient, method: Item) -> None:
         if problem:
             url = "OIDCDiscoveryURL" if config.get("oidcdiscoveryurl") else "JWKSURL"
             print_message(f"{start}: logins will fail, because a node cannot use {url}: {problem}")
-
-
-def _folded(item: object) -> Item:
-    """Return an object's fields by their lower-case names, because the API ignores their case."""
-    return {name.lower(): value for name, value in item.items()} if isinstance(item, dict) else {}

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 import typer
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
-from kvnode.cli.acl.text import Item, format_list, format_object
+from kvnode.cli.acl.text import Item, folded, format_list, format_object
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import emit, emit_json, emit_text, fail, print_message
 from kvnode.client import KvnodeClient
@@ -161,3 +161,18 @@ def delete(cluster: Cluster, kind: AclKind, object_id: str, name: str, output: F
         emit_json({"success": True, "id": deleted})
     else:
         emit(f'{kind.replace("-", " ").capitalize()} "{deleted}" deleted successfully\n'.encode())
+
+
+def replacing(old: Item, new: Item) -> Item:
+    """Return an update that also removes the restrictions that a server keeps if they are omitted."""
+    if old.get("BindPattern") and not new.get("BindPattern"):
+        return new | {"BindPattern": ""}
+    if old.get("Type") == "kubernetes" and folded(old.get("Config")).get("boundaudiences"):
+        for name, config in new.items():
+            if (
+                name.lower() == "config"
+                and isinstance(config, dict)
+                and "boundaudiences" not in folded(config)
+            ):
+                return new | {name: config | {"BoundAudiences": None}}
+    return new

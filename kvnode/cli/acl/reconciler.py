@@ -17,10 +17,11 @@ from typing import Any, Final, NamedTuple
 from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.cli.acl.file import KINDS, AclFile
 from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
-from kvnode.cli.acl.objects import id_of, warn_about_rules
+from kvnode.cli.acl.objects import id_of, replacing, warn_about_rules
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
 from kvnode.cli.connection import Cluster, expect_requests
+from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
 from kvnode.errors import BadRequest, PermissionDenied
@@ -30,6 +31,7 @@ is_owner_name: Final = re.compile(r"[A-Za-z0-9._/:-]{1,128}").fullmatch
 _MARK: Final = re.compile(r" ?\[managed by ([^],]+)(?:, token (\w{8}))?]\Z")
 _NO_OWNER: Final = "acl apply"
 """Marks a token that is matched by its description, so that an unrelated token is never updated."""
+_RESTRICTIONS: Final = ("BindPattern", "Selector")
 _TEXT_FIELDS: Final = {
     name.lower(): name
     for name in ("Name", "Description", "AccessorID", "SecretID", "AuthMethod", "BindType",
@@ -112,7 +114,34 @@ class Reconciler:
             if not dry_run:
                 await self._kv.acl_delete(kind, id_of(kind, item))
             yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
+        self._warn_about_wider_rules(steps, obsolete, listed.get("binding-rule", ()))
         await self._warn_about_logins(steps)
+
+    def _warn_about_wider_rules(
+        self, steps: list[_Step], obsolete: list[tuple[AclKind, Item]], rules: tuple[Item, ...]
+    ) -> None:
+        """Warn about remaining rules that give the binding of one of the file's rules to more logins.
+
+        A new pattern or selector makes a new rule, so restricting a rule can leave its former version.
+        """
+        wanted = [item for kind, item, _ in steps if kind == "binding-rule"]
+        deleted = {item["ID"] for kind, item in obsolete if kind == "binding-rule"}
+        for rule in rules:
+            alike = [each for each in wanted if _binding(each) == _binding(rule)]
+            if self._is_foreign(rule) and rule.get("Selector"):  # its owner may select other logins
+                alike = [
+                    each for each in alike if each.get("Selector") in (None, "", rule["Selector"])
+                ]
+            if (
+                alike
+                and rule["ID"] not in deleted
+                and not any(_covers(each, rule) for each in alike)
+            ):
+                print_message(
+                    f"warning: binding rule {rule['BindName']}: a rule that is not in the file stays in "
+                    "force, and may admit logins that the file excludes; remove it with "
+                    f"kvnode acl binding-rule delete --id {rule['ID']}"
+                )
 
     async def _warn_about_logins(self, steps: list[_Step]) -> None:
         """Check the logins last, so that a slow provider cannot delay or prevent a change."""
@@ -252,7 +281,9 @@ class Reconciler:
             return Change(word, name, "created", created["SecretID"] if is_generated else "")
         if kind == "auth-method":  # the list omits the configuration
             existing = await self._kv.acl_get(kind, existing["Name"]) or existing
-        updated = await self._kv.acl_update(kind, id_of(kind, existing), fields)
+        updated = await self._kv.acl_update(
+            kind, id_of(kind, existing), replacing(existing, fields)
+        )
         is_same = _content(updated) == _content(existing)
         return Change(word, name, "unchanged" if is_same else "updated")
 
@@ -349,6 +380,16 @@ def _key(kind: AclKind, item: Item) -> tuple[str, ...]:
         variable,
     )
     return tuple([str(value or "") for value in values])
+
+
+def _binding(rule: Item) -> tuple[str, ...]:
+    """Return the values that identify a binding rule, apart from its restrictions."""
+    return _key("binding-rule", rule | dict.fromkeys(_RESTRICTIONS))
+
+
+def _covers(rule: Item, other: Item) -> bool:
+    """Whether a binding rule certainly matches every login that another one matches."""
+    return all(rule.get(name) in (None, "", other.get(name)) for name in _RESTRICTIONS)
 
 
 def _name(kind: AclKind, item: Item) -> str:

@@ -121,3 +121,8 @@ def _template(link: Item) -> Iterator[str]:
 
 def _datacenters(link: Item) -> str:
     return ", ".join(link.get("Datacenters") or ["all"])
+
+
+def folded(item: object) -> Item:
+    """Return an object's fields by their lower-case names, because the API ignores their case."""
+    return {name.lower(): value for name, value in item.items()} if isinstance(item, dict) else {}

@@ -124,7 +124,8 @@ def update(
     """Change an auth method. --config replaces the whole configuration."""
 
     def change(_: KvnodeClient, old: Item) -> Item:
-        return options.applied_to({"Name": old["Name"], "Type": old["Type"]} if no_merge else old)
+        base = {"Name": old["Name"], "Type": old["Type"]} if no_merge else old
+        return objects.replacing(old, options.applied_to(base))
 
     method = objects.update(cluster, "auth-method", "", name, change)
     display.show("auth-method", method)

@@ -104,9 +104,8 @@ def update(
     )  # fmt: skip
 
     def change(_: KvnodeClient, old: Item) -> Item:
-        return (
-            {"AuthMethod": old["AuthMethod"], "BindType": "service"} if no_merge else old
-        ) | fields
+        base = {"AuthMethod": old["AuthMethod"], "BindType": "service"} if no_merge else old
+        return objects.replacing(old, base | fields)
 
     rule = objects.update(cluster, "binding-rule", rule_id, "", change)
     display.show("binding-rule", rule)

@@ -227,6 +227,8 @@ def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level:
         raise acl_requests.failed("AuthMethod", error) from error
     except ValueError as error:
         raise ApiError(500, f"Invalid Auth Method: {error}") from error
+    if kind == "kubernetes" and existing is not None:
+        config = _with_stored_audiences(config, json.loads(existing.config))
     if kind == "kubernetes" and "boundaudiences" in map(str.lower, config):
         acl_requests.require_feature(
             Feature.LOGIN_EXTENSIONS, "BoundAudiences in a Kubernetes method", level
@@ -241,6 +243,17 @@ def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level:
         # An update keeps the salt, so that pending logins survive it.
         method = method._replace(salt=(existing and existing.salt) or secrets.token_hex(32))
     return method
+
+
+def _with_stored_audiences(config: dict[str, Any], stored: dict[str, Any]) -> dict[str, Any]:
+    """Keep a Kubernetes method's ``BoundAudiences``, which Consul's clients do not know. Null removes it."""
+    field = "boundaudiences"
+    kept = {name: value for name, value in stored.items() if value and name.lower() == field}
+    if not kept or field not in map(str.lower, config):
+        return config | kept
+    return {
+        name: value for name, value in config.items() if value is not None or name.lower() != field
+    }
 
 
 def _method_without_config(members: JsonFields, name_in_path: str) -> AuthMethod:
@@ -281,8 +294,21 @@ def read_rule(fields: JsonFields, engine: RowSource, row_id: str, level: int) ->
         )
     existing = find(engine, BindingRule, row_id)
     rule = given._replace(method=given.method or (existing.method if existing else ""))
+    if (
+        existing is not None
+        and fields.get("BindPattern") is None
+        and _needs_pattern(rule, existing)
+    ):
+        rule = rule._replace(bind_pattern=existing.bind_pattern)  # Consul's clients do not know it
     _check_rule(engine, rule, level)
     return rule
+
+
+def _needs_pattern(update: BindingRule, existing: BindingRule) -> bool:
+    """Whether an update still binds a claim, or comes from a client that does not know ``BindVars``."""
+    if update.bind_variable:
+        return "${" in update.bind_variable
+    return (update.bind_type, update.bind_name) == (existing.bind_type, existing.bind_name)
 
 
 def _check_rule(engine: RowSource, rule: BindingRule, level: int) -> None:

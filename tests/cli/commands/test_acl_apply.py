@@ -449,3 +449,114 @@ def test_mistakes_in_a_login_give_warnings(url: str, tmp_path: Path, flags: list
     assert "client-secret" not in done.output
     assert provider.endswith("cannot use OIDCDiscoveryURL: the response has status 404")
     assert "BindPattern" in groups
+
+
+def test_team_of_the_example_finds_its_service(
+    url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    template = yaml.safe_load(EXAMPLE.read_text())["Templates"][0] | {"TemplateName": "finder"}
+    links = [{"TemplateName": "finder", "TemplateVariables": {"Name": "found"}}]
+    access = {"Templates": [template], "Tokens": [{"Description": "f", "TemplatedPolicies": links}]}
+    with SyncKvnodeClient(url, token=apply(url, tmp_path, access).stdout.split()[-1]) as kv:
+        assert kv.instances("found") == ()
+        kv.register_service("found")
+        assert len(kv.instances("found")) == 1
+        assert caplog.messages == []
+        template["Template"] = re.sub("node_prefix.*", "", template["Template"])
+        assert apply(url, tmp_path, access).exit_code == 0
+        assert kv.instances("found") == kv.instances("found") == ()
+    assert caplog.messages == [
+        "no instance of 'found' is visible, because the token lacks node:read"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("former", "wanted", "owner", "is_warned"),
+    [
+        ({}, {"BindPattern": "/(.+)"}, "a", True),
+        ({}, {"BindPattern": "/(.+)"}, "b", True),
+        ({"BindPattern": "(.+)"}, {"BindPattern": "/(.+)"}, "a", True),
+        ({"Selector": "x in list.groups"}, {"Selector": "y in list.groups"}, "a", True),
+        ({"Selector": "x in list.groups"}, {"Selector": "y in list.groups"}, "b", False),
+        ({"BindPattern": "/(.+)"}, {}, "a", False),
+        ({}, {"BindPattern": "/(.+)", "BindName": "builtin/node"}, "a", False),
+    ],
+)
+def test_wider_rule_that_stays_in_force_gives_a_warning(
+    url: str,
+    tmp_path: Path,
+    former: dict[str, str],
+    wanted: dict[str, str],
+    owner: str,
+    is_warned: bool,
+) -> None:
+    name = uuid.uuid4().hex
+    method = {"AuthMethods": [{"Name": name, "Type": "jwt", "Config": CONFIG}]}
+    rule = {
+        "AuthMethod": name,
+        "BindType": "templated-policy",
+        "BindName": "builtin/service",
+        "BindVars": {"Name": "${list.groups}"},
+    }
+    first = f"--owner={name}a"
+    assert apply(url, tmp_path, method | {"BindingRules": [rule | former]}, first).exit_code == 0
+    access = {"BindingRules": [rule | wanted]}
+    for harmless in (method | access, {"BindingRules": [rule | former, rule | wanted]}):
+        assert "stays in force" not in apply(url, tmp_path, harmless, first, "--dry-run").stderr
+    for flags in (["--dry-run"], []):
+        done = apply(url, tmp_path, access, f"--owner={name}{owner}", *flags)
+        assert (done.exit_code, "stays in force" in done.stderr) == (0, is_warned)
+
+
+def test_audiences_of_a_kubernetes_method_are_removed_only_on_request(
+    url: str, tmp_path: Path
+) -> None:
+    plain = {"Host": url, "CACert": authority.make_ca().cert.decode(), "ServiceAccountJWT": "a.b.c"}
+    bound = plain | {"boundAudiences": ["only"]}
+    method = {"Name": "bound", "Type": "kubernetes", "Config": plain}
+    file = tmp_path / "access.json"
+    file.write_text(json.dumps({"AuthMethods": [method]}))
+    with SyncKvnodeClient(url, token=MANAGEMENT) as kv:
+
+        def update(config: dict[str, Any]) -> Any:
+            return kv.acl_update("auth-method", "bound", {"Config": config})["Config"]
+
+        kv.acl_create("auth-method", method | {"Config": bound})
+        assert update(plain) == bound
+        assert update(plain | {"BoundAudiences": ["b"]}) == plain | {"BoundAudiences": ["b"]}
+        assert update(plain | {"BoundAudiences": []}) == plain | {"BoundAudiences": []}
+        update(bound)
+        assert predict_and_apply(url, file, "bound") == [
+            "auth method bound: would be updated (Description, Config)"
+        ]
+        assert predict_and_apply(url, file, "bound") == []
+        assert update(plain) == plain
+        update(bound)
+        run(
+            url,
+            MANAGEMENT,
+            "acl",
+            "auth-method",
+            "update",
+            "--name=bound",
+            "--config",
+            json.dumps(plain),
+        )
+        assert update(plain) == plain
+
+
+def test_update_without_merging_removes_the_pattern(url: str) -> None:
+    words = (
+        "--bind-type=templated-policy",
+        "--bind-name=builtin/service",
+        "--bind-vars=name=${list.groups}",
+    )
+    command = (url, MANAGEMENT, "acl", "binding-rule")
+    with SyncKvnodeClient(url, token=MANAGEMENT) as kv:
+        kv.acl_create("auth-method", {"Name": "unmerged", "Type": "jwt", "Config": CONFIG})
+    created = run(
+        *command, "create", "--method=unmerged", *words, "--bind-pattern=/(.+)", "--format=json"
+    )
+    update = (*command, "update", "--id", json.loads(created.stdout)["ID"], *words, "--format=json")
+    assert "BindPattern" in json.loads(run(*update).stdout)
+    assert "BindPattern" not in json.loads(run(*update, "--no-merge").stdout)
