@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from kvnode.errors import KvnodeError
 from kvnode.raft.messages import Message
@@ -159,6 +159,10 @@ class PeerBoot(NamedTuple):
     run: int
 
 
+NEVER_CAUGHT_UP: Final = -1
+"""The ``first_catch_up_index`` of a node that has never held its cluster's data."""
+
+
 class IdentityRecord(NamedTuple):
     """This node's identity, stored in one small checksummed file that is replaced atomically (RC-9)."""
 
@@ -189,6 +193,10 @@ class IdentityRecord(NamedTuple):
     """A peer address at which the cluster ``superseded_by`` was found, if this node knows one."""
     first_address: str = ""
     """In a recovered cluster, the peer address at which this node first ran (RC-76)."""
+    first_catch_up_index: int = 0
+    """The log index at which the node first caught up, or ``NEVER_CAUGHT_UP``. 0 if a version before 0.7.0
+    has written the record.
+    """
 
 
 class IdentityStore(Protocol):
@@ -232,6 +240,10 @@ class IdentityStore(Protocol):
         self, address: str, done: Callable[[KvnodeError | None], None]
     ) -> None:
         """Store ``record.first_address`` durably."""
+        ...
+
+    def record_first_catch_up(self, index: int, done: Callable[[KvnodeError | None], None]) -> None:
+        """Store ``record.first_catch_up_index`` durably."""
         ...
 
     def fence(self, text: str, done: Callable[[KvnodeError | None], None]) -> None:

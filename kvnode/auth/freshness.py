@@ -76,7 +76,7 @@ class AclFreshness:
             self._timer.cancel()
 
     def _refresh(self) -> None:
-        self._replica.read(Consistency.STALE, self._confirm_if_leader_known)
+        self._replica.read(Consistency.LOCAL, self._confirm_if_leader_known)
 
     def _confirm_if_leader_known(self, view: ReadView | None, _error: KvnodeError | None) -> None:
         # Without a leader the read would only wait, and a node that is shutting down waits for pending reads.

@@ -17,7 +17,7 @@ from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
 from kvnode.errors import CorruptLog, DirectoryTooNew, ForeignDirectory, RecoveryUnfinished
 from kvnode.feature_levels import LEVEL, release_of
-from kvnode.ports import IdentityRecord, PeerBoot
+from kvnode.ports import NEVER_CAUGHT_UP, IdentityRecord, PeerBoot
 from kvnode.raft.types import NodeId
 from kvnode.text.decoding import trim
 
@@ -53,6 +53,7 @@ _OPTIONAL_FIELDS = {
     "superseded_at": str,
     "first_address": str,
     "tentative_index": int,
+    "first_catch_up_index": int,
 }
 """Fields of the record that earlier versions ignore. They are omitted while they are empty."""
 
@@ -128,6 +129,8 @@ def open_identity(
     record = identity.record
     runs = (new_run(), *record.runs)[:RUNS_KEPT]
     record = record._replace(boot=record.boot + 1, runs=runs)
+    if not record.cluster_id:
+        record = record._replace(first_catch_up_index=NEVER_CAUGHT_UP)
     identity = identity._replace(record=record)
     write_identity(fs, directory, identity)
     return OpenedIdentity(identity, not identity.log_made, quarantine_path)

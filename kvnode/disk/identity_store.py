@@ -59,6 +59,10 @@ class IdentityFile:
         """Durably store ``IdentityRecord.first_address``, then call ``done``."""
         self._update(done, first_address=address)
 
+    def record_first_catch_up(self, index: int, done: _Written) -> None:
+        """Durably store ``IdentityRecord.first_catch_up_index``, then call ``done``."""
+        self._update(done, first_catch_up_index=index)
+
     def fence(self, text: str, done: _Written) -> None:
         """Write the corruption marker, unless another process has started on the directory, then call
         ``done``.

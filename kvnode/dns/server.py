@@ -14,6 +14,7 @@ import structlog
 
 from kvnode.dns import wire
 from kvnode.dns.catalog import Unfinished
+from kvnode.dns.records import reverse_address
 from kvnode.dns.recursor import Recursor
 from kvnode.dns.settings import DnsSettings
 from kvnode.dns.udp import Send, UdpListener
@@ -22,6 +23,7 @@ from kvnode.dns.zone import EXTERNAL_NAMES_MAX, ExternalRecords, Unresolved, Zon
 from kvnode.errors import KvnodeError
 from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
+from kvnode.replica.first_catch_up import no_data_error
 from kvnode.replica.futures import wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
@@ -233,8 +235,13 @@ class DnsServer:
         return response if isinstance(response, bytes) else await response
 
     def _lookup(self, query: _Query, known: ExternalRecords | None) -> DnsReply | None:
+        is_ours = self._zone.owns(query.question.text)
+        if not is_ours and not reverse_address(query.question.text):
+            return None
         self._replica.store.require_data()
-        if self._zone.owns(query.question.text):
+        if self._replica.is_new:
+            raise no_data_error()
+        if is_ours:
             if self._settings.await_restore:
                 self._replica.store.require_restore()
             return self._zone.answer(query.question, self._visible(), known, is_tcp=query.is_tcp)

@@ -141,7 +141,7 @@ def reject_namespace(headers: Mapping[str, str]) -> None:
 _CACHE: Final[dict[bytes, QueryOptions]] = {}
 NO_OPTIONS: Final = QueryOptions({}, Consistency.DEFAULT, b"leader", 0.0, 0, WAIT_DEFAULT_S, False)
 """The options of an empty query string."""
-LOCAL = NO_OPTIONS._replace(consistency=Consistency.STALE, effective=b"stale")
+LOCAL = NO_OPTIONS._replace(consistency=Consistency.LOCAL, effective=b"stale")
 """The options for reading this node's local state."""
 
 

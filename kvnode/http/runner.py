@@ -487,7 +487,7 @@ class Runner:
                 self.start(result, respond, None, caller)
                 return
         except PermissionDenied as denied:
-            if options.consistency is _STALE:  # this node's ACLs may be out of date
+            if options.consistency in (_STALE, Consistency.LOCAL):  # the ACLs may be out of date
                 self.start(read.fresh(), respond, None, caller)
                 return
             if self._access is not None:

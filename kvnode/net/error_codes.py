@@ -53,7 +53,7 @@ REASON_DESCRIPTIONS: Final = {
     Reason.NO_LEADER: "The node knows no leader.",
     Reason.OUT_OF_SERVICE: "The node is suspended, removed or failed. Use another one.",
     Reason.SHUTTING_DOWN: "The node is shutting down. Use another one.",
-    Reason.AWAITING_DATA: "The node has discarded its data, and awaits the leader's copy. Use another one.",
+    Reason.AWAITING_DATA: "The node is new or has discarded its data, and awaits a copy. Use another one.",
     Reason.ACLS_UNCONFIRMED: "The node rejects stale reads, because no leader has recently confirmed "
     "its ACLs.",
     Reason.LEADERSHIP_LOST: "The leader changed during the request.",

@@ -33,7 +33,7 @@ _REASONS: Final = (
     (Reason.PROBE_FAILED, "not (live|ready|started)"),
     (Reason.OUT_OF_SERVICE, "this node is out of service"),
     (Reason.SHUTTING_DOWN, f"this node is stopping$|this node is shutting down{_CANNOT_SERVE}"),
-    (Reason.AWAITING_DATA, "this node has discarded its data"),
+    (Reason.AWAITING_DATA, "this node has (discarded its|not received the cluster's) data"),
     (Reason.ACLS_UNCONFIRMED, "No cluster leader has confirmed"),
     (Reason.NO_LEADER, ".*No cluster leader"),
     (Reason.LEADERSHIP_LOST, ".*leadership lost"),

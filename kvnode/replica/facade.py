@@ -34,7 +34,11 @@ class Consistency(Enum):
     CONSISTENT = "consistent"
     """Linearizable, and always confirmed by a quorum."""
     STALE = "stale"
-    """Served from this node's local state, however old it is."""
+    """Served from this node's local state, however old it is. Until the node's first catch-up, the read is
+    linearizable instead, or fails immediately if no leader is known.
+    """
+    LOCAL = "local"
+    """Like ``STALE``, but also before the first catch-up. It is for describing the node, not its data."""
 
     __hash__ = (
         object.__hash__
@@ -276,6 +280,11 @@ class ReplicaFacade(Protocol):
     @property
     def wall_clock(self) -> TimeOfDay:
         """The clock by which tokens expire."""
+        ...
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the node has never caught up, so that its store must not be shown to clients."""
         ...
 
     def write(self, command: Command, done: Done[Result]) -> None:

@@ -59,17 +59,11 @@ def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]],
     """Respond to the queries that this module sends from other nodes."""
 
     def serve_pod(_sender: Hello, _payload: None, done: Done[PodSummary]) -> None:
-        read(Consistency.STALE, lambda _view, _error: done(describe(node), None))
-
-    def serve_value(_sender: Hello, key: bytes, done: Done[bytes]) -> None:
-        read(
-            Consistency.STALE,
-            lambda _view, error: done(None if error else value_of(node, key), error),
-        )
+        read(Consistency.LOCAL, lambda _view, _error: done(describe(node), None))
 
     node.serve(POD, serve_pod)
     node.serve(REPORT, lambda _sender, _payload, done: done(node.report(), None))
-    node.serve(VALUE, serve_value)
+    node.serve(VALUE, lambda _sender, key, done: _read_value(node, read, key, done))
 
 
 def describe(node: NodeContext) -> PodSummary:
@@ -126,7 +120,7 @@ def query(
     for address in wanted:
         if address == own:
             read(
-                Consistency.STALE,
+                Consistency.LOCAL,
                 lambda _view, _error: on_status(own, (node.transport.hello, describe(node)), None),
             )
         else:
@@ -293,6 +287,7 @@ def _finish(row: PodStatus, digests: dict[str, str], common: int, newest: int) -
 
 def query_values(
     node: NodeContext,
+    read: Callable[[Consistency, Done[ReadView]], None],
     query_pods: Callable[[tuple[str, ...], Done[list[PodStatus]]], None],
     key: bytes,
     addresses: tuple[str, ...],
@@ -314,13 +309,15 @@ def query_values(
             if len(found) == len(pods):
                 done([found[pod.address] for pod in pods], None)
 
+        def on_own(address: str, value: bytes | None, error: KvnodeError | None) -> None:
+            on_response(address, (node.transport.hello, value), error)
+
         for pod in pods:
             if not pod.reachable:
                 error = PeerUnreachable(f"unreachable: {pod.error}", took_effect="no")
                 node.scheduler.call_soon(on_response, pod.address, None, error)
             elif pod.node_id == node.raft.id:
-                own = (node.transport.hello, value_of(node, key))
-                node.scheduler.call_soon(on_response, pod.address, own, None)
+                _read_value(node, read, key, partial(on_own, pod.address))
             elif pod.level < VALUE.level:
                 error = PeerUnreachable(
                     f"kvnode {pod.version} does not support this query", took_effect="no"
@@ -332,7 +329,16 @@ def query_values(
     query_pods(addresses, on_pods)
 
 
-def value_of(node: NodeContext, key: bytes) -> bytes | None:
-    """Return the value of a key in this node's store, or None if the key does not exist."""
-    pair = node.store.get(key)
-    return None if pair is None else pair.value
+def _read_value(
+    node: NodeContext,
+    read: Callable[[Consistency, Done[ReadView]], None],
+    key: bytes,
+    done: Done[bytes],
+) -> None:
+    """Read a key from this node's store. The result is None if the key does not exist."""
+
+    def on_read(_view: ReadView | None, error: KvnodeError | None) -> None:
+        pair = None if error else node.store.get(key)
+        done(None if pair is None else pair.value, error)
+
+    read(Consistency.STALE, on_read)

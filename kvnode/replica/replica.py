@@ -207,7 +207,7 @@ class Replica:
         self.renew_session = self.timers.renewals.renew
         self.await_restore_prepared = self.storage.restore_readiness.await_members
         self.pods = partial(pods.query, node, members.book, intake.read)
-        self.pod_values = partial(pods.query_values, node, self.pods)
+        self.pod_values = partial(pods.query_values, node, intake.read, self.pods)
         self.autopilot_configuration = partial(autopilot_configuration, node)
         self.health = members.autopilot.query
         self.transfer_leadership = members.leadership.transfer
@@ -320,6 +320,11 @@ class Replica:
     def reason(self) -> str:
         """Why the node is stopping, was removed or has failed; otherwise empty."""
         return self.node.life.reason
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the node has never caught up; see ``first_catch_up``."""
+        return self.requests.first_catch_up.is_pending
 
     @property
     def stopped(self) -> bool:

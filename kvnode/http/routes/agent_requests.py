@@ -115,7 +115,9 @@ class AgentRequests:
         watch: WatchCondition | None = None,
     ) -> Read:
         """Read the local state, without a leader, once it includes all writes through this node."""
-        local = options._replace(consistency=Consistency.STALE, max_stale_ms=0)
+        # A stale read would fail on a new node, although its applications can wait until it has joined.
+        consistency = Consistency.DEFAULT if self._replica.is_new else Consistency.STALE
+        local = options._replace(consistency=consistency, max_stale_ms=0)
         return Read(local, partial(self._read_when_current, respond), watch)
 
     def _read_when_current(

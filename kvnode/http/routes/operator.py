@@ -29,6 +29,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import (
     ClusterHealth,
+    Consistency,
     MemberStatus,
     ReadView,
     ReplicaFacade,
@@ -132,7 +133,12 @@ class OperatorRoutes:
             ]
             return json_response({"Servers": servers, "Index": 0})
 
-        return Read(request.options.validated(), respond)
+        options = request.options.validated()
+        if (
+            options.consistency is Consistency.STALE
+        ):  # this helps to diagnose a node that cannot join
+            options = options._replace(consistency=Consistency.LOCAL)
+        return Read(options, respond)
 
     def remove_peer(self, request: Request) -> ReplicaCall:
         """Remove a member from the Raft configuration."""

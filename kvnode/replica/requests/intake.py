@@ -17,6 +17,7 @@ from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Term
 from kvnode.replica.codec import encode
 from kvnode.replica.facade import LINEARIZABLE, Consistency, ReadView
+from kvnode.replica.first_catch_up import FirstCatchUp, no_data_error
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.methods import Audience, PeerMethod
@@ -31,6 +32,7 @@ from kvnode.store.results import Result
 
 _DEFAULT: Final = Consistency.DEFAULT
 _STALE: Final = Consistency.STALE
+_LOCAL: Final = Consistency.LOCAL
 
 READ_INDEX: Final = PeerMethod("read_index", Audience.MEMBERS, None, Index)
 LEAD: Final = PeerMethod("lead", Audience.NEWCOMERS, None, Term)
@@ -46,6 +48,7 @@ class Intake:
         contact: LeaderContact,
         apply_soon: Callable[[], None],
         lease: LeaderLease,
+        first_catch_up: FirstCatchUp,
     ) -> None:
         """Queue incoming requests in ``pending``.
 
@@ -56,6 +59,7 @@ class Intake:
         self._contact = contact
         self._apply_soon = apply_soon
         self._lease = lease
+        self._first_catch_up = first_catch_up
         self._stale = WorkQueue(node.settings.reads_budget_s, node.scheduler)
         self._use = UseRecorder(node, self.write)
         node.serve(READ_INDEX, self.serve_read_index)
@@ -112,11 +116,13 @@ class Intake:
     def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
         """Wait until the store may be read; see ``ReplicaFacade.read``."""
         node = self._node
-        if consistency is _STALE:
+        if self._needs_no_leader(consistency):
             self._apply_soon()  # the cycle runs before the callback
             node.scheduler.call_soon(
                 self._stale.begin, _completing_read(node, done, self._stale_view())
             )
+        elif consistency is _STALE and node.raft.leader_id is None and node.life.has_data:
+            node.scheduler.call_soon(done, None, no_data_error())
         else:
             deadline = node.scheduler.time() + node.stall_timeout_s
             by_lease = consistency is _DEFAULT
@@ -125,13 +131,18 @@ class Intake:
     def read_now(self, consistency: Consistency) -> ReadView | None:
         """Return a view if the store can be read without waiting; see ``ReplicaFacade.read_now``."""
         node = self._node
-        if consistency is _STALE and node.life.has_data:
+        if self._needs_no_leader(consistency) and node.life.has_data:
             view = self._stale_view()
         elif consistency is _DEFAULT and self._lease.holds() and node.life.may_serve:
             view = LINEARIZABLE
         else:
             return None
         return view if node.store.applied_index >= node.raft.log.commit_index else None
+
+    def _needs_no_leader(self, consistency: Consistency) -> bool:
+        if consistency is _STALE:
+            return not self._first_catch_up.is_pending
+        return consistency is _LOCAL
 
     def is_in_sync(self) -> bool:
         """Whether new entries can be expected to reach the store; see ``ReplicaFacade.is_in_sync``."""

@@ -85,7 +85,12 @@ class Members:
         self.autopilot = Autopilot(
             node, book, leadership, manager, self.scaling, requests.intake.write
         )
-        self.lag = LagMonitor(node, requests.intake.read, foundation.sender.is_sending_to)
+        self.lag = LagMonitor(
+            node,
+            requests.intake.read,
+            foundation.sender.is_sending_to,
+            requests.first_catch_up.finish,
+        )
         self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
         self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
         self.shutdown = GracefulShutdown(
@@ -112,10 +117,11 @@ class Members:
         LeaveRequest(self._node, self.manager, self.quorum_check, self.removal, done).start()
 
     def leader_changed(self, leader: NodeId | None) -> None:
-        """Log the new leader, and update the connections."""
+        """Log the new leader, update the connections, and begin to catch up."""
         if leader is not None:
             self._node.trace("leader_known", {"term": self._node.raft.term, "leader": leader})
         self.peers.refresh()
+        self.lag.learn_start()
 
     def membership_changed(self) -> None:
         """Update the connections and the rollback detection for the log's latest membership."""

@@ -7,6 +7,7 @@ from functools import partial
 
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.replica import pods
+from kvnode.replica.first_catch_up import FirstCatchUp
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
 from kvnode.replica.node import NodeContext
@@ -27,8 +28,14 @@ class Requests:
         self.pending = foundation.pending
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)
+        self.first_catch_up = FirstCatchUp(node)
         self.intake = Intake(
-            node, self.pending, self.contact, foundation.applier.apply_soon, self.lease
+            node,
+            self.pending,
+            self.contact,
+            foundation.applier.apply_soon,
+            self.lease,
+            self.first_catch_up,
         )
         self.confirmations = Confirmations(
             node, self.intake.confirm_leader, foundation.forks.is_verified

@@ -69,6 +69,7 @@ class LagMonitor:
         node: NodeContext,
         read: Callable[[Consistency, Done[ReadView]], None],
         is_copying_to: Callable[[NodeId], bool],
+        on_caught_up: Callable[[Index], None],
     ) -> None:
         """Store the dependencies.
 
@@ -77,10 +78,12 @@ class LagMonitor:
             read: Waits until the local store can serve a read.
             is_copying_to: Whether a snapshot is being sent to a member. The stream monitors its own
                 progress.
+            on_caught_up: Receives ``start_index`` once it is known.
         """
         self._node = node
         self._read = read
         self._is_copying_to = is_copying_to
+        self._on_caught_up = on_caught_up
         self.start_index = Index(0)
         """The applied index when this node first caught up with a leader after startup; 0 until then."""
         self._is_querying = False
@@ -100,6 +103,7 @@ class LagMonitor:
             self._is_querying = False
             if view is not None:
                 self.start_index = Index(max(1, self._node.store.applied_index))
+                self._on_caught_up(self.start_index)
 
         self._read(Consistency.CONSISTENT, on_read)
 
