@@ -699,11 +699,11 @@ probes:
     failureThreshold: 6
   readiness:
     # -- Probe interval in seconds.
-    periodSeconds: 5
+    periodSeconds: 2
     # -- Probe timeout in seconds.
     timeoutSeconds: 3
     # -- Failures before the pod is removed from the client Service.
-    failureThreshold: 2
+    failureThreshold: 3
 
 # ## Jobs
 

@@ -131,9 +131,9 @@ spec:
             httpGet:
               path: /health/ready?stale
               port: http
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 3
-            failureThreshold: 2
+            failureThreshold: 3
           lifecycle:
             preStop:
               # Keep serving requests until the pod has left the Service's endpoints. The built-in `sleep` action would

@@ -67,10 +67,6 @@ class HttpSettings(Config):
     """The time limit from the first byte of a request to its last."""
     write_timeout_s: float = 60.0
     """How long a client may go without reading its response."""
-    ready_leader_grace_s: float = 15.0
-    """How long a node stays ready without a leader, so that an election does not remove all endpoints
-    of the Kubernetes Service.
-    """
     pods_timeout_s: float = 3.0
     """The time limit for discovering the pods."""
     fast_path: bool = True

@@ -10,6 +10,8 @@ SILENCE_MAX_MS: Final = 8000
 """How long sent data may remain unacknowledged by the remote host. The remote process may take longer
 than this to respond.
 """
+CLIENT_PROBE_S: Final = 30
+"""The interval of keepalive probes on a client's idle connection, as in Consul."""
 _BUFFERED_BYTES: Final = 16 << 10
 """A receiver's kernel accepts a body of this size even while its process does not read."""
 
@@ -25,6 +27,24 @@ def enable_keepalive(sock: socket.socket) -> None:
         (socket.IPPROTO_TCP, "TCP_KEEPCNT", 3),
         (socket.IPPROTO_TCP, "TCP_USER_TIMEOUT", SILENCE_MAX_MS),
     ]
+    _set_options(sock, options)
+
+
+def probe_idle_clients(listening: socket.socket) -> None:
+    """Keep a NAT or firewall from forgetting the idle connections that a socket accepts.
+
+    They inherit these options. ``TCP_USER_TIMEOUT`` is not set, because it would also abort a slow reader.
+    """
+    options = [
+        (socket.SOL_SOCKET, "SO_KEEPALIVE", 1),
+        (socket.IPPROTO_TCP, "TCP_KEEPIDLE", CLIENT_PROBE_S),
+        (socket.IPPROTO_TCP, "TCP_KEEPINTVL", CLIENT_PROBE_S),
+    ]
+    _set_options(listening, options)
+
+
+def _set_options(sock: socket.socket, options: list[tuple[int, str, int]]) -> None:
+    """Set the options that this platform has."""
     for level, name, value in options:
         option = getattr(socket, name, None)
         if option is not None:

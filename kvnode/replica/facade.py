@@ -287,6 +287,11 @@ class ReplicaFacade(Protocol):
         """Whether the node has never caught up, so that its store must not be shown to clients."""
         ...
 
+    @property
+    def is_unfit(self) -> bool:
+        """Whether another node could serve clients better. An ordinary election does not count."""
+        ...
+
     def write(self, command: Command, done: Done[Result]) -> None:
         """Replicate one command of a client. Can be called on any node.
 

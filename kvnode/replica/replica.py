@@ -327,6 +327,13 @@ class Replica:
         return self.requests.first_catch_up.is_pending
 
     @property
+    def is_unfit(self) -> bool:
+        """Whether the node is cut off, lags, or is not a running member."""
+        lag = self.members.lag
+        is_lagging = not lag.start_index or bool(lag.problem)
+        return is_lagging or self.isolation.is_isolated or not self.node.life.is_running
+
+    @property
     def stopped(self) -> bool:
         """Whether the node has stopped processing input."""
         return self.node.stopped

@@ -32,6 +32,11 @@ from kvnode.replica.futures import catch_up
 
 CONFIRM_S = 2.0
 """How long the ``leader`` probe waits for a quorum."""
+_GRACE_ELECTIONS: Final = 5
+_GRACE_MIN_MS: Final = 5000
+"""A node without a leader stays ready for five election timeouts, and at least this long. That outlasts a
+split vote, but a partitioned node leaves the load balancer before its clients' TTLs expire.
+"""
 _STALE: Final = Parameter(
     "stale",
     "Stay ready without a leader if no other pod of `kubernetes_statefulset` has one either.",
@@ -57,7 +62,9 @@ class HealthRoutes:
         self._notes = context.notes
         self._is_quorum_lost = context.is_quorum_lost
         self._awaits_restore = context.settings.await_restore
-        self._leader_grace_ms = context.settings.ready_leader_grace_s * 1000
+        self._leader_grace_ms = max(
+            _GRACE_MIN_MS, _GRACE_ELECTIONS * context.settings.election_timeout_ms
+        )
 
     def routes(self) -> tuple[Route, ...]:
         """Return the health routes."""

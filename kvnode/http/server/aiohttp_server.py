@@ -83,8 +83,9 @@ class AiohttpHandler:
             # The connection cannot be reused if the body was not read.
             close = request.can_read_body or not isinstance(error, LimitExceeded)
         if isinstance(result, Response):
+            close = close or self._pipeline.closing or exchange.should_disconnect(result)
             # ``AiohttpConnection`` releases the bytes of a large response after sending it.
-            return self._reply(exchange.finish(result), close=close or self._pipeline.closing)
+            return self._reply(exchange.finish(result), close=close)
         shares, user = self._admission_control.stream_shares, delegated.client.user.key
         try:
             headers = self._headers(exchange.begin_stream(result))

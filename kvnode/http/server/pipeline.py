@@ -32,6 +32,7 @@ from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.usage import READS, REJECTED, WRITES, Usage
 from kvnode.net.error_codes import ErrorCode
+from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.encoding.records import named
 
 _WRITES: Final = frozenset({"PUT", "POST", "DELETE"})
@@ -62,6 +63,7 @@ class Pipeline:
         admission_control: AdmissionControl,
         limits: ClientLimits,
         access: AccessControl | None,
+        replica: ReplicaFacade,
     ) -> None:
         self.settings: Final = settings
         self.runner: Final = runner
@@ -70,6 +72,7 @@ class Pipeline:
         self.admission_control: Final = admission_control
         self.limits: Final = limits
         self.access: Final = access
+        self.replica: Final = replica
         self.compressor: Final = Compressor(admission_control)
         self.perimeter: Final = Perimeter(settings)
         self.is_restricted: Final = not self.perimeter.is_default
@@ -258,6 +261,17 @@ class Exchange:
             len(response.body) > LARGE_RESPONSE_BYTES
             and accepts_gzip(head.headers.fields.get("Accept-Encoding", ""))
             and not parse_options(head.query).pretty
+        )
+
+    def should_disconnect(self, response: Response) -> bool:
+        """Whether to close the connection after this response, because this node is unfit.
+
+        A load balancer diverts only new connections, and most clients reuse theirs after an error.
+        """
+        return (
+            response.status >= 500
+            and self.head.found.priority is not Priority.PROBE
+            and self._pipeline.replica.is_unfit
         )
 
     def finish(self, response: Response, *, is_sent: bool = True) -> Response:

@@ -25,6 +25,7 @@ from kvnode.http.server.fast_path.context import FastPathContext
 from kvnode.http.server.fast_path.server import FastPathServer
 from kvnode.http.server.pipeline import Pipeline
 from kvnode.http.server.rate_limit import ClientLimits
+from kvnode.net.keepalive import probe_idle_clients
 from kvnode.scheduling.fair_budget import FairBudget
 from kvnode.tls.listener import HandshakeRejection, TlsListener
 from kvnode.tls.plain import PlainListener
@@ -80,6 +81,9 @@ async def listen(
             grace_s=_HANDSHAKE_GRACE_S,
         )
     await listener.start(host, port, _BACKLOG, bound)
+    for listening in listener.duplicate_sockets():
+        with listening:
+            probe_idle_clients(listening)
     return listener
 
 
@@ -140,6 +144,7 @@ class HttpServer:
             self.admission_control,
             self.clients,
             access,
+            context.replica,
         )
         self._app = AiohttpHandler(self._pipeline)
         fast_context = FastPathContext(self._pipeline, self.router, self._app.make_protocol)

@@ -111,8 +111,8 @@ async def test_a_healthy_node_passes(wire: Wire, probe: str) -> None:
     [
         ({"state": "stopping", "reason": "asked to stop"}, 503, "state"),
         ({"state": "joining"}, 503, "state"),
-        ({"leader_id": None, "leader_lost_ms": 14_000}, 200, ""),
-        ({"leader_id": None, "leader_lost_ms": 16_000}, 503, "leader"),
+        ({"leader_id": None, "leader_lost_ms": 4_500}, 200, ""),
+        ({"leader_id": None, "leader_lost_ms": 5_500}, 503, "leader"),
         ({"leader_id": None, "leader_lost_ms": 10, "catch_up_index": 0}, 503, "leader, applied"),
         ({"applied_index": 4, "catch_up_index": 5}, 503, "applied"),
         ({"applied_index": 5, "catch_up_index": 5}, 200, ""),

@@ -453,7 +453,7 @@ class FastPathConnection(ExchangeOwner):
         self._next = _Next.NONE
         self.deadline = _NEVER
         if head.headers.close or self.context.pipeline.closing or self._refusal is not None:
-            self._drain()
+            self.drain()
 
     def _begin(self, head: RequestHead, body: bytes) -> None:
         """Start a complete request, and reserve its place in the response order."""
@@ -462,7 +462,7 @@ class FastPathConnection(ExchangeOwner):
         self._responses.pending.append(pending)
         self._open(head)
         if exchange.rejection is not None:
-            self._drain()
+            self.drain()
         pending.start(body)
         if head.found.priority is Priority.PROBE:
             # A batch could delay the probe by several iterations of a busy loop.
@@ -504,7 +504,7 @@ class FastPathConnection(ExchangeOwner):
         """Continue with the next request after aiohttp has finished, or close the connection."""
         self._drop_delegated()
         if not keep_alive:
-            self._drain()
+            self.drain()
         if self._responses.is_paused:
             self.pause_writing()
         elif not self._consuming:
@@ -582,11 +582,6 @@ class FastPathConnection(ExchangeOwner):
         """The number of response bytes that are still buffered."""
         return self._responses.unsent_bytes
 
-    def _drain(self) -> None:
-        """Accept no further requests."""
-        if self.state is State.OPEN:
-            self.state = State.DRAINING
-
     def _reject_malformed(self, response: Response) -> int:
         """Count and reject a request that is not valid HTTP or has oversized headers."""
         if not self._responses.pending:
@@ -632,7 +627,7 @@ class FastPathConnection(ExchangeOwner):
         self._read()
         if self._next is _Next.QUEUED:
             return  # a request has arrived, and the connection closes after its response
-        self._drain()
+        self.drain()
         if not (self._is_busy() or self._is_closing()):
             self._close_when_sent(self.context.time())
 

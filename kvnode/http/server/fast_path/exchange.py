@@ -38,6 +38,11 @@ class ExchangeOwner(asyncio.Protocol):
         self.client = Client(context.pipeline)
         self.state = State.OPEN
 
+    def drain(self) -> None:
+        """Accept no further requests."""
+        if self.state is State.OPEN:
+            self.state = State.DRAINING
+
     def flush(self, now: float) -> None:
         """Write the responses that are ready."""
         raise NotImplementedError
@@ -137,6 +142,8 @@ class FastPathExchange:
         context = connection.context
         self.response = self.exchange.finish(response, is_sent=connection.state is not State.CLOSED)
         context.pipeline.recorder.fast += 1
+        if self.exchange.should_disconnect(response):
+            connection.drain()
         try:
             connection.flush(context.time())
         except BaseException:

@@ -23,8 +23,10 @@ from kvnode.replica.requests.intake import READ_INDEX
 CHECK_INTERVAL_S: Final = 3.0
 STUCK_CHECKS: Final = 4
 """A node is stuck after this many consecutive checks in which its lag did not shrink."""
-DISK_HUNG_S: Final = STUCK_CHECKS * CHECK_INTERVAL_S
-"""A node is not ready while a write to its log has been pending for this long."""
+DISK_HUNG_S: Final = 7.0
+"""A node is not ready while a write to its log has been pending for this long. By default, its clients'
+requests begin to time out then.
+"""
 
 
 class Lag:
