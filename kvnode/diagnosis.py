@@ -252,6 +252,13 @@ def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[
     if is_voter(node) and not is_up(node):
         action = "It may be starting. If this persists, check the network between the two."
         yield Problem(f"{name} is running, but the leader does not hear from it.", action)
+    if stalled_s := node.get("commit_stalled_s"):
+        yield Problem(
+            f"{name} has committed nothing for {stalled_s} s, because no quorum stores its log entries.",
+            "Check the voters' disks, and whether the network drops large packets (MTU). See "
+            "KvnodeCommitsStalled in docs/operations/alerts.md.",
+            is_outage=True,
+        )
     if node.get("problem"):
         is_disk = "volume" in node["problem"]
         action = _FREE_SPACE if is_disk else "Read its log for details."

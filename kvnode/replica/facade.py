@@ -128,6 +128,8 @@ class Status(NamedTuple):
     """If this node lags without catching up, a description of how far and for how long. Otherwise empty."""
     address: str = ""
     """This node's advertised peer address."""
+    commit_stalled_s: float = 0.0
+    """How long this leader has failed to commit any of its pending entries; 0 while it makes progress."""
 
 
 class UpgradeStatus(NamedTuple):
@@ -223,6 +225,8 @@ class PodStatus(NamedTuple):
     """
     findings: tuple[tuple[Finding, int], ...] = ()
     """The pod's findings with their counts. They are not filtered by ACLs, so no client may receive them."""
+    commit_stalled_s: int = 0
+    """See ``Status.commit_stalled_s``."""
 
 
 class PodValue(NamedTuple):

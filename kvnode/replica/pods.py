@@ -193,6 +193,7 @@ def _with_report(row: PodStatus, report: Any) -> PodStatus:
     """Add a pod's report to its row. A missing or malformed report is ignored."""
     try:
         counts: dict[str, Any] = {name: int(report[name]) for name in _COUNTS}
+        counts["commit_stalled_s"] = int(report.get("commit_stalled_s", 0))
         latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
         problem, warning = str(report["problem"]), str(report.get("warning", ""))
         findings = tuple(map(_counted_finding, report.get("findings", ())))

@@ -58,6 +58,7 @@ def describe(
         address=node.transport.hello.address,
         catch_up_index=lag.start_index,
         behind=f"{behind}; {copying}" if behind and copying else behind,
+        commit_stalled_s=lag.commits.stalled_s if node.is_leader else 0.0,
         voters=len(raft.membership.voters),
         members=tuple(
             _member(node, book, lag, member, connected=bool(connected.get(member.node_id)))

@@ -93,6 +93,16 @@
     summary: kvnode in {{`{{ $labels.namespace }}`}} has frequent leader elections
     description: >-
       Check for CPU throttling, a slow disk or packet loss.
+- alert: KvnodeCommitsStalled
+  expr: kvnode_raft_commit_stalled_seconds{ {{- $pods -}} } > 0
+  for: 1m
+  labels:
+    severity: critical
+  annotations:
+    summary: kvnode in {{`{{ $labels.namespace }}`}} has a leader, but commits no writes
+    description: >-
+      The followers respond to {{`{{ $labels.pod }}`}}, but no quorum stores its log entries. Check their disks, and whether
+      the network drops large packets.
 - alert: KvnodeFollowerBehind
   expr: kvnode_raft_follower_lag{ {{- $pods -}} } > 10000
   for: 10m

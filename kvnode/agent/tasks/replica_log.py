@@ -15,6 +15,7 @@ ERRORS: Final = frozenset({
     "cluster_replaced", "cluster_superseded", "completion_failed", "corruption_found", "digest_mismatch",
     "history_forked", "no_leader", "second_cluster_found", "volume_rolled_back", "healing_refused",
     "volume_full", "volume_nearly_full", "history_shortened", "quorum_nearly_full", "replication_paused",
+    "commits_stalled",
 })  # fmt: skip
 WARNINGS: Final = frozenset({
     "clock_skewed", "corrupt_leader_replaced", "purge_incomplete", "read_cancelled", "scrub_failed",

@@ -35,6 +35,7 @@ def report(
         "warning": "\n".join(filter(None, warnings)),
         # Earlier releases ignore this key. They would show a warning without applying the ACLs to it.
         "findings": findings.report(),
+        "commit_stalled_s": status.commit_stalled_s,
         "free_bytes": space.free or 0,
         "volume_bytes": 0 if space.free is None else max(volume_bytes, space.free),
         "reads": traffic.requests["read"],

@@ -133,6 +133,8 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
 
 def _headline(found: Diagnosis) -> str:
     if any(problem.is_outage for problem in found.problems):
+        if found.leader:
+            return f"UNAVAILABLE: {found.leader} is the leader, but writes fail."
         return "UNAVAILABLE: " + (
             "no leader can be reached." if found.nodes else "no queried node can serve requests."
         )

@@ -122,6 +122,7 @@ SCENARIOS = {
     "two of five pods on one host": Scenario(hosts("aabcd"), 40),
     "elections repeat": Scenario({"kvnode_raft_leader_changes_total": "0+1x90"}, 15, "LeaderChanges"),
     "a rolling restart": Scenario({"kvnode_raft_leader_changes_total": "0x15 1 2 3x20"}, 25),
+    "nothing commits": Scenario({"kvnode_raft_commit_stalled_seconds": "12x90"}, 5, "CommitsStalled"),
     "a follower lags": Scenario({LAG: "20000x90"}, 15, "FollowerBehind"),
     "a follower is stuck": Scenario({STUCK: "12x90"}, 5, "FollowerStuck"),
     "little free space": Scenario({"kvnode_volume_free_bytes": "100000000x90"}, 10, "VolumeFull"),

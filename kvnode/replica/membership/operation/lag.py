@@ -5,7 +5,8 @@ A follower monitors itself, and the leader monitors every other member.
 A node is *behind* if it has not synced the entries that were committed at the previous check. It is
 *stuck* once its lag has not shrunk for several consecutive checks, and stays so until it has caught up.
 Checks are counted in this node's ticks, so a pause or a clock jump does not count. A quorum holds every
-committed entry, so a quorum is never stuck, however busy the cluster is.
+committed entry, so a quorum is never stuck, however busy the cluster is. If no quorum stores the leader's
+entries, nobody is behind, so the leader also monitors its commit index.
 """
 
 from __future__ import annotations
@@ -63,6 +64,26 @@ class Lag:
         return self.checks * CHECK_INTERVAL_S if self.is_stuck else 0.0
 
 
+class CommitProgress:
+    """Tracks whether a leader's commit index advances across successive checks."""
+
+    def __init__(self) -> None:
+        self._waiting_at: int | None = None
+        """The commit index at the last check, if entries were waiting behind it."""
+        self.checks = 0
+        """Consecutive checks in which entries waited and none was committed."""
+
+    def check(self, commit_index: int, last_index: int) -> None:
+        """Record the state of the leader's log."""
+        self.checks = self.checks + 1 if commit_index == self._waiting_at else 0
+        self._waiting_at = commit_index if last_index > commit_index else None
+
+    @property
+    def stalled_s(self) -> float:
+        """How long nothing was committed, in seconds, after ``STUCK_CHECKS`` checks; otherwise 0."""
+        return self.checks * CHECK_INTERVAL_S if self.checks >= STUCK_CHECKS else 0.0
+
+
 class LagMonitor:
     """Monitors this node's lag on a follower, and the other members' lag on the leader."""
 
@@ -91,6 +112,7 @@ class LagMonitor:
         self._is_querying = False
         self._own = Lag()
         self._members: dict[NodeId, Lag] = {}
+        self.commits = CommitProgress()
         self._ticks = 0
         """Ticks since the last check."""
         self._stalled_s = 0.0
@@ -122,8 +144,10 @@ class LagMonitor:
         if node.is_leader:
             self._own = Lag()
             self._check_members()
+            self._check_commits()
             return
         self._members = {}
+        self.commits = CommitProgress()
         leader = node.raft.leader_id
         if leader is not None and node.cluster_id:
             timeout_s = node.settings.read_index_timeout_s
@@ -146,6 +170,13 @@ class LagMonitor:
                 continue
             if lag.check(raft.match_index(node_id), raft.log.commit_index):
                 self._report(node_id, lag)
+
+    def _check_commits(self) -> None:
+        log = self._node.raft.log
+        self.commits.check(log.commit_index, log.last_index)
+        if self.commits.checks == STUCK_CHECKS:
+            fields = {"index": log.commit_index, "seconds": self.commits.stalled_s}
+            self._node.trace("commits_stalled", fields)
 
     def _report(self, node_id: NodeId, lag: Lag) -> None:
         member = self._node.raft.membership.member(node_id)
