@@ -83,7 +83,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
-from kvnode.scheduling.tasks import racing
+from kvnode.scheduling.tasks import racing, spawn
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.store.commands.catalog import Deregister, Register
@@ -583,7 +583,7 @@ class Agent:
             self._registrations.record(command, index, then)
 
     def _begin_reload(self) -> None:
-        task = self._loop.create_task(self._reload(), name="reload")
+        task = spawn(self._reload(), name="reload")
         self._reloads.add(task)
         task.add_done_callback(self._reloads.discard)
 

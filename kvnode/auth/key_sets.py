@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from kvnode import limits
 from kvnode.auth.fetch import FetchError, Form, fetch_json, scheme_of
+from kvnode.scheduling.tasks import spawn
 
 FRESH_S: Final = 300.0
 """Keys are fetched again at this age, so a withdrawn key stays valid for up to this long."""
@@ -150,7 +151,7 @@ class KeySets:
         if refresh or self._clock() - entry.fetched_at >= FRESH_S:
             if entry.request is None and self._clock() - entry.attempted_at >= pause_s:
                 # A task of its own, so that it continues if the client disconnects.
-                entry.request = asyncio.create_task(self._update(source, entry), name="fetch JWKS")
+                entry.request = spawn(self._update(source, entry), name="fetch JWKS")
             # During an outage, logins with a cached key do not wait for each retry.
             can_proceed = entry.error and not refresh and self._is_usable(entry)
             if entry.request is not None and not can_proceed:

@@ -12,7 +12,7 @@ from kvnode.discovery.retry_join import Resolve, RetryJoin
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import Address
 from kvnode.ports import Done
-from kvnode.scheduling.tasks import cancel_all
+from kvnode.scheduling.tasks import cancel_all, spawn
 
 TTL_FLOOR_S = 1.0
 TTL_CEILING_S = 30.0
@@ -94,7 +94,7 @@ class Discovery:
 
         If ``close`` cancels the task, ``done`` receives ``PeerUnreachable``.
         """
-        task = asyncio.get_running_loop().create_task(self._discover(done), name="discover")
+        task = spawn(self._discover(done), name="discover")
         self._waiting.add(task)
         task.add_done_callback(self._waiting.discard)
 

@@ -27,6 +27,7 @@ from kvnode.replica.first_catch_up import no_data_error
 from kvnode.replica.futures import wait_for
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
+from kvnode.scheduling.tasks import spawn
 from kvnode.store.readable import ReadableStore
 
 _LOG = structlog.get_logger("kvnode.dns")
@@ -141,7 +142,7 @@ class DnsServer:
             async def finish() -> None:
                 send(await response)
 
-            task = asyncio.get_running_loop().create_task(finish(), name="dns question")
+            task = spawn(finish(), name="dns question")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 

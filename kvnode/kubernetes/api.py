@@ -17,7 +17,7 @@ from kvnode.config import Config
 from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes import credentials
 from kvnode.ports import Done, Scale
-from kvnode.scheduling.tasks import cancel_all
+from kvnode.scheduling.tasks import cancel_all, spawn
 
 RESPONSE_BYTES_MAX = 4 << 20
 """The response size limit. A Kubernetes object is at most about 1.5 MiB."""
@@ -47,7 +47,7 @@ class ApiServer:
 
     def request_scale(self, done: Done[Scale]) -> None:
         """Read the scale in a task, and pass the result to ``done``."""
-        task = asyncio.get_running_loop().create_task(self._report_scale(done), name="kubernetes")
+        task = spawn(self._report_scale(done), name="kubernetes")
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)
 

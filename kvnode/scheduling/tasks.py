@@ -1,4 +1,4 @@
-"""Runs asyncio tasks for the duration of a block, and cancels them."""
+"""Starts and cancels asyncio tasks."""
 
 from __future__ import annotations
 
@@ -9,6 +9,23 @@ from typing import Any
 
 Work = Coroutine[Any, Any, Any]
 Tasks = list[asyncio.Task[Any]]
+
+
+def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+    """Start a task whose result nobody awaits. The caller must keep a reference to it.
+
+    Its exception reaches the loop's handler immediately. asyncio would report it only when the task is
+    freed, and not at all after ``cancel_all``.
+    """
+    task = asyncio.create_task(work, name=name)
+    task.add_done_callback(_report_failure)
+    return task
+
+
+def _report_failure(task: asyncio.Task[None]) -> None:
+    if not task.cancelled() and (error := task.exception()) is not None:
+        context = {"message": f"{task.get_name()} failed", "exception": error, "task": task}
+        task.get_loop().call_exception_handler(context)
 
 
 async def cancel_all(tasks: Collection[asyncio.Task[Any]]) -> None:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from kvnode.net.addresses import listen_hosts
+from kvnode.scheduling.tasks import spawn
 from kvnode.tls.handshake import finish_handshake
 from kvnode.tls.ssl_context import describe_error
 from kvnode.tls.transport import TlsTransport
@@ -184,9 +185,7 @@ class TlsListener:
                 self._pause(_PAUSE_S)
                 return
             accepted.setblocking(False)
-            task = self._loop.create_task(
-                self._admit(accepted, str(address[0])), name="tls handshake"
-            )
+            task = spawn(self._admit(accepted, str(address[0])), name="tls handshake")
             self._waiting[task] = self._loop.time()
             self._open_sockets += 1
             self._owned.add(accepted)
@@ -229,10 +228,6 @@ class TlsListener:
             self._stalled = 0
         if self._pause_timer is not None:
             self._resume()
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._loop.call_exception_handler(
-                {"message": "a TLS handshake failed unexpectedly", "exception": error, "task": task}
-            )
 
     async def _admit(self, accepted: socket.socket, host: str) -> None:
         is_complete = False

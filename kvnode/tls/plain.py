@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 
 from kvnode.net.addresses import listen_hosts
+from kvnode.scheduling.tasks import spawn
 
 ACCEPTS_PER_ITERATION = 64
 """Limit on additional accepts per event-loop iteration. Each takes about 50 µs."""
@@ -96,7 +97,7 @@ class PlainListener:
         for listening in self._sockets:
             with suppress(OSError):  # backlog is empty; the loop's server handles other errors
                 for _ in range(min(ACCEPTS_PER_ITERATION, self._waiting_max - len(self._waiting))):
-                    task = asyncio.create_task(self._connect(listening.accept()[0]))
+                    task = spawn(self._connect(listening.accept()[0]), name="accept")
                     self._waiting.add(task)
                     task.add_done_callback(self._waiting.discard)
 

@@ -24,6 +24,7 @@ from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.messages import AppendEntries, InstallSnapshot, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
 from kvnode.scheduling.alarm import Alarm
+from kvnode.scheduling.tasks import spawn
 from kvnode.tls.listener import TlsListener
 from kvnode.tls.plain import PlainListener
 from kvnode.transport.admission import BootTracker, check_expected_node, check_peer, obey_rejection
@@ -339,9 +340,9 @@ class TcpTransport:
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Start a task that this transport owns: a failure is reported, and ``close`` cancels it."""
-        task = self.loop.create_task(work, name=name)
+        task = spawn(work, name=name)
         self._tasks.add(task)
-        task.add_done_callback(self._reap)
+        task.add_done_callback(self._tasks.discard)
         return task
 
     def lane_down(self, node_id: NodeId) -> None:
@@ -525,17 +526,6 @@ class TcpTransport:
         self.metrics.strangers_dropped += connection in self._strangers
         self._strangers.pop(connection, None)
         connection.abort(reason)
-
-    def _reap(self, task: asyncio.Task[None]) -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and task.exception() is not None:
-            self.loop.call_exception_handler(
-                {
-                    "message": f"{task.get_name()} failed",
-                    "exception": task.exception(),
-                    "task": task,
-                }
-            )
 
     def _sweep(self) -> None:
         """Check deadlines, and once per ping interval also liveness and removals. This is the only

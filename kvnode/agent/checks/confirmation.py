@@ -27,7 +27,7 @@ from kvnode.agent.checks.prober import OUTPUT_LENGTH_MAX
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.errors import KvnodeError
 from kvnode.replica.probing import Probing
-from kvnode.scheduling.tasks import cancel_all
+from kvnode.scheduling.tasks import cancel_all, spawn
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, WARNING, Check
 
 SLOT_WAIT_S: Final = 2.0
@@ -113,7 +113,7 @@ class Witness:
         if len(self._tasks) >= REQUESTS_MAX:
             respond(OVERLOADED)
             return
-        task = asyncio.create_task(self._serve(check, respond), name=f"confirm {check.check_id}")
+        task = spawn(self._serve(check, respond), name=f"confirm {check.check_id}")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 

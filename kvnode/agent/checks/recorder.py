@@ -17,7 +17,7 @@ from kvnode.errors import KvnodeError
 from kvnode.features import Feature
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import write_internal
-from kvnode.scheduling.tasks import cancel_all
+from kvnode.scheduling.tasks import cancel_all, spawn
 from kvnode.store.commands.catalog import UpdateCheck
 from kvnode.store.commands.probe_report import ReportProbe
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check
@@ -54,7 +54,7 @@ class ResultRecorder:
         self._changed_at[key] = loop.time()
         self._unsaved[key] = stored._replace(status=result.status, output=result.output)
         if key not in self._tasks:
-            self._tasks[key] = loop.create_task(self._save(key), name="check result")
+            self._tasks[key] = spawn(self._save(key), name="check result")
 
     def forget(self, key: str) -> None:
         """Drop the state of a check that was removed, redefined or assigned to another server."""

@@ -34,7 +34,7 @@ from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import ChangePoller
 from kvnode.scheduling.alarm import Alarm
-from kvnode.scheduling.tasks import cancel_all
+from kvnode.scheduling.tasks import cancel_all, spawn
 from kvnode.store.commands.cluster_node import read_probers
 from kvnode.store.encoding.catalog import CHECK_INDEX, CLUSTER_NODE, CRITICAL, Check
 
@@ -122,7 +122,7 @@ class CheckRunner(Collector):
     def start(self) -> None:
         """Start to schedule checks, and to serve the requests of peers."""
         self._replica.probing.attach(self)
-        self._tasks.add(asyncio.create_task(self._follow_catalog(), name="check definitions"))
+        self._tasks.add(spawn(self._follow_catalog(), name="check definitions"))
 
     async def close(self) -> None:
         """Cancel all probes. Idempotent."""

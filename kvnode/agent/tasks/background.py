@@ -7,11 +7,13 @@ from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any
 
+from kvnode.scheduling.tasks import spawn
+
 
 @asynccontextmanager
 async def background(work: Coroutine[Any, Any, None], name: str) -> AsyncIterator[None]:
     """Run ``work`` as a task. When the block exits, cancel the task and wait for it."""
-    task = asyncio.get_running_loop().create_task(work, name=name)
+    task = spawn(work, name=name)
     try:
         yield
     finally:

@@ -17,6 +17,7 @@ from kvnode.acl.models import Token, token_rows
 from kvnode.http.routes.acl_crud import expired_token_rows, with_indexes
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
+from kvnode.scheduling.tasks import spawn
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index
 from kvnode.store.engine import Engine
 from kvnode.store.results import Refused, Result
@@ -56,7 +57,7 @@ class TokenWriter:
         result: asyncio.Future[Token | None] = asyncio.get_running_loop().create_future()
         self._queue.append(_Waiting(build, result))
         if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._drain(), name="store the tokens of logins")
+            self._task = spawn(self._drain(), name="store the tokens of logins")
         return await result
 
     async def _drain(self) -> None:
