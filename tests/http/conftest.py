@@ -24,7 +24,7 @@ class Node:
 
     async def close(self) -> None:
         await self.wire.close()
-        if self.replica.held is not None:
+        if getattr(self.replica, "held", None) is not None:
             self.replica.release()
         await self.server.close()
 

@@ -11,7 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.raft.types import Index
-from kvnode.replica.membership.operation.lag import CHECK_INTERVAL_S, STUCK_CHECKS, Lag
+from kvnode.replica.membership.operation.lag import (
+    CHECK_INTERVAL_S,
+    STUCK_CHECKS,
+    CommitProgress,
+    Lag,
+)
 from tests.support.cluster import Cluster
 
 pytestmark = pytest.mark.slow
@@ -105,3 +110,30 @@ def test_process_pause_does_not_count_as_lag() -> None:
     assert not leader.events("member_stuck"), (
         "a silent member is reported as unreachable, not as stuck"
     )
+
+
+def test_leader_reports_that_nothing_commits() -> None:
+    cluster = Cluster(3).found()
+    leader, followers = cluster.led_by(0), cluster.machines[1:]
+    long_enough_s = (STUCK_CHECKS + 2) * CHECK_INTERVAL_S
+    cluster.run(long_enough_s)
+    assert not leader.replica.status().commit_stalled_s, "an idle cluster has nothing to commit"
+
+    for follower in followers:
+        follower.journal.hold = True
+    leader.write(b"k")
+    cluster.run(long_enough_s)
+    assert leader.replica.status().commit_stalled_s >= STUCK_CHECKS * CHECK_INTERVAL_S
+    assert len(leader.events("commits_stalled")) == 1
+
+    followers[0].journal.hold = False
+    followers[0].journal.release()
+    cluster.run(CHECK_INTERVAL_S + 1)
+    assert not leader.replica.status().commit_stalled_s
+
+
+def test_leader_with_a_growing_backlog_is_not_stalled() -> None:
+    commits = CommitProgress()
+    for number in range(2 * STUCK_CHECKS):
+        commits.check(number, 1000 * number + 1)
+        assert not commits.stalled_s
