@@ -554,6 +554,17 @@ spec:
       labels:
         severity: warning
         team: platform
+    - alert: KvnodeCommitsStalled
+      annotations:
+        description: The followers respond to {{ $labels.pod }}, but no quorum stores its log entries. Check their disks,
+          and whether the network drops large packets.
+        runbook_url: docs/operations/alerts.md#kvnodecommitsstalled
+        summary: kvnode in {{ $labels.namespace }} has a leader, but commits no writes
+      expr: kvnode_raft_commit_stalled_seconds{namespace="default",pod=~"kvnode-[0-9]+"} > 0
+      for: 1m
+      labels:
+        severity: critical
+        team: platform
     - alert: KvnodeFollowerBehind
       annotations:
         description: A follower that falls behind the retained log needs a snapshot. Check whether its disk is slower than
@@ -1003,11 +1014,11 @@ spec:
           name: raft
           protocol: TCP
         readinessProbe:
-          failureThreshold: 2
+          failureThreshold: 3
           httpGet:
             path: /health/ready?stale
             port: http
-          periodSeconds: 5
+          periodSeconds: 2
           timeoutSeconds: 3
         resources:
           limits:

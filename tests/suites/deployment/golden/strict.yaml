@@ -447,11 +447,11 @@ spec:
           name: raft
           protocol: TCP
         readinessProbe:
-          failureThreshold: 2
+          failureThreshold: 3
           httpGet:
             path: /health/ready?stale
             port: http
-          periodSeconds: 5
+          periodSeconds: 2
           timeoutSeconds: 3
         resources:
           limits:

@@ -782,12 +782,12 @@ spec:
           name: raft
           protocol: TCP
         readinessProbe:
-          failureThreshold: 2
+          failureThreshold: 3
           httpGet:
             path: /health/ready?stale
             port: http
             scheme: HTTPS
-          periodSeconds: 5
+          periodSeconds: 2
           timeoutSeconds: 3
         resources:
           limits:
