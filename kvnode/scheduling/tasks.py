@@ -11,7 +11,7 @@ Work = Coroutine[Any, Any, Any]
 Tasks = list[asyncio.Task[Any]]
 
 
-def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+def spawn(work: Work, name: str) -> asyncio.Task[Any]:
     """Start a task whose result nobody awaits. The caller must keep a reference to it.
 
     Its exception reaches the loop's handler immediately. asyncio would report it only when the task is
@@ -22,7 +22,7 @@ def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     return task
 
 
-def _report_failure(task: asyncio.Task[None]) -> None:
+def _report_failure(task: asyncio.Task[Any]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         context = {"message": f"{task.get_name()} failed", "exception": error, "task": task}
         task.get_loop().call_exception_handler(context)
