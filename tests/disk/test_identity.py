@@ -19,7 +19,7 @@ from kvnode.errors import (
     DirectoryTooNew,
     ForeignDirectory,
 )
-from kvnode.ports import IdentityRecord
+from kvnode.ports import NEVER_CAUGHT_UP, IdentityRecord
 from kvnode.raft.types import NodeId
 from tests.disk.identities import opened, store
 from tests.support.disk import SimCrash, SimDisk
@@ -33,7 +33,7 @@ def test_an_empty_directory_gets_an_incarnation_once() -> None:
     first = opened(disk, runs=lambda: 7)
     assert first == opened(SimDisk(), runs=lambda: 7)
     assert first.identity.record._replace(runs=()) == IdentityRecord(
-        NodeId("id-1"), "n-0", "", "", 1
+        NodeId("id-1"), "n-0", "", "", 1, first_catch_up_index=NEVER_CAUGHT_UP
     )
     assert (first.fresh, first.set_aside) == (True, "")
     disk.crash()
@@ -180,7 +180,7 @@ def test_removed_incarnation_is_quarantined_and_a_new_one_starts() -> None:
     assert found.set_aside == "/d/set-aside-id-1"
     assert found.fresh
     assert found.identity.record._replace(runs=()) == IdentityRecord(
-        NodeId("new"), "n-0", "", "", 1
+        NodeId("new"), "n-0", "", "", 1, first_catch_up_index=NEVER_CAUGHT_UP
     )
     assert not found.identity.set_aside
     moved = {path.replace("/d/", "/d/set-aside-id-1/") for path in before}

@@ -284,6 +284,7 @@ def test_the_commit_index_reaches_followers_without_traffic(cluster: Cluster) ->
 
 def test_stale_reads_need_no_other_node(cluster: Cluster) -> None:
     n0 = cluster.machines[0]
+    cluster.until(lambda: not n0.replica.is_new)
     cluster.isolate(n0)
     cluster.run(5.0)
     completion = Completion()

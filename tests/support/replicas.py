@@ -94,7 +94,7 @@ class ObservedReplica:
     def read(self, consistency: Consistency, done: Done[ReadView]) -> None:
         self.reads.append(consistency)
         read = partial(self.real.read, consistency)
-        if consistency is Consistency.STALE:
+        if consistency in (Consistency.STALE, Consistency.LOCAL):
             self._pass_on(read, None, lambda view, error: done(self.stale_view or view, error))
         else:
             self._pass_on(read, self.read_error, done)
