@@ -4,6 +4,11 @@ PROBE      one message at a time, until the follower's log position is known
 REPLICATE  pipelined, with limits on the messages and bytes in flight
 SNAPSHOT   no entries, because a snapshot is being sent
 
+Heartbeats overtake entries, so their responses do not show that a probe was lost. A large probe is
+therefore not repeated. Empty probes follow it and ask for its last entry. If the follower rejects one, they
+ask for the entry before its first, and an acknowledgement of that starts REPLICATE. Resending the entries
+on the rejection itself would send one copy for each empty probe in flight.
+
 Read replicas do not vote, and there can be hundreds. They receive only committed entries, at most once
 every ``pace`` ticks unless they are waiting for an entry (see ``hurry``). Their ticks are staggered so
 that they are not all due at the same time.
@@ -30,6 +35,7 @@ class Progress:
 
     __slots__ = (
         "commit_sent",
+        "empty_probe_index",
         "has_responded",
         "heard_tick",
         "inflight",
@@ -58,6 +64,8 @@ class Progress:
         self.probe_sent = False
         self.probe_tick = 0
         """Tick of the last probe. A probe is repeated at most once per heartbeat interval."""
+        self.empty_probe_index: Index | None = None
+        """After a large probe: the index that further probes ask for, without carrying entries."""
         self.losses = 0
         """Number of connections lost with entries in flight, minus later acknowledgements. The follower
         may be rejecting messages as too large, so each loss halves the number of entries per message.
@@ -140,8 +148,7 @@ class Progress:
     def retry_probe(self, tick: int, interval: int) -> None:
         """Allow another probe after a heartbeat response, because the last one may have been lost.
 
-        This happens at most once per ``interval``: read rounds cause many responses, and a probe can
-        carry a megabyte.
+        This happens at most once per ``interval``, because read rounds cause many responses.
         """
         if tick - self.probe_tick >= interval:
             self.probe_sent = False
@@ -171,9 +178,13 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
             return True
-        if self.next_index - 1 != prev_index:
+        if prev_index == self.next_index - 1:
+            self.next_index = max(min(prev_index, next_index), Index(self.match_index + 1))
+            self.empty_probe_index = None
+        elif prev_index == self.empty_probe_index:
+            self.empty_probe_index = Index(self.next_index - 1)
+        else:
             return False
-        self.next_index = max(min(prev_index, next_index), Index(self.match_index + 1))
         self.probe_sent = False
         return True
 
@@ -198,6 +209,7 @@ class Progress:
     def _reset(self, state: ProgressState) -> None:
         self.state = state
         self.probe_sent = False
+        self.empty_probe_index = None
         self.inflight.clear()
         self.inflight_bytes = 0
         self.snapshot_index = Index(0)

@@ -15,6 +15,11 @@ from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.quorum import majority_index
 from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 
+_SMALL_PROBE_DIVISOR = 1024
+"""A probe of up to this fraction of a full message is repeated with its entries, which saves two round trips
+if it was lost. By default that is one packet, and enough for a new leader's first entry.
+"""
+
 # -- the leader's side --------------------------------------------------------------------------
 
 
@@ -79,6 +84,10 @@ def _send_append(core: Core, node: NodeId, progress: Progress) -> bool:
         # Even single entries are lost repeatedly, so skip them with a snapshot.
         _send_snapshot(core, node, progress, core.log.applied_index)
         return False
+    if progress.empty_probe_index is not None:
+        _send_empty(core, node, progress.empty_probe_index)
+        progress.pause_probing(core.tick_count)
+        return False
     last_index = core.log.commit_index if progress.pace else core.log.last_index
     stop = Index(min(last_index, prev_index + max(1, entries_max)) + 1)
     entries = (
@@ -91,9 +100,19 @@ def _send_append(core: Core, node: NodeId, progress: Progress) -> bool:
         AppendEntries(core.id, node, core.term, LogId(prev_index, prev_term), entries, commit)
     )
     last = entries[-1].index if entries else prev_index
-    progress.sent(last, sum(map(entry_bytes, entries)), len(entries), core.tick_count)
+    size = sum(map(entry_bytes, entries))
+    progress.sent(last, size, len(entries), core.tick_count)
+    if progress.probe_sent and size * _SMALL_PROBE_DIVISOR > config.append_bytes_max:
+        progress.empty_probe_index = last
     progress.commit_sent = min(commit, last)
     return bool(entries)
+
+
+def _send_empty(core: Core, node: NodeId, index: Index) -> None:
+    """Ask a follower whether it has the entry at ``index``, or the log's base if that is compacted."""
+    term = core.log.term_at(index)
+    prev = core.log.base if term is None else LogId(index, term)
+    core.send(AppendEntries(core.id, node, core.term, prev, (), core.log.commit_index))
 
 
 def _probe_at_base(core: Core, node: NodeId, progress: Progress) -> None:
@@ -107,7 +126,7 @@ def _probe_at_base(core: Core, node: NodeId, progress: Progress) -> None:
     progress.become_probe()
     progress.next_index = Index(base.index + 1)
     progress.commit_sent = base.index
-    core.send(AppendEntries(core.id, node, core.term, base, (), core.log.commit_index))
+    _send_empty(core, node, base.index)
     progress.pause_probing(core.tick_count)
 
 
@@ -254,13 +273,7 @@ def probe_stalled(core: Core) -> None:
 
 def _probe_stalled(core: Core, node: NodeId, progress: Progress) -> None:
     if progress.state is ProgressState.REPLICATE and progress.inflight:
-        prev_index = Index(progress.next_index - 1)
-        term = core.log.term_at(prev_index)
-        # The entries in flight may have been compacted since. In that case probe at the base, where a
-        # rejection triggers a snapshot.
-        prev = core.log.base if term is None else LogId(prev_index, term)
-        commit = core.log.commit_index
-        core.send(AppendEntries(core.id, node, core.term, prev, (), commit))
+        _send_empty(core, node, Index(progress.next_index - 1))
 
 
 def advance_commit(core: Core) -> bool:

@@ -191,7 +191,7 @@ def test_slice_copies_only_the_entries_that_it_returns() -> None:
     assert Counting.copied < 2 * len(part) + 10
 
 
-@fails_with(replication._probe_stalled, "core.send(", "term is not None and core.send(")
+@fails_with(replication._send_empty, "core.send(", "term is not None and core.send(")
 def test_full_window_recovers_after_its_entries_are_lost_and_compacted() -> None:
     """All entries in flight were lost, the window is full, and the leader has compacted past them."""
     cluster = Cluster(3, inflight_messages_max=2)
