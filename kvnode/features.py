@@ -138,6 +138,10 @@ class Feature(Enum):
     SESSION_PROTECTION = 5, "checking `acl_protect_sessions` atomically with the write"
     CHECK_RENEWALS = 5
     """A follower asks the leader to restart a check's TTL without a log entry (RC-61)."""
+    FOLDER_GAPS = (
+        6,
+        "listing the [past](../reference/api/history.md#retention) of a folder among a queue's folders",
+    )
 
     ID_CONFLICTS = (
         6,

@@ -95,7 +95,7 @@ def verify(store, states, seen):
 
 
 @sized("seeds", 6, 300)
-@pytest.mark.parametrize("level", [4, 5])
+@pytest.mark.parametrize("level", [4, 5, 6])
 def test_past_is_exact_or_missing(monkeypatch, seeds, level):
     monkeypatch.setattr(folder_gaps, "TOTAL_MAX", 16)
     monkeypatch.setattr(folder_gaps, "KEYS_PER_FOLDER_MAX", 8)
@@ -127,7 +127,7 @@ def test_past_is_exact_or_missing(monkeypatch, seeds, level):
         applying.apply_precomputed(precomputed, log, random.Random(seed), stamps(log))
         assert applying.rows(precomputed) == applying.rows(store)
     assert min(seen[kind, True] for kind in ("exact", "missing", "write")) > 20
-    assert bool(seen["complete", True]) == (level == 5)
+    assert bool(seen["complete", True]) == (level >= 5)
 
 
 def test_too_many_prefix_gaps_merge_within_their_folders():

@@ -73,7 +73,7 @@ class Retainer:
         self._rows, self._sizes = list(state.rows), list(state.sizes)
         self._evicted, self._oldest = list(state.evicted), list(state.oldest)
         self._split = state.split
-        self._is_by_subtree = level >= Feature.SUBTREE_RETENTION.level
+        self._level = level
         self._coverage = read_coverage(batch.get, batch.history_floor)
         self._dropped: dict[bytes, int] = {}
         """The index of the latest dropped change of each key."""
@@ -145,7 +145,7 @@ class Retainer:
             left -= len(rows)
             yield from self._evict(rows)
         reach = max(self._state.reach, min(plan.reach, batch.history_floor))
-        if self._is_by_subtree:
+        if self._level >= Feature.SUBTREE_RETENTION.level:
             evicting = yield from self._evict_surplus(left)
             yield from self._add_gaps(DELETION_GAPS_KEY, self._dropped_deletions, reach)
             yield from self._add_gaps(CHANGE_GAPS_KEY, self._dropped, reach)
@@ -196,7 +196,7 @@ class Retainer:
 
     def _add_gaps(self, raw: bytes, dropped: dict[bytes, int], reach: int) -> Steps[None]:
         if dropped:
-            row = yield from GapTree(self._batch.get, raw, reach).row_with(dropped)
+            row = yield from GapTree(self._batch.get, raw, reach, self._level).row_with(dropped)
             self._batch.overlay[raw] = row
 
     def _retained(self, worth: int, first: int, last: int, limit: int) -> list[Row]:

@@ -7,16 +7,19 @@ only where there are many of them, in the way that affects the fewest other keys
 1. Keys in one folder merge into their common prefix. Such a gap covers only keys of the same lengths, and
    no subfolder. The jobs ``shop/job-<uuid>`` thus affect neither ``shop/price`` nor ``shop/job-types/``.
 2. Subfolders merge if a folder has very many, as with ``jobs/<uuid>/state``, or if the first rule is not
-   enough. They then merge within the subtree that has the most gaps.
+   enough. They then merge within the subtree that has the most gaps. From feature level 6 on, such a gap
+   covers only subfolders of the same lengths, so ``shop/<uuid>/state`` does not affect ``shop/config/``.
 
 Every node computes the same gaps, so changing these rules or limits needs a feature level.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from struct import Struct
 from typing import Final
 
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.encoding.retention import (
     GAP_BYTES_MAX,
@@ -37,11 +40,15 @@ one first digit, so a queue merges as a whole, and few enough to keep several qu
 _HEAD: Final = Struct("<BQQQ")
 """The length of a gap's prefix, and its three numbers. A row has all heads, and then all prefixes."""
 _SUBTREE: Final = 0
+_SUBFOLDERS: Final = 1 << 61
+"""A flag in ``Gap.lengths``, above the bits of the lengths."""
+_RARE_DIVISOR: Final = 16
+"""Subfolders stay out of a merge if another length is more than this many times as frequent as theirs."""
 _KEYS_PER_STEP: Final = 32
 
 
-def _length_bit(key: bytes) -> int:
-    return 1 << len(key) % 61
+def _length_bit(length: int) -> int:
+    return 1 << length % 61
 
 
 class Gap:
@@ -51,7 +58,8 @@ class Gap:
         prefix: The start of each of those keys.
         index: The highest index of a dropped change.
         lengths: A bit for each length that a key directly in the prefix's folder may have, or 0 if the gap
-            covers the prefix's whole subtree.
+            covers the prefix's whole subtree. With ``_SUBFOLDERS``, the bits are instead the lengths of
+            the paths of that folder's subfolders, which the gap covers whole.
         widened_at: The index at which the gap came to cover more than the key ``prefix``, or 0.
     """
 
@@ -67,8 +75,18 @@ class Gap:
         """Whether a key is in the set."""
         if not self.widened_at:
             return key == self.prefix
-        has_length = self.lengths == _SUBTREE or bool(self.lengths & _length_bit(key))
-        return has_length and self._extends_to(key)
+        if not key.startswith(self.prefix):
+            return False
+        if self.lengths == _SUBTREE:
+            return True
+        end = key.find(b"/", len(self.prefix)) + 1
+        if self.lengths < _SUBFOLDERS:
+            return not end and bool(self.lengths & _length_bit(len(key)))
+        return end > 0 and bool(self.lengths & _length_bit(end))
+
+    def covers_subfolders(self) -> bool:
+        """Whether the set extends below the folder of its prefix."""
+        return self.lengths == _SUBTREE or self.lengths >= _SUBFOLDERS
 
     def overlaps(self, prefix: bytes) -> bool:
         """Whether the set may have a key under a prefix."""
@@ -76,7 +94,7 @@ class Gap:
 
     def _extends_to(self, name: bytes) -> bool:
         return name.startswith(self.prefix) and (
-            self.lengths == _SUBTREE or name.find(b"/", len(self.prefix)) < 0
+            name.find(b"/", len(self.prefix)) < 0 or self.covers(name)
         )
 
 
@@ -111,10 +129,10 @@ class _Folder:
         """The number of gaps, including those of the subfolders."""
 
     def key_gaps(self) -> list[Gap]:
-        return [*self.single.values(), *[gap for gap in self.wide if gap.lengths != _SUBTREE]]
+        return [*self.single.values(), *[gap for gap in self.wide if not gap.covers_subfolders()]]
 
     def subtree_names(self) -> list[bytes]:
-        return [*self.subfolders, *[gap.prefix for gap in self.wide if gap.lengths == _SUBTREE]]
+        return [*self.subfolders, *[gap.prefix for gap in self.wide if gap.covers_subfolders()]]
 
     def with_descendants(self) -> list[_Folder]:
         found = [self]
@@ -141,10 +159,11 @@ class _Folder:
 class GapTree:
     """The gaps of one row, arranged by folder in order to find, add and merge them."""
 
-    def __init__(self, get: Get, raw: bytes, reach: int) -> None:
+    def __init__(self, get: Get, raw: bytes, reach: int, level: int) -> None:
         """Read a row, and omit the gaps up to ``reach``, below which the past cannot be read anyway."""
         self._raw = raw
         self._reach = reach
+        self._has_folder_gaps = level >= Feature.FOLDER_GAPS.level
         self._root = _Folder()
         for gap in read_gaps(get, raw):
             if gap.index > reach:
@@ -188,7 +207,7 @@ class GapTree:
         if len(key) > GAP_BYTES_MAX:
             path = self._insert(Gap(key[:GAP_BYTES_MAX], index, _SUBTREE, index), 0)
         else:
-            path = self._insert(Gap(key, index, _length_bit(key), 0), 0)
+            path = self._insert(Gap(key, index, _length_bit(len(key)), 0), 0)
         if len(path[-1].single) > KEYS_PER_FOLDER_MAX:
             self._merge_keys(path[-1])
         for folder in reversed(path):
@@ -248,6 +267,32 @@ class GapTree:
 
     def _merge_subtrees(self, folder: _Folder) -> None:
         prefix = _densest_prefix(folder.subtree_names())
+        if self._has_folder_gaps:
+            self._merge_subfolders(folder, prefix)
+        else:
+            self._merge_whole_prefix(folder, prefix)
+
+    def _merge_subfolders(self, folder: _Folder, prefix: bytes) -> None:
+        merged = [
+            gap for gap in folder.wide if gap.covers_subfolders() and gap.prefix.startswith(prefix)
+        ]
+        if any(gap.lengths == _SUBTREE for gap in merged):  # its lengths are unknown
+            self._merge_whole_prefix(folder, prefix)
+            return
+        folder.remove(merged)
+        lengths = _SUBFOLDERS
+        for gap in merged:
+            lengths |= gap.lengths
+        names = [name for name in folder.subfolders if name.startswith(prefix)]
+        counts = Counter([len(name) for name in names])
+        highest = max(counts.values(), default=0)
+        for name in names:
+            if counts[len(name)] * _RARE_DIVISOR >= highest:
+                lengths |= _length_bit(len(name))
+                merged += folder.subfolders.pop(name).all_gaps()
+        self._replace(merged, prefix, lengths)
+
+    def _merge_whole_prefix(self, folder: _Folder, prefix: bytes) -> None:
         own = [*folder.single.values(), *folder.wide]
         merged = [gap for gap in own if gap.prefix.startswith(prefix)]
         folder.remove(merged)

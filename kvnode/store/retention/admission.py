@@ -9,8 +9,10 @@ A write is retained unless one of these applies:
   it, so a flood must not be retained only to be evicted seconds later.
 
 When a flood has used up an allowance, its subtree is the largest in the trim and gives way, and its keys
-merge into a gap. Its further writes are *churn*, with an allowance of their own. They then cost one lookup
-each, and the other allowances are left to the other subtrees.
+merge into a gap. Its further writes are *churn*, which is cheap to drop and leaves the other allowances to
+the other subtrees. A gap outlasts its flood, so it does not show that a write belongs to one. Each *stream*
+of churn therefore has its own allowance: the creations, the updates or the deletions in one gap. An edit
+after an import competes neither with that import nor with a queue elsewhere.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from typing import Final
 
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.history import TRIM_ROWS_MAX
-from kvnode.store.encoding.gaps import GapTree
+from kvnode.store.encoding.gaps import Gap, GapTree
 from kvnode.store.encoding.history import (
     INDEX_MAX,
     change_bytes,
@@ -53,8 +55,10 @@ LARGE_DELETE: Final = int(Worth.DAY)
 """The worth of a large tree delete, move or prune. It needs no allowance."""
 
 REVISIONS_KEPT: Final = 10
-_ALLOWANCES: Final = {CHURN: 1 / 16, BRIEF: 1 / 4, LASTING: 1.0}
+_ALLOWANCES: Final = {BRIEF: 1 / 4, LASTING: 1.0}
 """The part of the share that the changes of each worth may fill at once, and again every ``_REFILL_US``."""
+_CHURN_ALLOWANCE: Final = 1 / 16
+"""The corresponding part for churn. The active streams divide it equally."""
 _REFILL_US: Final = 600_000_000
 _ROWS_PER_TRIM_MIN: Final = 128
 """A trim retains this many changes beyond an allowance, for the subtrees that did not use it up."""
@@ -68,6 +72,12 @@ _HOUR_US: Final = 3_600_000_000
 _CACHED_KEYS_MAX: Final = 50_000
 _ROWS_PER_STEP: Final = 32
 
+_Stream = tuple[bytes, int, int]
+"""The prefix and the lengths of a gap, and one of the following kinds of change."""
+_CREATION: Final = 0
+_UPDATE: Final = 1
+_DELETION: Final = 2
+
 
 class Allowances:
     """Limits the rate at which changes are retained.
@@ -79,6 +89,9 @@ class Allowances:
     def __init__(self) -> None:
         self._left = [math.inf] * len(Worth)
         """The rows that are left of each allowance."""
+        self._churn_limit = 0
+        self._churn_used: dict[_Stream, float] = {}
+        """The rows that each stream has used. A stream is active until they are refilled."""
         self._time_us = 0
 
     def refill(self, share: Share, time_us: int) -> None:
@@ -88,6 +101,20 @@ class Allowances:
         for worth, part in _ALLOWANCES.items():
             limit = share.rows * part
             self._left[worth] = min(limit, self._left[worth] + limit * refilled)
+        self._churn_limit = int(share.rows * _CHURN_ALLOWANCE)
+        limit = self._churn_limit / max(1, len(self._churn_used))
+        for stream, used in list(self._churn_used.items()):
+            self._churn_used[stream] = min(used, limit) - limit * refilled
+            if self._churn_used[stream] <= 0:
+                del self._churn_used[stream]
+
+    def take_churn(self, stream: _Stream, rows: int) -> bool:
+        """Use a number of rows of a stream's allowance if it has all of them, and return whether it had."""
+        used = self._churn_used.get(stream, 0.0) + rows
+        if used * max(1, len(self._churn_used)) > self._churn_limit:
+            return False
+        self._churn_used[stream] = used
+        return True
 
     def take(self, worth: int, rows: int) -> int:
         """Use up to a number of rows, and return how many were available."""
@@ -122,6 +149,8 @@ class Admission:
         """The index of an hour before the change that is being read."""
         self._deletes: set[int] = set()
         """The indexes of the entries that delete a key and change several."""
+        self._streams: dict[int, _Stream] = {}
+        """The stream of each entry that is rated as churn, by index."""
 
     def choose(self, oldest: list[Row], decided: int) -> Steps[list[Write]]:
         """Return the writes to retain among ``oldest_changes``, except the entry at the index ``decided``."""
@@ -143,7 +172,9 @@ class Admission:
                 by_worth[write.worth].append(write)
         chosen = by_worth[LARGE_DELETE]
         for write in by_worth[CHURN]:  # one row of each is already counted
-            if self._allowances.take(CHURN, write.rows - 1) == write.rows - 1:
+            if write.rows == 1 or self._allowances.take_churn(
+                self._streams[write.index], write.rows - 1
+            ):
                 chosen.append(write)
         for worth in (BRIEF, LASTING):
             allowed = yield from self._within_allowance(worth, by_worth[worth])
@@ -186,15 +217,27 @@ class Admission:
                 worth = worths[index] = LASTING
             elif worth < BRIEF and index >= self._superseded_below.get(key, 0):
                 gap = self._gaps.find(key)
-                is_churn = gap is not None and gap.widened_at > 0
-                if not is_churn or (worth < CHURN and self._allowances.take(CHURN, 1)):
+                rating = BRIEF
+                if gap is not None and gap.widened_at:
+                    is_allowed = worth < CHURN and self._take_churn(index, gap, cause, written_at)
+                    rating = CHURN if is_allowed else _DROPPED
+                if rating != _DROPPED:
                     if not self._is_superseded(key, index):
-                        worth = worths[index] = CHURN if is_churn else BRIEF
+                        worth = worths[index] = rating
                     yield
             if not number % _ROWS_PER_STEP:
                 yield
         self._samples.add(last_index, last_us)
         return worths
+
+    def _take_churn(self, index: int, gap: Gap, cause: int, written_at: int) -> bool:
+        """Charge a change to its stream, and return whether it is within the allowance."""
+        kind = _DELETION if cause in _DELETING else _UPDATE if written_at else _CREATION
+        stream = gap.prefix, gap.lengths, kind
+        if not self._allowances.take_churn(stream, 1):
+            return False
+        self._streams[index] = stream
+        return True
 
     def _summary(self, raw: bytes, row: bytes) -> tuple[int, int, int]:
         """Return a change's cause, the index at which the replaced value was written or 0, and its time."""

@@ -1,11 +1,16 @@
 """Chooses the retained writes to evict when they exceed their share.
 
 The subtree that uses the most gives way first (``subtrees``). Size alone would sacrifice a mistaken delete of
-5,000 keys to fifty job queues with 1,400 changes each, so that order applies to three groups in turn:
+5,000 keys to fifty job queues with 1,400 changes each, so that order applies to four groups in turn:
 
-1. Churn: brief writes to keys that are in a gap. Their history is incomplete already.
-2. The other ordinary writes, unless they use at most a quarter of the share.
-3. Large deletes.
+1. Creations up to the index of their gap. They hold no value, and their log is incomplete already. An import
+   thus gives way before the edits that followed it.
+2. Churn: the other brief writes to keys that are in a gap.
+3. The other ordinary writes, unless they use at most a quarter of the share.
+4. Large deletes.
+
+A gap outlasts its cause, so the second group may hold only the edits of a quiet subtree. It therefore goes
+first only if it would keep an eighth of the ordinary writes. Otherwise it is part of the third.
 
 Choosing means reading the retained changes, so each choice frees an eighth of what it has read. The cost for
 each retained change is therefore constant.
@@ -19,7 +24,7 @@ from typing import Final
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.retention import EVICTED_ROWS_MAX
 from kvnode.store.encoding.gaps import GapTree
-from kvnode.store.encoding.history import INDEX_MAX, change_bytes, change_key
+from kvnode.store.encoding.history import INDEX_MAX, REVISION_HEAD, change_bytes, change_key
 from kvnode.store.encoding.retention import (
     Retention,
     Worth,
@@ -33,8 +38,12 @@ from kvnode.store.retention.share import Share
 from kvnode.store.retention.subtrees import Write, first_to_give_way
 
 _FREED_DIVISOR: Final = 8
+_SPARED_DIVISOR: Final = 8
 _ORDINARY_DIVISOR: Final = 4
 _ROWS_PER_STEP: Final = 8
+_CREATIONS: Final = 0
+_CHURN: Final = 1
+_OTHERS: Final = 2
 
 
 def by_subtree(
@@ -48,33 +57,51 @@ def by_subtree(
     at_most = excess_bytes if sum(usages) <= limit else sum(usages)
     amount = min(at_most, ordinary // _FREED_DIVISOR + 1)
 
-    churn, others = yield from _read(engine, state, gaps, range(LARGE_DELETE))
-    chosen = yield from first_to_give_way(churn, amount, by_size=by_size)
-    amount -= sum([write.usage(by_size) for write in chosen])
+    creations, churn, others = yield from _read(engine, state, gaps, range(LARGE_DELETE))
+    chosen = yield from first_to_give_way(creations, amount, by_size=by_size)
+    amount -= _usage(chosen, by_size)
+    if _usage(churn, by_size) - amount > ordinary // _SPARED_DIVISOR:
+        further = yield from first_to_give_way(churn, amount, by_size=by_size)
+        amount -= _usage(further, by_size)
+        chosen += further
+    else:
+        others += churn
     if amount > 0 and usages[LARGE_DELETE] and ordinary <= limit // _ORDINARY_DIVISOR:
-        _, others = yield from _read(engine, state, gaps, [LARGE_DELETE])
+        _, _, others = yield from _read(engine, state, gaps, [LARGE_DELETE])
         amount = min(at_most, usages[LARGE_DELETE] // _FREED_DIVISOR + 1)
     further = yield from first_to_give_way(others, amount, by_size=by_size)
     return chosen + further
 
 
+def _usage(writes: list[Write], by_size: bool) -> int:
+    return sum([write.usage(by_size) for write in writes])
+
+
 def _read(
     engine: Engine, state: Retention, gaps: GapTree, worths: Iterable[int]
-) -> Steps[tuple[list[Write], list[Write]]]:
-    """Return the retained writes of some worths: the churn, and the others."""
+) -> Steps[list[list[Write]]]:
+    """Return the retained writes of some worths in three groups: creations, churn and the others."""
     writes: list[Write] = []
-    others: dict[int, Write] = {}
+    ranks: list[int] = []
     for worth in worths:
         for number, (raw, row) in enumerate(_rows(engine, state, worth)):
             _, index, key = decode_retained_key(raw)
             if not writes or writes[-1].index != index:
                 writes.append(Write(index, key, worth))
-            writes[-1].add(key, _size(index, key, raw, row))
-            if worth >= LASTING or gaps.find(key) is None:
-                others[index] = writes[-1]
+                ranks.append(_CREATIONS)
+            size = decode_retained(raw, row)[0]
+            writes[-1].add(key, _size(index, key, size))
+            gap = None if worth >= LASTING else gaps.find(key)
+            if gap is None:
+                ranks[-1] = _OTHERS
+            elif size > REVISION_HEAD.size or index > gap.index:
+                ranks[-1] = max(ranks[-1], _CHURN)
             if not number % _ROWS_PER_STEP:
                 yield
-    return [write for write in writes if write.index not in others], list(others.values())
+    groups: list[list[Write]] = [[], [], []]
+    for write, rank in zip(writes, ranks, strict=True):
+        groups[rank].append(write)
+    return groups
 
 
 def by_age(
@@ -94,7 +121,7 @@ def by_age(
             if max(rows, size) <= 0:
                 break
             rows -= 1
-            size -= _size(index, key, raw, row)
+            size -= _size(index, key, decode_retained(raw, row)[0])
             upto = max(upto, index)
             if count >= EVICTED_ROWS_MAX:
                 return (*found, (worth, upto))
@@ -111,5 +138,5 @@ def _rows(engine: Engine, state: Retention, worth: int) -> Rows:
         yield from scan_in_chunks(engine.scan, start, retained_key(worth, INDEX_MAX))
 
 
-def _size(index: int, key: bytes, raw: bytes, row: bytes) -> int:
-    return change_bytes(change_key(index, key), decode_retained(raw, row)[0])
+def _size(index: int, key: bytes, revision_size: int) -> int:
+    return change_bytes(change_key(index, key), revision_size)

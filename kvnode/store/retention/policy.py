@@ -57,7 +57,8 @@ class RetentionPolicy:
             is_old: Whether changes of a Unix time in microseconds are no longer worth keeping.
             excess_bytes: The size of the retained changes to evict even if they are within their share.
         """
-        gaps = GapTree(engine.get, CHANGE_GAPS_KEY, state.reach)
+        level = read_level(engine.get)
+        gaps = GapTree(engine.get, CHANGE_GAPS_KEY, state.reach, level)
         samples = Samples(engine.get)
         admission = Admission(
             engine, share, gaps, samples, self._allowances, self._superseded_below
@@ -68,7 +69,7 @@ class RetentionPolicy:
 
         rows = sum(state.rows) - share.rows
         size = max(sum(state.sizes) - share.size, excess_bytes)
-        if not share.rows or read_level(engine.get) < Feature.SUBTREE_RETENTION.level:
+        if not share.rows or level < Feature.SUBTREE_RETENTION.level:
             self._to_evict.clear()
             evict = yield from eviction.by_age(engine, state, reach, rows, size)
             return RetentionPlan(retain, evict, (), reach, samples.packed(reach))

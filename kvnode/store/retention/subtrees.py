@@ -8,7 +8,7 @@ Invariant: a subtree loses nothing while a sibling uses more. With 900 writes in
 ``shop/config/`` and 60 in ``mail/``, the first 860 to give way are all jobs. A subtree's usage includes its
 descendants, and equal siblings alternate, starting with the one that has the oldest write.
 
-The keys directly in a folder form a subtree beside its subfolders, and are grouped by the length of their
+The keys directly in a folder form a subtree beside its subfolders. Both are grouped by the length of their
 name first. Many random IDs in one folder would otherwise split into small subtrees by their first digits.
 ``db/`` or ``db_host`` could then be the largest and give way, although the IDs use more in total.
 """
@@ -22,6 +22,8 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.encoding.retention import GAP_BYTES_MAX, common_prefix
 
 _WRITES_PER_STEP: Final = 128
+_LENGTHS: Final = [bytes((length + 1,)) for length in range(GAP_BYTES_MAX + 1)]
+"""A nonzero byte for each length of a name."""
 
 
 class Write:
@@ -48,10 +50,12 @@ class Write:
         self.size += size
 
     def path(self) -> bytes:
-        """Return its folder, a zero byte, and its name's length and name. Valid after the last ``add``."""
+        """Return its folders, a zero byte and its name, with their lengths. Valid after the last ``add``."""
         if not self._path:
-            folder, slash, name = self.prefix.rpartition(b"/")
-            self._path = b"".join((folder, slash, bytes((0, len(name))), name))
+            names = self.prefix.split(b"/")
+            parts = [_LENGTHS[len(name)] + name for name in names]
+            parts.insert(-1, b"\0")
+            self._path = b"".join(parts)
         return self._path
 
     def usage(self, by_size: bool) -> int:

@@ -11,7 +11,8 @@ from kvnode.store.encoding.retention import DELETION_GAPS_KEY
 
 
 class Gaps:
-    def __init__(self):
+    def __init__(self, level=6):
+        self.level = level
         self.rows = {}
         self.index = 0
 
@@ -19,7 +20,7 @@ class Gaps:
         """Record a change of each key, in trims of the usual size, and return the gaps."""
         for start in range(0, len(keys), 1000):
             self.index += 1
-            tree = GapTree(self.rows.get, DELETION_GAPS_KEY, reach)
+            tree = GapTree(self.rows.get, DELETION_GAPS_KEY, reach, self.level)
             dropped = dict.fromkeys(keys[start : start + 1000], self.index)
             self.rows[DELETION_GAPS_KEY] = finish(tree.row_with(dropped))
         return read_gaps(self.rows.get, DELETION_GAPS_KEY)
@@ -52,10 +53,11 @@ def test_queue_does_not_widen_the_gaps_of_leader_keys(queue):
 
 
 @pytest.mark.parametrize("length", [8, 20, 200])
-def test_arbitrary_keys_stay_covered_within_the_limit(length):
+@pytest.mark.parametrize("level", [5, 6])
+def test_arbitrary_keys_stay_covered_within_the_limit(length, level):
     rng = Random(length)
     keys = [bytes(rng.choices(b"ab01//\0\xff", k=rng.randint(1, length))) for _ in range(3000)]
-    gaps = Gaps().drop(keys)
+    gaps = Gaps(level).drop(keys)
     assert len(gaps) <= TOTAL_MAX
     for at in range(0, len(keys), 10):
         covering = [gap for gap in gaps if gap.covers(keys[at])]
@@ -63,8 +65,19 @@ def test_arbitrary_keys_stay_covered_within_the_limit(length):
         assert all(gap.overlaps(keys[at][: at % length]) for gap in covering)
 
 
+@pytest.mark.parametrize("level", [5, 6])
+def test_merged_subfolders_stay_covered_when_they_merge_again(level):
+    gaps = Gaps(level)
+    first = names("shop/job-{id}/state", 600)
+    gaps.drop(first)
+    gaps.level = 6
+    (gap,) = gaps.drop(names("shop/{id}/state", 600))
+    assert all(map(gap.covers, first))
+    assert gap.covers(b"shop/config/a") == (level == 5)
+
+
 def test_busy_key_does_not_keep_the_gap_of_an_old_flood_open():
-    gaps = Gaps()
+    gaps = Gaps(level=5)
     gaps.drop(names("shop/{id}/state", 1000))
     assert [gap.prefix for gap in gaps.drop([b"shop/leader"])] == [b"shop/"]
     gaps.drop([b"shop/leader"], reach=1)

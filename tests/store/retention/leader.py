@@ -22,7 +22,7 @@ RESERVE = 1 << 20
 class Leader:
     """Applies commands at a time that the test advances, and trims as a leader does on each tick."""
 
-    def __init__(self, engine, level=5, **settings):
+    def __init__(self, engine, level=6, **settings):
         self.now, self.store, self.soon = 1e9, Store(engine), []
         self.node = SimpleNamespace(
             store=self.store,

@@ -16,6 +16,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, KV, decode_key, key_range
+from kvnode.store.retention.admission import CHURN
 from kvnode.store.retention.policy import RetentionPolicy
 from kvnode.store.retention.subtrees import Write, first_to_give_way
 from kvnode.store.write_log import WriteLog
@@ -30,6 +31,8 @@ QUEUES = {
     "without slashes": "job-{id}",
     "bare IDs": "{id}",
     "a folder for each job": "shop/job-{id}/state",
+    "folders with bare IDs": "shop/{id}/state",
+    "top-level folders with bare IDs": "{id}/state",
     "numbered": "shop/jobs/{number}",
     "sharded": "spool/{id[0]}/{id[1]}/{id[2]}/{id}",
 }
@@ -80,12 +83,82 @@ def test_flood_of_jobs_costs_other_subtrees_nothing(engine, queue, limit):
     assert past.floor > edits[-1][1]
     for prefix, index, value in edits:
         assert leader.has(index), prefix
-        if queue == "bare IDs" and b"/" not in prefix:  # such a job could have had this prefix
+        if QUEUES[queue].startswith(prefix[: prefix.rfind(b"/") + 1].decode() + "{id}"):
+            # A job's name could have had this prefix.
             assert bool(past.record(prefix + b"a", past.at_index(index))) == bool(value)
         else:
             assert listed(past, prefix, index) == ({prefix + b"a": value} if value else {})
             assert complete_after(leader, prefix) == 0
     assert complete_after(leader, b"") > edits[0][1], "the log admits that it lacks jobs"
+
+
+@sized("limit", 4000, 100_000)
+@pytest.mark.parametrize("name", [b"config/key-%05d", b"config/app-%05d/url"])
+@pytest.mark.parametrize(
+    ("queue", "pause_s"),
+    [("jobs/{id}", 0.0001), ("jobs/{id}", 1), ("{id[0]}-team/jobs/{id}", 1)],
+    ids=["flood", "slow queue", "many smaller queues"],
+)
+def test_edits_after_a_large_import_outlast_a_queue(engine, name, queue, pause_s, limit):
+    leader = Leader(engine, history_entries_max=limit)
+    leader.write_all(KvSet(name % number, b"v") for number in range(limit * 3 // 5))
+    edits = []
+    for step in range(min(10, limit // 800)):  # fewer edits than each queue keeps
+        number = step * limit // 17
+        edits.append(leader.write(KvDelete(name % number)))
+        edits.append(leader.write(KvSet(name % (number + 1), b"edited")))
+        leader.write_all(jobs(queue, range(step * 100, step * 100 + 100)), pause_s)
+    leader.write_all(jobs(queue, range(1000, 1000 + limit * 3 // 2)), pause_s)
+    assert leader.store.history_floor() > edits[-1]
+    assert complete_after(leader, b"config/") > 0, "the import was a flood"
+    assert sum(map(leader.has, edits)) == len(edits)
+    assert leader.store.as_of(name % 0, edits[0] - 1).value == b"v"
+
+
+@sized("limit", 2000, 100_000)
+@pytest.mark.parametrize("pause_s", [0.0001, 1], ids=["flood", "slow queue"])
+def test_folder_keeps_its_history_among_the_folders_of_jobs(engine, pause_s, limit):
+    leader = Leader(engine, history_entries_max=limit)
+    leader.fill(b"shop/config/", 20)
+    deletes = []
+    for step in range(20):
+        deletes.append(leader.write(KvDelete(b"shop/config/%04d" % step)))
+        numbers = range(step * limit, step * limit + (limit if step == 19 else limit // 20))
+        leader.write_all(jobs("shop/{id}/state", numbers), pause_s)
+    assert leader.store.history_floor() > deletes[-1]
+    assert sum(map(leader.has, deletes)) == 20
+    assert len(listed(leader.store.past(), b"shop/config/", deletes[0] - 1)) == 20
+
+
+def test_queue_without_a_gap_gives_way_before_a_quiet_key_that_has_one(engine):
+    leader = Leader(engine)
+    edits = [leader.write(KvSet(b"shop/price", b"%d" % number)) for number in range(20)]
+    leader.write_all(jobs("jobs/{id}", range(1000)), 60)
+    assert list(map(leader.has, edits)) == [False] * 10 + [True] * 10
+
+
+def test_many_floods_share_one_allowance(engine):
+    leader = Leader(engine, history_entries_max=8000)
+    leader.write_all(jobs("{id[0]}/{id}", range(9000)))
+    assert 0 < leader.store.past().retention.rows[CHURN] < 1000
+
+
+@pytest.mark.parametrize("size", [300, 1000])
+def test_complete_history_outlasts_smaller_queues_that_have_gaps(engine, size):
+    leader = Leader(engine, history_entries_max=2000)
+    leader.write_all(jobs("{id[0]}/{id}", range(3000)), 5)
+    edits = leader.write_all((KvSet(b"s/%d" % number, b"") for number in range(size)), 60)
+    leader.write_all(jobs("{id[0]}/{id}", range(3000, 5000)), 5)
+    assert all(map(leader.has, edits))
+
+
+@pytest.mark.parametrize(("level", "is_covered"), [(5, True), (6, False)])
+def test_gap_of_merged_folders_spares_their_siblings_from_level_6(engine, level, is_covered):
+    leader = Leader(engine, level=level)
+    leader.write_all(KvSet(b"shop/config/heartbeat", b"%d" % number) for number in range(20))
+    leader.write_all(jobs("shop/{id}/state", range(2000)))
+    assert complete_after(leader, b"shop/" + b"0" * 32 + b"/") > 0
+    assert (complete_after(leader, b"shop/config/db/") > 0) == is_covered
 
 
 @sized("teams", 4, 50)
