@@ -198,6 +198,7 @@ format: install-dev ## sort imports and format the code
 docs: install-dev ## regenerate the reference pages, the chart's README and schema, and the interface lists
 	$(BIN)/python -m scripts.settings_docs > docs/reference/settings.md
 	$(BIN)/python -m scripts.route_docs > docs/reference/routes.md
+	$(BIN)/python -m scripts.condition_docs > docs/reference/conditions.md
 	$(BIN)/python -m scripts.cli_docs > docs/reference/cli.md
 	$(BIN)/python -m kvnode.features docs/operations/upgrades.md
 	$(BIN)/python scripts/chart_docs.py

@@ -6,17 +6,19 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
+from kvnode.conditions import READ_THE_LOG, Severity
 from kvnode.net.error_texts import (
     ContactFailure,
+    condition_code_of,
     contact_failure,
-    mentions_second_cluster,
-    reports_second_cluster,
-    reports_yield,
 )
 
 Pod = dict[str, Any]
 """One node in the response of ``/pods``. Older versions omit some fields."""
 
+_YIELDED: Final = "cluster_yielded"
+_SECOND_CLUSTER: Final = "second_cluster"
+_SPACE_SHORT: Final = "space_short"
 _LAG_MAX: Final = 1000
 _FREE_FRACTION_MIN: Final = 0.1
 _FREE_BYTES_ENOUGH: Final = 10 * 2**30
@@ -42,11 +44,7 @@ class Diagnosis:
     @property
     def warnings(self) -> list[str]:
         """The nodes' warnings, as sentences. Unlike problems, they leave the cluster healthy."""
-        return [
-            f"{node['name']}: {line}."
-            for node in self.nodes
-            for line in node.get("warning", "").splitlines()
-        ]
+        return [warning for node in self.nodes for warning in _warnings_of(node)]
 
 
 class _Cause(NamedTuple):
@@ -57,7 +55,7 @@ class _Cause(NamedTuple):
     """Whether the error proves that a process listens at the address."""
 
 
-_FREE_SPACE: Final = (
+FREE_SPACE: Final = (
     "Grow the volume, or remove other programs' files from it. Deleting keys also helps while the volume has "
     "some space left. No restart is needed; see docs/operations/disk-space.md."
 )
@@ -101,7 +99,6 @@ def analyze(pods: Sequence[Pod]) -> Diagnosis:
     if conflict := _second_cluster(nodes):
         # The usual remedy for a missing leader, a recovery, would do harm here.
         others = [p for node in members for p in _node_problems(node, True, has_quorum=False)]
-        others = [problem for problem in others if not mentions_second_cluster(problem.summary)]
         return Diagnosis(nodes, [conflict._replace(is_outage=not leader), *others], leader)
     problems = [
         *_quorum_problems(total, voters, leader),
@@ -133,16 +130,36 @@ def tolerance(nodes: Sequence[Pod]) -> int:
     return up - voter_count(nodes) // 2 - 1
 
 
+def _warnings_of(node: Pod) -> Iterator[str]:
+    """Yield a node's warnings, which are conditions and findings about its clients."""
+    remedies = {each["message"]: each["remedy"] for each in node.get("conditions", ())}
+    for line in node.get("warning", "").splitlines():
+        yield f"{node['name']}: {line}. {remedies.get(line, '')}".rstrip()
+
+
+def _problems_of(node: Pod) -> list[dict[str, str]]:
+    """Return a node's conditions, except warnings. An earlier release reports only the message of one."""
+    message = node.get("problem", "")
+    if node.get("conditions") or not message:
+        return [each for each in node.get("conditions", ()) if each["severity"] != Severity.WARNING]
+    code = condition_code_of(message)
+    remedy = FREE_SPACE if code == _SPACE_SHORT else READ_THE_LOG
+    return [{"code": code, "severity": Severity.PROBLEM, "message": message, "remedy": remedy}]
+
+
+def _message_of(node: Pod, code: str) -> str:
+    """Return the message of one of a node's problems, or an empty string if it does not have it."""
+    return next((each["message"] for each in _problems_of(node) if each["code"] == code), "")
+
+
 def _second_cluster(nodes: list[Pod]) -> Problem | None:
     """Explain that the nodes form several clusters, or that some have yielded to another cluster."""
     clusters: dict[str, list[Pod]] = {}
     for node in nodes:
         if node.get("cluster_id"):
             clusters.setdefault(node["cluster_id"], []).append(node)
-    yielded = ", ".join(node["name"] for node in nodes if reports_yield(node.get("problem", "")))
-    reported = [
-        node["problem"] for node in nodes if reports_second_cluster(node.get("problem", ""))
-    ]
+    yielded = ", ".join(node["name"] for node in nodes if _message_of(node, _YIELDED))
+    reported = [message for node in nodes if (message := _message_of(node, _SECOND_CLUSTER))]
     if len(clusters) < 2 and not yielded and not reported:
         return None
     serving: list[str] = []
@@ -252,18 +269,12 @@ def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[
     if is_voter(node) and not is_up(node):
         action = "It may be starting. If this persists, check the network between the two."
         yield Problem(f"{name} is running, but the leader does not hear from it.", action)
-    if stalled_s := node.get("commit_stalled_s"):
-        yield Problem(
-            f"{name} has committed nothing for {stalled_s} s, because no quorum stores its log entries.",
-            "Check the voters' disks, and whether the network drops large packets (MTU). See "
-            "KvnodeCommitsStalled in docs/operations/alerts.md.",
-            is_outage=True,
-        )
-    if node.get("problem"):
-        is_disk = "volume" in node["problem"]
-        action = _FREE_SPACE if is_disk else "Read its log for details."
-        yield Problem(f"{name}: {node['problem'].rstrip('.')}.", action)
-    elif _is_low_on_space(node):
+    conditions = _problems_of(node)
+    for each in conditions:
+        if each["code"] not in (_YIELDED, _SECOND_CLUSTER):  # ``_second_cluster`` explains these
+            is_outage = each["severity"] == Severity.OUTAGE
+            yield Problem(f"{name}: {each['message'].rstrip('.')}.", each["remedy"], is_outage)
+    if _is_low_on_space(node) and not _message_of(node, _SPACE_SHORT):
         yield Problem(f"{name} has less than 10% of its volume free.", "Grow it, or delete data.")
     if is_formed and not is_member:
         action = "It may be joining. If this persists, its log gives the reason."

@@ -383,7 +383,6 @@ class Agent:
                     spool_reserve_bytes=replica.node.volume.thresholds.upload,
                 ),
                 pod_addresses=self._discovery.lookup,
-                notes=lambda: self._notes() | bypasses.notes(),
                 is_quorum_lost=lambda: self._outage is not None and self._outage.is_quorum_lost,
                 dns_addresses=lambda: self._dns_addresses,
                 reload=self._reload_or_raise,
@@ -405,10 +404,10 @@ class Agent:
             )
         )
         self._stack.push_async_callback(http.close)
+        for component in (security, self._discovery, bypasses):
+            component.report_to(replica.conditions)
         replica.node.report_with(
-            partial(
-                report, replica, security, space, volume_size, http.recorder, ownership.findings
-            )
+            partial(report, space, volume_size, http.recorder, ownership.findings)
         )
         return http
 
@@ -569,10 +568,6 @@ class Agent:
         await asyncio.gather(*closed)
 
     # -- callbacks for the components ---------------------------------------------------------------
-
-    def _notes(self) -> dict[str, str]:
-        """Return notes for the readiness report, where a failing discovery shows before it does harm."""
-        return {"discovery": self._discovery.problem} if self._discovery.failed else {}
 
     def _save_registration(
         self, command: Register | Deregister, index: int, then: Callable[[], None]

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 import structlog
 
+from kvnode.conditions import Conditions, Severity, declare
 from kvnode.discovery.dns import DiscoverySettings, DnsResult, look_up
 from kvnode.discovery.retry_join import Resolve, RetryJoin
 from kvnode.errors import PeerUnreachable
@@ -18,6 +20,14 @@ TTL_FLOOR_S = 1.0
 TTL_CEILING_S = 30.0
 
 log = structlog.get_logger(__name__)
+
+_DISCOVERY: Final = declare(
+    "discovery",
+    Severity.WARNING,
+    meaning="The node's DNS queries for its peers fail.",
+    remedy="Repair DNS before you restart or add a node.",
+    is_public=True,
+)
 
 
 class Discovery:
@@ -75,6 +85,10 @@ class Discovery:
             f"{self.reason}: no node is listed yet; if this persists, check --join-srv and that the headless "
             "Service publishes pods that are not ready"
         )
+
+    def report_to(self, conditions: Conditions) -> None:
+        """Register this component's condition, so that failing queries show before they do harm."""
+        conditions.watch(_DISCOVERY, lambda: self.problem if self.failed else "")
 
     async def lookup(self) -> list[str]:
         """Return the addresses from ``--retry-join``, followed by those from DNS in ordinal order.

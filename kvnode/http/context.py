@@ -110,8 +110,6 @@ class HttpContext:
     """Discovers the peer address (``host:port``) of every pod. It may fail or hang, so callers use a
     timeout.
     """
-    notes: Callable[[], dict[str, str]] = dict
-    """Returns warnings by name. The readiness probe shows them but does not fail because of them."""
     is_quorum_lost: Callable[[], bool] = bool
     """Returns whether the whole cluster, and not only this node, is known to lack a quorum."""
     dns_addresses: Callable[[], Sequence[Address]] = tuple

@@ -28,6 +28,7 @@ from prometheus_client.core import (
 from prometheus_client.registry import Collector
 
 from kvnode import __version__
+from kvnode.conditions import Conditions
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
 from kvnode.http.request_counters import ClientTraffic, RequestCounters
@@ -177,6 +178,18 @@ def _versions(status: Status) -> Metric:
     return family
 
 
+def _conditions(conditions: Conditions) -> Metric:
+    family = GaugeMetricFamily(
+        "kvnode_condition", "1 while a condition holds on this node.", labels=("code", "severity")
+    )
+    active = {each.code for each in conditions.active()}
+    for condition in conditions.watched:
+        family.add_metric(
+            (condition.code, condition.severity.value), float(condition.code in active)
+        )
+    return family
+
+
 class ReplicaCollector(Collector):
     """Reads the replica's status and the store's counters at scrape time."""
 
@@ -200,6 +213,7 @@ class ReplicaCollector(Collector):
         for name, text, value in _gauges(status, self._context.replica.store):
             yield GaugeMetricFamily(f"kvnode_{name}", text, value=value)
         yield _versions(status)
+        yield _conditions(self._context.replica.conditions)
         lag = GaugeMetricFamily(
             "kvnode_raft_follower_lag",
             "Log entries by which a member lags behind the leader. Reported by the leader.",

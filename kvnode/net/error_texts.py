@@ -194,14 +194,15 @@ def reports_yield(problem: str) -> bool:
     return "in favor of a second cluster" in problem
 
 
-def reports_second_cluster(problem: str) -> bool:
-    """Whether a node's problem is that it knows of another cluster."""
-    return "a second cluster runs on" in problem
-
-
-def mentions_second_cluster(problem: str) -> bool:
-    """Whether a node's problem concerns another cluster in any way."""
-    return "a second cluster" in problem
+def condition_code_of(problem: str) -> str:
+    """Return the code for the problem of a node before 0.7.0, if its diagnosis depends on the code."""
+    if problem.startswith("its data is corrupt"):  # the message contains a path
+        return "data_corrupt"
+    if reports_yield(problem):
+        return "cluster_yielded"
+    if "a second cluster runs on" in problem:
+        return "second_cluster"
+    return "space_short" if "volume" in problem else ""
 
 
 class Readiness(NamedTuple):

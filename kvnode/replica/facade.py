@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from kvnode.catalog.findings import Finding
 from kvnode.catalog.removals import RecentRemovals
+from kvnode.conditions import ActiveCondition, Conditions
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.change_signal import ChangeSignal
@@ -225,8 +226,8 @@ class PodStatus(NamedTuple):
     """
     findings: tuple[tuple[Finding, int], ...] = ()
     """The pod's findings with their counts. They are not filtered by ACLs, so no client may receive them."""
-    commit_stalled_s: int = 0
-    """See ``Status.commit_stalled_s``."""
+    conditions: tuple[ActiveCondition, ...] = ()
+    """The conditions that hold on the pod. Before 0.7.0, a pod reports only ``problem`` and ``warning``."""
 
 
 class PodValue(NamedTuple):
@@ -278,6 +279,8 @@ class ReplicaFacade(Protocol):
     """Reports when the watches stop firing because new entries no longer reach this node."""
     removals: RecentRemovals
     """The IDs that were recently deregistered from this node."""
+    conditions: Conditions
+    """The states of this node that its operator should see."""
     probing: Probing
     """Connects the health checks that this node runs with its peers."""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Final, Protocol
 
+from kvnode.conditions import READ_THE_LOG, Conditions, Severity, declare
 from kvnode.errors import (
     DiskFailed,
     InvariantBroken,
@@ -33,6 +34,15 @@ from kvnode.scheduling.steps import Job, Steps, run_slice
 
 _LEADER: Final = Role.LEADER
 """Checked for every request and every cycle. The constant saves compiled code two lookups."""
+
+_OUT_OF_SERVICE: Final = declare(
+    "out_of_service",
+    Severity.PROBLEM,
+    meaning="The node is stopping, is suspended, was removed or has failed.",
+    remedy=READ_THE_LOG,
+    is_public=True,
+    urgency=90,
+)
 
 
 class RequestQueue(Protocol):
@@ -65,6 +75,7 @@ class NodeContext:
         self._on_fatal = environment.on_fatal
         self.peers = peers
         self.events = NodeEvents()
+        self.conditions = Conditions()
         self.request_queues: list[RequestQueue] = []
         self.life = Lifecycle(recovery.data)
         self.store = recovery.store
@@ -87,6 +98,7 @@ class NodeContext:
         self.handlers: dict[str, Handler[Any, Any]] = {}
         self.is_cycle_due = False
         self._budget = TimeBudget(budget_table.STORE_S, self.scheduler)
+        self.conditions.watch(_OUT_OF_SERVICE, lambda: self.life.reason)
 
     def restart_raft(self, hard_state: HardState, entries: Sequence[Entry]) -> None:
         """Replace the core of an empty node with one that has the first entries of a new cluster."""

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvnode.catalog.findings import Finding
+from kvnode.conditions import ActiveCondition, Severity, declare
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.feature_levels import version_of
 from kvnode.features import Feature
@@ -54,6 +55,14 @@ VALUE: Final = PeerMethod(
     "value", Audience.MEMBERS, bytes, bytes | None, feature=Feature.POD_VALUES
 )
 
+_REPORT_MISSING: Final = declare(
+    "report_missing",
+    Severity.WARNING,
+    meaning="The node responds, but its conditions could not be fetched. The gauge omits this code.",
+    remedy="Try again. If this persists, check its load, and whether the network drops large packets "
+    "(MTU).",
+)
+
 
 def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]], None]) -> None:
     """Respond to the queries that this module sends from other nodes."""
@@ -62,7 +71,7 @@ def serve_peers(node: NodeContext, read: Callable[[Consistency, Done[ReadView]],
         read(Consistency.LOCAL, lambda _view, _error: done(describe(node), None))
 
     node.serve(POD, serve_pod)
-    node.serve(REPORT, lambda _sender, _payload, done: done(node.report(), None))
+    node.serve(REPORT, lambda _sender, _payload, done: done(_own_report(node), None))
     node.serve(VALUE, lambda _sender, key, done: _read_value(node, read, key, done))
 
 
@@ -189,16 +198,41 @@ def _membership(membership: Membership, node_id: NodeId) -> str:
     return "learner" if node_id in membership.learners else ""
 
 
+def _own_report(node: NodeContext) -> dict[str, object]:
+    return _report_of(node.conditions.active()) | node.report()
+
+
+def _report_of(conditions: list[ActiveCondition]) -> dict[str, object]:
+    """Return a report with these conditions and no figures. Earlier releases read only the two strings."""
+    return {
+        **dict.fromkeys(_COUNTS, 0),
+        "latency": [],
+        "conditions": [list(each) for each in conditions],
+        "problem": next((each.message for each in conditions if not each.is_warning), ""),
+        "warning": "\n".join(each.message for each in conditions if each.is_warning),
+    }
+
+
 def _with_report(row: PodStatus, report: Any) -> PodStatus:
     """Add a pod's report to its row. A missing or malformed report is ignored."""
     try:
         counts: dict[str, Any] = {name: int(report[name]) for name in _COUNTS}
-        counts["commit_stalled_s"] = int(report.get("commit_stalled_s", 0))
+        conditions = tuple(
+            [
+                ActiveCondition(str(code), str(severity), str(message))
+                for code, severity, message, *_ in report.get("conditions", ())
+            ]
+        )
         latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
         problem, warning = str(report["problem"]), str(report.get("warning", ""))
         findings = tuple(map(_counted_finding, report.get("findings", ())))
         return row._replace(
-            findings=findings, problem=problem, warning=warning, latency=latency, **counts
+            conditions=conditions,
+            findings=findings,
+            problem=problem,
+            warning=warning,
+            latency=latency,
+            **counts,
         )
     except (TypeError, ValueError, KeyError, OverflowError):
         return row
@@ -249,7 +283,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     common = min(row.applied_index for row in ours)
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
-    reports: dict[str, Any] = {own_address: node.report()}
+    reports: dict[str, Any] = {own_address: _own_report(node)}
     reporting = [row for row in unique[1:] if row.cluster_id and row.level >= REPORT.level]
     expected = len(reports) + len(reporting)
 
@@ -259,7 +293,8 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
             done([_finish(row, digests, common, newest) for row in complete], None)
 
     def on_report(address: str, value: _Response[object], _error: KvnodeError | None) -> None:
-        reports[address] = value[1] if value is not None else None
+        missing = _REPORT_MISSING.with_message("its report did not arrive, so its state is unknown")
+        reports[address] = _report_of([missing]) if value is None else value[1]
         finish_if_complete()
 
     def on_digest(address: str, value: _Response[str], _error: KvnodeError | None) -> None:

@@ -61,10 +61,6 @@ class LocalChecks(Protocol):
     def is_failing(self, check: Check) -> bool:
         """Whether this node runs the check, and its latest probe has failed."""
 
-    @property
-    def warning(self) -> str:
-        """A message for the operator while this node's probes are unreliable; otherwise empty."""
-
 
 class Witnesses(NamedTuple):
     """The other servers that can repeat a probe."""
@@ -88,11 +84,6 @@ class Probing:
     def attach(self, checks: LocalChecks | None) -> None:
         """Set the component that runs the checks, or None once it has stopped."""
         self._checks = checks
-
-    @property
-    def warning(self) -> str:
-        """The warning of the attached ``LocalChecks``, or an empty string."""
-        return "" if self._checks is None else self._checks.warning
 
     @property
     def can_probe(self) -> bool:

@@ -218,6 +218,7 @@ class Replica:
         self.request_upgrade_status = members.upgrade.query
         self.finalize_upgrade = members.upgrade.finalize
         self.stop = members.shutdown.begin
+        self.conditions = node.conditions
         self.halt = node.halt
         self.wake = node.wake
         self.fail = node.fail
@@ -370,21 +371,10 @@ class Replica:
 
     def status(self) -> Status:
         """Return this node's current status."""
-        node = self.node
-        copying = self.storage.receiver.progress
         return describe(
-            node,
+            self.node,
             self.members.book,
             self.requests.contact,
             self.members.lag,
-            copying=copying,
-            problems=(
-                self.history_conflict,
-                self.storage.scrubber.problem,
-                self.storage.disk_space.problem,
-                copying,
-                self.wall_clock.problem,
-                self.members.scaling.problem,
-                "" if node.cluster_id else self.members.formation.reason,
-            ),
+            copying=self.storage.receiver.progress,
         )

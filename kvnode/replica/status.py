@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-
+from kvnode.conditions import Severity
 from kvnode.feature_levels import version_of
 from kvnode.raft.types import Index, Member
 from kvnode.replica.facade import MemberStatus, Status
@@ -20,7 +19,6 @@ def describe(
     lag: LagMonitor,
     *,
     copying: str,
-    problems: Iterable[str],
 ) -> Status:
     """Collect a ``Status``.
 
@@ -30,11 +28,10 @@ def describe(
         contact: The last contact with the leader.
         lag: The replication lag of this node and its followers.
         copying: The progress of an incoming snapshot, or empty if there is none.
-        problems: The components' problem reports, most urgent first. Empty strings are skipped.
     """
     raft, log = node.raft, node.raft.log
     leader = raft.membership.member(raft.leader_id) if raft.leader_id is not None else None
-    reasons = (node.life.reason, *problems, _role_mismatch_warning(node))
+    reasons = (node.life.reason, *node.conditions.public_messages(Severity.PROBLEM).values())
     behind = lag.problem
     connected = node.transport.connected()
     return Status(
@@ -58,7 +55,7 @@ def describe(
         address=node.transport.hello.address,
         catch_up_index=lag.start_index,
         behind=f"{behind}; {copying}" if behind and copying else behind,
-        commit_stalled_s=lag.commits.stalled_s if node.is_leader else 0.0,
+        commit_stalled_s=lag.commit_stalled_s,
         voters=len(raft.membership.voters),
         members=tuple(
             _member(node, book, lag, member, connected=bool(connected.get(member.node_id)))
@@ -66,23 +63,6 @@ def describe(
         ),
         state=node.life.name,
         reason=next(filter(None, reasons), ""),
-    )
-
-
-def _role_mismatch_warning(node: NodeContext) -> str:
-    """Return a warning if ``read_replica`` differs from the role with which the node joined."""
-    membership, own = node.raft.membership, node.raft.id
-    wanted = node.settings.read_replica
-    if node.settings.is_implied_agent:
-        return ""
-    if membership.member(own) is None or wanted == (own in membership.read_replicas):
-        return ""
-    mismatch = "not a read replica, but is configured as one"
-    if not wanted:
-        mismatch = "a read replica, but is not configured as one"
-    return (
-        f"this node is {mismatch}: it keeps the role it joined with. To change it, remove the node (kvnode "
-        "operator raft remove-peer) and start it again"
     )
 
 

@@ -9,6 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.agent.tasks.acl_bypasses import AclBypassMonitor, Bypasses
+from kvnode.conditions import Conditions, Severity
 from kvnode.config import Config
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.facade import MemberStatus
@@ -76,7 +77,11 @@ def test_incomplete_session_protection_is_reported() -> None:
     with capture_logs() as logs:
         upgrading.log_changes()
     assert [entry["event"] for entry in logs] == ["session_protection_partial", "member_acl_weaker"]
-    assert list(upgrading.notes()) == ["session_protection", "acl_weaker"]
+    upgrading.report_to(conditions := Conditions())
+    assert list(conditions.public_messages(Severity.WARNING)) == [
+        "session_protection",
+        "acl_weaker",
+    ]
     assert monitor_of(members[:1], **DENY, acl_protect_sessions=True).find() == Bypasses()
     assert monitor_of(members, level=4, **DENY).find() == Bypasses()
 

@@ -131,9 +131,7 @@ class Balanced:
         await stack.enter_async_context(background(handover.run(), "handover"))
         locks = report_endless_locks(replica, ownership.findings)
         await stack.enter_async_context(background(locks, "endless locks"))
-        counts = dict.fromkeys(("free_bytes", "volume_bytes", "reads", "writes", "errors"), 0)
-        report = counts | {"problem": "", "latency": []}
-        replica.node.report_with(lambda: report | {"findings": ownership.findings.report()})
+        replica.node.report_with(lambda: {"findings": ownership.findings.report()})
 
     def client(self, number, host="lb:8500", source="127.0.0.1", token=MANAGEMENT):
         """Return a client with a connection of its own."""

@@ -29,6 +29,7 @@ from kvnode.agent.checks.recorder import ResultRecorder
 from kvnode.agent.checks.results import ProbeResult, ResultCounter
 from kvnode.catalog.assignment import is_confirmable, is_run, prober_of
 from kvnode.catalog.local_health import LocalHealth, probe_key
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.facade import ReplicaFacade
@@ -58,6 +59,13 @@ LOG_PAUSE_S: Final = 60.0
 """The minimum time between two log events about failures that no other server confirms."""
 _LATENESS_BUCKETS_S: Final = (0.1, 0.25, 0.5, 1, 2.5, 10, 60)
 _ABORTED: Final = " (aborted early, because the node's limit on concurrent probes was reached)"
+
+_PROBES_UNCONFIRMED: Final = declare(
+    "probes_unconfirmed",
+    Severity.WARNING,
+    meaning="Health checks get no response on this node, but do on other servers.",
+    remedy="Compare its routes and firewall rules with those of the other servers.",
+)
 
 
 @dataclass(slots=True)
@@ -118,6 +126,7 @@ class CheckRunner(Collector):
             buckets=_LATENESS_BUCKETS_S,
             registry=None,
         )
+        replica.conditions.watch(_PROBES_UNCONFIRMED, lambda: self.warning)
 
     def start(self) -> None:
         """Start to schedule checks, and to serve the requests of peers."""

@@ -14,6 +14,7 @@ import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from kvnode.conditions import Conditions, Severity, declare
 from kvnode.config import Config
 from kvnode.features import RELEASES, Feature
 from kvnode.replica.facade import MemberStatus
@@ -28,9 +29,46 @@ _PARTIAL_PROTECTION: Final = (
     "acl_protect_sessions does not yet cover a lock that is acquired while the request to destroy or use its "
     "session is in flight; upgrade all members and finalize the upgrade"
 )
+_WEAKER_MEMBERS: Final = (
+    "members with weaker ACL settings than this node: {}; the log event "
+    "member_acl_weaker names them"
+)
+_UNKNOWN_MEMBERS: Final = (
+    "members whose version does not report its ACL settings: {}; the log event "
+    "member_acl_unknown names them"
+)
 _OPEN_PORT: Final = (
     "ACLs are enabled, but any host that reaches the peer port can join the cluster and read and write all "
     "data; set --peer-secret-file, or require TLS between nodes"
+)
+
+_PEER_PORT: Final = declare(
+    "peer_port",
+    Severity.WARNING,
+    meaning="ACLs are enabled, but the peer port requires neither a secret nor TLS.",
+    remedy="See docs/operations/tls.md.",
+    is_public=True,
+)
+_SESSION_PROTECTION: Final = declare(
+    "session_protection",
+    Severity.WARNING,
+    meaning="The feature level is too low for all of acl_protect_sessions.",
+    remedy="See docs/operations/upgrades.md.",
+    is_public=True,
+)
+_ACL_WEAKER: Final = declare(
+    "acl_weaker",
+    Severity.WARNING,
+    meaning="Some members have weaker ACL settings than this node.",
+    remedy="Give every member the same ACL settings.",
+    is_public=True,
+)
+_ACL_UNKNOWN: Final = declare(
+    "acl_unknown",
+    Severity.WARNING,
+    meaning="Some members run a version that does not report its ACL settings.",
+    remedy="Check their ACL settings, or upgrade them.",
+    is_public=True,
 )
 
 
@@ -63,7 +101,7 @@ class Bypasses(NamedTuple):
 
 
 class AclBypassMonitor(Collector):
-    """Shows the findings in the log, in the readiness report and as metrics."""
+    """Shows the findings in the log, as conditions and as metrics."""
 
     def __init__(
         self,
@@ -99,24 +137,15 @@ class AclBypassMonitor(Collector):
         )
         return Bypasses(is_port_open, tuple(weaker), tuple(unknown), is_partial)
 
-    def notes(self) -> dict[str, str]:
-        """Return notes for the readiness report. It needs no token, so the notes name no member."""
-        bypasses, notes = self.find(), {}
-        if bypasses.is_port_open:
-            notes["peer_port"] = _OPEN_PORT
-        if bypasses.is_protection_partial:
-            notes["session_protection"] = _PARTIAL_PROTECTION
-        if bypasses.weaker:
-            notes["acl_weaker"] = (
-                f"members with weaker ACL settings than this node: {len(bypasses.weaker)}; the log event "
-                "member_acl_weaker names them"
-            )
-        if bypasses.unknown:
-            notes["acl_unknown"] = (
-                f"members whose version does not report its ACL settings: {len(bypasses.unknown)}; the log "
-                "event member_acl_unknown names them"
-            )
-        return notes
+    def report_to(self, conditions: Conditions) -> None:
+        """Register the findings as conditions. They are public, so their messages name no member."""
+        conditions.watch(_PEER_PORT, lambda: _OPEN_PORT if self.find().is_port_open else "")
+        conditions.watch(
+            _SESSION_PROTECTION,
+            lambda: _PARTIAL_PROTECTION if self.find().is_protection_partial else "",
+        )
+        conditions.watch(_ACL_WEAKER, lambda: _with_count(_WEAKER_MEMBERS, self.find().weaker))
+        conditions.watch(_ACL_UNKNOWN, lambda: _with_count(_UNKNOWN_MEMBERS, self.find().unknown))
 
     def log_changes(self) -> None:
         """Log each finding that the previous call did not have."""
@@ -161,3 +190,7 @@ class AclBypassMonitor(Collector):
             "Members whose ACL settings are weaker than this node's.",
             value=len(bypasses.weaker),
         )
+
+
+def _with_count(message: str, members: Sequence[object]) -> str:
+    return message.format(len(members)) if members else ""

@@ -12,11 +12,13 @@ import time
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Final
 
 import structlog
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from kvnode.conditions import Conditions, Severity, declare
 from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
@@ -35,6 +37,13 @@ POLL_S = 10.0
 _WARN_EVERY_S = 3600.0
 _SECRET_BYTES_MAX = 64 * 1024
 _TLS_VERSIONS = {"tls12": ssl.TLSVersion.TLSv1_2, "tls13": ssl.TLSVersion.TLSv1_3}
+
+_CERTIFICATE_DATES: Final = declare(
+    "certificate_dates",
+    Severity.WARNING,
+    meaning="The node's certificate or CA expires soon, has expired or is not valid yet.",
+    remedy="See docs/operations/tls.md.",
+)
 
 
 class Security(Collector):
@@ -92,9 +101,11 @@ class Security(Collector):
         reloaders = (self._certificate, self._secrets)
         return [each.problem for each in reloaders if each is not None and each.problem]
 
-    @property
-    def warning(self) -> str:
-        """A description of the certificate's past or coming expiry, or an empty string."""
+    def report_to(self, conditions: Conditions) -> None:
+        """Register this component's conditions."""
+        conditions.watch(_CERTIFICATE_DATES, self._describe_expiry)
+
+    def _describe_expiry(self) -> str:
         certificate = self._certificate
         return expiry_warning(certificate.value.leaf, self._clock()) if certificate else ""
 

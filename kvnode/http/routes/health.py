@@ -18,6 +18,7 @@ import asyncio
 from functools import partial
 from typing import Final, NamedTuple
 
+from kvnode.conditions import Severity
 from kvnode.errors import KvnodeError, Reason
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import TEXT_TYPE, Response, error_head
@@ -59,7 +60,6 @@ class HealthRoutes:
 
     def __init__(self, context: HttpContext) -> None:
         self._replica = context.replica
-        self._notes = context.notes
         self._is_quorum_lost = context.is_quorum_lost
         self._awaits_restore = context.settings.await_restore
         self._leader_grace_ms = max(
@@ -96,7 +96,8 @@ class HealthRoutes:
         checks = [_running(status), leader, _caught_up(status)]
         if self._awaits_restore and self._replica.store.is_new:
             checks.append(ProbeCheck("restore", None, "clients are rejected until a restore"))
-        checks += [ProbeCheck(name, None, detail) for name, detail in self._notes().items()]
+        notes = self._replica.conditions.public_messages(Severity.WARNING)
+        checks += [ProbeCheck(name, None, detail) for name, detail in notes.items()]
         return _report("ready", checks)
 
     async def leader(self, request: Request) -> Response:

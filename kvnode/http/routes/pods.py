@@ -56,10 +56,16 @@ def pods_json(pods: list[PodStatus], request: Request) -> list[Pod]:
         for finding, _ in pod.findings:
             if counts.pop(finding, 0) >= finding.threshold:
                 lines.append(finding.message(is_readable=_is_readable(finding, request)))
-        document = pod._asdict() | {"warning": "\n".join(dict.fromkeys(lines))}
-        del document["findings"]
-        documents.append(document)
+        documents.append(as_document(pod) | {"warning": "\n".join(dict.fromkeys(lines))})
     return documents
+
+
+def as_document(pod: PodStatus) -> Pod:
+    """Describe one pod, without its findings."""
+    document = pod._asdict()
+    del document["findings"]
+    document["conditions"] = [each._asdict() | {"remedy": each.remedy} for each in pod.conditions]
+    return document
 
 
 def _is_readable(finding: Finding, request: Request) -> bool:

@@ -14,6 +14,7 @@ from math import inf
 from typing import Final
 
 from kvnode.catalog.assignment import is_run, prober_of
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
@@ -35,6 +36,13 @@ SCAN_MAX: Final = 1000
 """The number of checks that are read for a warning."""
 NAMED_MAX: Final = 3
 """The number of members that a warning names."""
+
+_CHECKS_NOT_RUN: Final = declare(
+    "checks_not_run",
+    Severity.WARNING,
+    meaning="Health checks are assigned to a node that does not run them.",
+    remedy="Start or remove the nodes that they are assigned to.",
+)
 
 
 @dataclass(slots=True)
@@ -59,6 +67,7 @@ class ProberMonitor:
         self._states: dict[NodeId, _State] = {}
         self._round_at = -inf
         self._round_commit = 0
+        node.conditions.watch(_CHECKS_NOT_RUN, lambda: self.warning)
 
     def begin(self) -> None:
         """Presume that all members keep up, because this node has become the leader."""

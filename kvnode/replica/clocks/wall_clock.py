@@ -12,6 +12,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
@@ -29,6 +30,15 @@ _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
 
 TIME: Final = PeerMethod("time", Audience.MEMBERS, None, float, feature=Feature.CLOCK_COMPARISON)
+
+_CLOCK_SKEWED: Final = declare(
+    "clock_skewed",
+    Severity.PROBLEM,
+    meaning="The node's clock differs from those of the other members.",
+    remedy="Synchronize the clock of its host.",
+    is_public=True,
+    urgency=40,
+)
 
 
 class WallClock:
@@ -54,6 +64,7 @@ class WallClock:
         self._offset = local() - self._steady_since
         self._was_skewed = False
         node.serve(TIME, self.serve_time)
+        node.conditions.watch(_CLOCK_SKEWED, lambda: self.problem)
 
     def time(self) -> float:
         """Return the Unix time: the local clock's, unless the other clocks show that it is wrong."""

@@ -12,11 +12,21 @@ from collections import Counter
 from functools import partial
 from typing import Final, NamedTuple
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+
+_DATA_DIFFERS: Final = declare(
+    "data_differs",
+    Severity.PROBLEM,
+    meaning="The members hold different data, and no version of it has a majority.",
+    remedy="Save a stale snapshot of each node, and compare the digests in /pods.",
+    is_public=True,
+    urgency=80,
+)
 
 
 class _MajorityDigest(NamedTuple):
@@ -41,6 +51,7 @@ class DigestChecker:
         """A message for the operator if members differ and no digest has a majority. Otherwise empty."""
         node.serve(DIGEST, self.serve_digest)
         node.serve(DIVERGED, self.serve_diverged)
+        node.conditions.watch(_DATA_DIFFERS, lambda: self.alarm)
 
     def run(self, now: float) -> None:
         """Start a comparison round if one is due. Called about once a second."""

@@ -7,6 +7,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvnode.conditions import Severity, declare
+from kvnode.diagnosis import FREE_SPACE
 from kvnode.errors import KvnodeError
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
@@ -25,6 +27,15 @@ from kvnode.space.reclaimer import Reclaimer, Usage
 _VOLUME_FULL: Final = "the volume is full: no log entries are accepted until space is freed"
 _CLOCK_MARGIN_S: Final = 30.0
 """The other members' clocks confirm a time only after a delay."""
+
+_SPACE_SHORT: Final = declare(
+    "space_short",
+    Severity.PROBLEM,
+    meaning="The node, or a quorum of its followers, lacks disk space.",
+    remedy=FREE_SPACE,
+    is_public=True,
+    urgency=60,
+)
 
 
 class DiskSpace:
@@ -84,6 +95,7 @@ class DiskSpace:
             is_reclaiming=lambda: self._reclaimer.is_running or is_borrowing(),
             backlog_bytes=lambda: node.store.engine.backlog_bytes(),
         )
+        node.conditions.watch(_SPACE_SHORT, lambda: self.problem)
 
     @property
     def problem(self) -> str:

@@ -17,6 +17,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 from zlib import crc32
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, StateDiverged
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello
@@ -35,6 +36,15 @@ TAIL_ENTRIES_MAX: Final = 16
 TAIL_BYTES_MAX: Final = 1 << 20
 """Limits on the uncommitted entries that are compared, in addition to the last one."""
 _COMPACTED: Final = -1
+
+_HISTORY_FORKED: Final = declare(
+    "history_forked",
+    Severity.PROBLEM,
+    meaning="A peer's log contradicts this node's.",
+    remedy="Delete no data yet. Read both nodes' logs, and see docs/operations/disaster-recovery.md.",
+    is_public=True,
+    urgency=81,
+)
 
 
 class Fingerprint(NamedTuple):
@@ -121,6 +131,7 @@ class ForkCheck:
         self.forked: set[NodeId] = set()
         """The peers that have committed a different history."""
         node.serve(HAS_ENTRY, self.serve_has_entry)
+        node.conditions.watch(_HISTORY_FORKED, lambda: self.problem)
 
     def is_verified(self, peer: NodeId) -> bool:
         """Whether the peer has every entry that this node had committed when they met."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.disk.purge_record import read_purge_record, remove_purge_record, write_purge_record
 from kvnode.errors import DiskFull, KvnodeError, MustStop
 from kvnode.ports import Worker
@@ -24,6 +25,13 @@ from kvnode.store.engine import Obstacle
 
 _SLICE_BYTES: Final = 1 << 20
 _NO_SPACE: Final = "it waits for disk space, so delete keys or grow the volume"
+
+_PURGE_PENDING: Final = declare(
+    "purge_pending",
+    Severity.WARNING,
+    meaning="Purged values may still be in the node's files.",
+    remedy="Treat the volume as sensitive until this warning ends.",
+)
 
 
 class PurgeCleaner:
@@ -51,6 +59,7 @@ class PurgeCleaner:
         recorded = read_purge_record(node.volume.files, node.volume.path)
         if recorded is not None:
             self._add(recorded)
+        node.conditions.watch(_PURGE_PENDING, self.warning)
 
     def warning(self) -> str:
         """Return a message for the operator while a purge is pending; otherwise an empty string."""

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import CorruptLog, KvnodeError
 from kvnode.ports import Done
 from kvnode.raft.quorum import has_majority
@@ -31,6 +32,15 @@ REPAIR_POLL_S: Final = 2.0
 
 Pass = Callable[[], Iterator[int]]
 """Starts a pass. Each step runs on the worker, and yields the bytes it read or raises ``CorruptLog``."""
+
+_DATA_CORRUPT: Final = declare(
+    "data_corrupt",
+    Severity.PROBLEM,
+    meaning="Background verification has found a corrupt file.",
+    remedy="Check its disk, and rebuild the node while the other members are healthy.",
+    is_public=True,
+    urgency=70,
+)
 
 
 class Scrubber:
@@ -51,6 +61,7 @@ class Scrubber:
         self._shortage = ""
         self.passes = 0
         self.bytes_read = 0
+        node.conditions.watch(_DATA_CORRUPT, lambda: self.problem)
 
     @property
     def problem(self) -> str:

@@ -6,7 +6,9 @@ The worker thread verifies and stores the chunks. The event loop only forwards t
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import DiskFull, InvariantBroken, KvnodeError, MustStop, PeerUnreachable
 from kvnode.ports import Hello, SnapshotStore
 from kvnode.raft.messages import InstallSnapshot
@@ -26,6 +28,15 @@ from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.store.engine import Engine, EngineFactory
 
 ErrorCallback = Callable[[KvnodeError | None], None]
+
+_COPYING_DATA: Final = declare(
+    "copying_data",
+    Severity.PROBLEM,
+    meaning="The node awaits, receives or loads a copy of the leader's data.",
+    remedy="Wait for the copy to finish. If it makes no progress, read its log and the leader's.",
+    is_public=True,
+    urgency=50,
+)
 
 
 class SnapshotReceiver:
@@ -69,6 +80,7 @@ class SnapshotReceiver:
         self._meta: SnapshotMeta | None = None
         self._accepted: ErrorCallback | None = None
         self._received_bytes = 0
+        node.conditions.watch(_COPYING_DATA, lambda: self.progress)
 
     @property
     def progress(self) -> str:

@@ -53,7 +53,7 @@ def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
         (pods({"free_bytes": 2**20}), "DEGRADED", "less than 10%"),
         (pods({"problem": "the volume is nearly full"}), "DEGRADED", "Grow the volume"),
         (pods({"digest": "b"}), "DEGRADED", "data differs"),
-        (pods({"commit_stalled_s": 12}), "UNAVAILABLE: n0 is the leader", "nothing for 12 s"),
+        (pods({"problem": "its data is corrupt (/volume/1.sst)"}), "DEGRADED", "Read its log"),
         (pods({"version": "2"}), "DEGRADED", "different versions: 1, 2"),
     ],
 )

@@ -9,6 +9,7 @@ import pytest
 
 from kvnode.diagnosis import analyze
 from kvnode.errors import ClusterReplaced, PeerUnreachable
+from kvnode.http.routes.pods import as_document
 from kvnode.replica.membership.joining import yield_rule
 from kvnode.replica.membership.joining.second_cluster_search import (
     IDLE_INTERVAL_S,
@@ -152,15 +153,11 @@ def test_first_node_that_bootstrapped_again_yields_and_keeps_its_data(lists_othe
     cluster.until(lambda: n1.replica.is_leader or n2.replica.is_leader)
     assert serving(cluster, 0.1) == [n1, n2]
     assert n0.replica.store.get(b"alone")
-    n0.replica.node.report = lambda: (
-        dict.fromkeys(("free_bytes", "volume_bytes", "reads", "writes", "errors"), 0)
-        | {"problem": n0.replica.status().reason, "latency": []}
-    )
     for machine in cluster.machines:
         assert "second cluster" in machine.replica.history_conflict
         machine.replica.pods(tuple(cluster.addresses()), pods := Completion())
         cluster.run(0.1)
-        (problem,) = analyze([pod._asdict() for pod in pods.value]).problems
+        (problem,) = analyze([as_document(pod) for pod in pods.value]).problems
         assert "the one on n1, n2 serves; the one on n0 does not" in problem.summary
         assert "from n0 with kvnode kv export" in problem.action
     kill(n0)

@@ -22,6 +22,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member, NodeId
@@ -47,6 +48,23 @@ from kvnode.replica.peer_client import call_address
 from kvnode.wire_limits import ADDRESSES_MAX
 
 PLEDGE: Final = PeerMethod("pledge", Audience.NEWCOMERS, str | None, bool)
+
+_CLUSTER_AWAITED: Final = declare(
+    "cluster_awaited",
+    Severity.PROBLEM,
+    meaning="The node has neither bootstrapped nor joined a cluster yet.",
+    remedy="If this persists, check --retry-join and --bootstrap-expect, and read its log.",
+    is_public=True,
+    urgency=20,
+)
+_ROLE_MISMATCH: Final = declare(
+    "role_mismatch",
+    Severity.PROBLEM,
+    meaning="The setting read_replica differs from the role with which the node joined.",
+    remedy="Restore the setting, or remove the node and let it join again.",
+    is_public=True,
+    urgency=10,
+)
 
 
 class Formation:
@@ -97,6 +115,8 @@ class Formation:
         self.reason = "looking for peers"
         """The reason that the node is waiting, as a message for operators."""
         node.serve(PLEDGE, self.serve_pledge)
+        node.conditions.watch(_CLUSTER_AWAITED, lambda: "" if node.cluster_id else self.reason)
+        node.conditions.watch(_ROLE_MISMATCH, lambda: _role_mismatch(node))
 
     def may_start_over(self, removed_by: str) -> bool:
         """Whether this node is empty and has no pledge to a cluster other than ``removed_by``.
@@ -385,3 +405,20 @@ class Formation:
             then()
 
         self._node.identity.save(cluster_id, pledge, self._node.if_durable(saved))
+
+
+def _role_mismatch(node: NodeContext) -> str:
+    """Return a message if ``read_replica`` differs from the role with which the node joined."""
+    membership, own = node.raft.membership, node.raft.id
+    wanted = node.settings.read_replica
+    if node.settings.is_implied_agent:
+        return ""
+    if membership.member(own) is None or wanted == (own in membership.read_replicas):
+        return ""
+    mismatch = "not a read replica, but is configured as one"
+    if not wanted:
+        mismatch = "a read replica, but is not configured as one"
+    return (
+        f"this node is {mismatch}: it keeps the role it joined with. To change it, remove the node (kvnode "
+        "operator raft remove-peer) and start it again"
+    )

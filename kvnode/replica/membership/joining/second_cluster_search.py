@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, RemoteProtocolError
 from kvnode.features import Feature
 from kvnode.net.addresses import is_ip
@@ -38,6 +39,15 @@ ELECTION_TIMEOUTS: Final = 5
 """The time in election timeouts that a cluster with a quorum may need to reconnect and elect a leader."""
 CALLER_REPORT_S: Final = 10.0
 """For how long a node reports another cluster after that has queried it."""
+
+_SECOND_CLUSTER: Final = declare(
+    "second_cluster",
+    Severity.PROBLEM,
+    meaning="Another cluster runs at addresses that belong to this one.",
+    remedy="Delete no data yet. See Two clusters in docs/operations/disaster-recovery.md.",
+    is_public=True,
+    urgency=82,
+)
 
 
 class _Rival(NamedTuple):
@@ -97,6 +107,9 @@ class SecondClusterSearch:
         """Whether this node was serving, and whether it was in charge, at the start of the last round."""
         self._after_round: Callable[[], None] | None = None
         node.serve(STANDING, self.serve_standing)
+        node.conditions.watch(
+            _SECOND_CLUSTER, lambda: "" if self._yield_decision.problem else self.problem
+        )
 
     @property
     def problem(self) -> str:

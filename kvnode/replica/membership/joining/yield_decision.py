@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Annotated, Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import ClusterReplaced
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
@@ -23,6 +24,15 @@ SUPERSEDED: Final = PeerMethod(
     "superseded", Audience.MEMBERS, _ClusterId | None, bool, feature=Feature.STANDINGS
 )
 
+_CLUSTER_YIELDED: Final = declare(
+    "cluster_yielded",
+    Severity.PROBLEM,
+    meaning="The node has stopped serving in favor of a second cluster.",
+    remedy="Delete no data yet. See Two clusters in docs/operations/disaster-recovery.md.",
+    is_public=True,
+    urgency=100,
+)
+
 
 class YieldDecision:
     """Records and enforces that this node's cluster has yielded to another one."""
@@ -31,7 +41,9 @@ class YieldDecision:
         self._node = node
         self.problem = ""
         """A message for the operator once this node has yielded; otherwise empty."""
+        self._is_replaced = False
         node.serve(SUPERSEDED, self.serve_superseded)
+        node.conditions.watch(_CLUSTER_YIELDED, lambda: "" if self._is_replaced else self.problem)
 
     def start(self) -> None:
         """Enforce the decision of an earlier process."""
@@ -49,8 +61,8 @@ class YieldDecision:
             return
         if node.is_leader:
             self._notify_members(winner)
-        is_replaced = is_successor(winner, node.cluster_id)
-        if is_replaced:
+        self._is_replaced = is_successor(winner, node.cluster_id)
+        if self._is_replaced:
             self.problem = f"kvnode operator recover has replaced this node's cluster with {winner}"
             node.trace("cluster_replaced", {"successor": winner})
         else:
@@ -61,7 +73,7 @@ class YieldDecision:
             return
 
         def stored() -> None:
-            if is_replaced:
+            if self._is_replaced:
                 node.fail(ClusterReplaced(self.problem))
 
         node.suspend(self.problem)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
@@ -28,6 +29,22 @@ DISK_HUNG_S: Final = 7.0
 """A node is not ready while a write to its log has been pending for this long. By default, its clients'
 requests begin to time out then.
 """
+
+_LAGGING: Final = declare(
+    "lagging",
+    Severity.PROBLEM,
+    meaning="The node does not catch up with the leader, or its disk hangs.",
+    remedy="Check its disk and its network, and read its log.",
+    urgency=5,
+)
+_COMMITS_STALLED: Final = declare(
+    "commits_stalled",
+    Severity.OUTAGE,
+    meaning="The node is the leader, but no quorum stores its log entries.",
+    remedy="Check the voters' disks, and whether the network drops large packets (MTU). See "
+    "KvnodeCommitsStalled in docs/operations/alerts.md.",
+    urgency=1,
+)
 
 
 class Lag:
@@ -112,10 +129,12 @@ class LagMonitor:
         self._is_querying = False
         self._own = Lag()
         self._members: dict[NodeId, Lag] = {}
-        self.commits = CommitProgress()
+        self._commits = CommitProgress()
         self._ticks = 0
         """Ticks since the last check."""
         self._stalled_s = 0.0
+        node.conditions.watch(_LAGGING, lambda: self.problem)
+        node.conditions.watch(_COMMITS_STALLED, self._describe_stall)
 
     def learn_start(self) -> None:
         """Set ``start_index`` with one consistent read after startup. Readiness depends on it."""
@@ -147,7 +166,7 @@ class LagMonitor:
             self._check_commits()
             return
         self._members = {}
-        self.commits = CommitProgress()
+        self._commits = CommitProgress()
         leader = node.raft.leader_id
         if leader is not None and node.cluster_id:
             timeout_s = node.settings.read_index_timeout_s
@@ -173,10 +192,20 @@ class LagMonitor:
 
     def _check_commits(self) -> None:
         log = self._node.raft.log
-        self.commits.check(log.commit_index, log.last_index)
-        if self.commits.checks == STUCK_CHECKS:
-            fields = {"index": log.commit_index, "seconds": self.commits.stalled_s}
+        self._commits.check(log.commit_index, log.last_index)
+        if self._commits.checks == STUCK_CHECKS:
+            fields = {"index": log.commit_index, "seconds": self._commits.stalled_s}
             self._node.trace("commits_stalled", fields)
+
+    @property
+    def commit_stalled_s(self) -> float:
+        """See ``Status.commit_stalled_s``."""
+        return self._commits.stalled_s if self._node.is_leader else 0.0
+
+    def _describe_stall(self) -> str:
+        if not self.commit_stalled_s:
+            return ""
+        return f"no quorum has stored its log entries for {self.commit_stalled_s:.0f} s, so nothing commits"
 
     def _report(self, node_id: NodeId, lag: Lag) -> None:
         member = self._node.raft.membership.member(node_id)

@@ -10,13 +10,23 @@ fails, or if the StatefulSet is missing or has 0 replicas.
 from __future__ import annotations
 
 import math
-from typing import Any
+from typing import Any, Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Scale, ScaleSource
 from kvnode.raft.types import Member
 from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.replica.node import NodeContext
+
+_SCALE_UNKNOWN: Final = declare(
+    "scale_unknown",
+    Severity.PROBLEM,
+    meaning="The node cannot read the size of its StatefulSet.",
+    remedy="Restore its access to the Kubernetes API server before you scale down.",
+    is_public=True,
+    urgency=30,
+)
 
 
 class Scaling:
@@ -37,6 +47,7 @@ class Scaling:
         """Whether this process has ever read the size."""
         self.problem = ""
         """Why the size is unknown, as a message for operators; empty if it is known."""
+        node.conditions.watch(_SCALE_UNKNOWN, lambda: self.problem)
 
     @property
     def is_on(self) -> bool:
