@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.space.thresholds import Thresholds
 from scripts import log_docs
 
 ROOT = Path(__file__).parent.parent
@@ -204,6 +205,68 @@ def test_web_ui_does_not_branch_on_the_message_of_an_error() -> None:
     search = r"\b(message|What)\.(includes|startsWith|endsWith|match)\((?!\"\{\")"
     test = r"\.(test|exec)\([\w.]*(message|What)\)|\b(message|What) [!=]== \""
     assert found(f"{search}|{test}", scripts) == []
+
+
+SPACE_READERS = {
+    "space/": "the policy",
+    "disk/": "guards below the policy",
+    "diagnosis.py": "earlier releases report only their free bytes",
+    "cli/commands/status.py": "chooses a unit",
+    "dns/truncation.py": "the free bytes of a packet",
+}
+"""The modules that may compare free bytes, each with the reason."""
+_THRESHOLDS = list(vars(Thresholds(0)))
+_LEVELS = set(_THRESHOLDS[: _THRESHOLDS.index("compaction")]) - {"reserve"}
+"""The reserve itself may be read, because the thresholds are built from it."""
+
+
+def is_free_space(node: ast.AST) -> bool:
+    if isinstance(node, ast.BinOp):
+        return is_free_space(node.left) or is_free_space(node.right)
+    return bool(re.search(r"\b(free|free_bytes|f_bavail)(\(\))?$", ast.unparse(node)))
+
+
+def space_decisions(source: str) -> Iterator[int]:
+    """Yield the lines that read a level of free space, or compare free bytes with anything but zero."""
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.Attribute(owner, level) if level in _LEVELS:
+                if re.search(r"[Tt]hresholds|limits|levels", ast.unparse(owner)):
+                    yield node.lineno
+            case ast.Compare(ast.Name() | ast.Attribute(), comparators=[ast.Constant(0)]):
+                pass
+            case ast.Compare(left, [ast.Lt() | ast.LtE() | ast.Gt() | ast.GtE(), *_], others):
+                if any(map(is_free_space, [left, *others])):
+                    yield node.lineno
+
+
+@pytest.mark.parametrize(
+    ("code", "is_decision"),
+    [
+        ("node.free_bytes < needed", True),
+        ("0 < free < needed", True),
+        ("volume.free_bytes() - size >= 0", True),
+        ("measure(volume.thresholds.take_over)", True),
+        ("free > 0", False),
+        ("policy.is_ample(node.free_bytes)", False),
+        ("min(size, thresholds.short_log)", False),
+    ],
+)
+def test_decision_on_free_space_is_recognized(code: str, is_decision: bool) -> None:
+    assert any(space_decisions(code)) is is_decision
+
+
+@pytest.mark.slow
+def test_only_the_space_policy_compares_free_bytes() -> None:
+    """Add a method to ``SpacePolicy`` instead."""
+    decisions = [
+        f"{name(path)}:{line}"
+        for path in MODULES
+        if not str(path.relative_to(PACKAGE)).startswith(tuple(SPACE_READERS))
+        and re.search("free|hresholds|f_bavail", source := path.read_text())
+        for line in space_decisions(source)
+    ]
+    assert decisions == []
 
 
 def test_the_tests_mirror_the_package() -> None:

@@ -380,7 +380,7 @@ class Agent:
                     http_connections_max=min(config.http_connections_max, files.clients),
                     handshakes_max=files.http_handshakes,
                     spool_dir=disk.data_dir.spool_path,
-                    spool_reserve_bytes=replica.node.volume.thresholds.upload,
+                    spool_reserve_bytes=replica.node.volume.policy.spool_floor,
                 ),
                 pod_addresses=self._discovery.lookup,
                 is_quorum_lost=lambda: self._outage is not None and self._outage.is_quorum_lost,

@@ -11,6 +11,7 @@ from typing import IO, NamedTuple
 from kvnode.acl.permissions import Permission
 from kvnode.errors import DiskNearlyFull
 from kvnode.http.context import HttpSettings
+from kvnode.space.policy import may_spool
 
 EVENT_STREAM_HEAD = (
     b"Content-Type: text/event-stream\r\nCache-Control: no-cache\r\nX-Accel-Buffering: no\r\n"
@@ -72,7 +73,7 @@ def reserve_space(settings: HttpSettings, size: int, what: str) -> None:
     if settings.spool_dir:
         volume = os.statvfs(settings.spool_dir)
         free = volume.f_bavail * volume.f_frsize
-        if free - size < settings.spool_reserve_bytes:
+        if not may_spool(free, size, settings.spool_reserve_bytes):
             raise DiskNearlyFull(
                 f"not enough free space for the {what}: it needs at least {-(-size >> 20)} MiB, "
                 f"{free >> 20} MiB are free, and {settings.spool_reserve_bytes >> 20} MiB must stay free"

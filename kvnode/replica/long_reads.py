@@ -83,7 +83,8 @@ class LongReads:
             return
         node.scheduler.call_later(POLL_S, self._poll)
         limits = node.volume.thresholds
-        self._short_polls = self._short_polls + 1 if node.free_bytes < limits.long_read else 0
+        is_low = node.volume.policy.is_low_for_reads(node.free_bytes)
+        self._short_polls = self._short_polls + 1 if is_low else 0
         for tracked in self._reads:
             retained = self._retained_bytes(tracked)
             is_costly = tracked.may_cancel and retained >= limits.long_read_growth
@@ -102,17 +103,17 @@ class LongReads:
 
     def _must_unpin(self, tracked: _Tracked) -> bool:
         node = self._node
-        has_space = node.free_bytes - tracked.size_bytes >= node.volume.thresholds.reclaim
+        has_space = node.volume.policy.may_pin(node.free_bytes, tracked.size_bytes)
         return tracked.read.can_unpin and not has_space and not self._is_unpinning
 
     def _must_cancel(self, tracked: _Tracked) -> bool:
         node = self._node
-        limits = node.volume.thresholds
-        if tracked.read.can_unpin:  # that may free enough
-            return node.free_bytes < limits.keep_state
-        if node.write_refusal or node.free_bytes < limits.long_read_floor:
+        can_unpin = tracked.read.can_unpin
+        if node.volume.policy.must_cancel_read(node.free_bytes, can_unpin=can_unpin):
             return True
-        return self._short_polls >= _SHORT_POLLS
+        if can_unpin:  # that may free enough
+            return False
+        return bool(node.write_refusal) or self._short_polls >= _SHORT_POLLS
 
     def _unpin(self, read: LongRead) -> None:
         def done(_value: None, error: KvnodeError | None) -> None:

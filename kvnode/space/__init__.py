@@ -1,7 +1,8 @@
 """The disk-space policy of one node (RC-70).
 
-- ``thresholds`` is the ordered table of all limits. Start there.
-- ``monitor`` measures the free space, and decides when writes and log entries are rejected.
+- ``policy`` has the states, and decides what a node may do at each level of free space. Start there.
+- ``thresholds`` derives those levels, and the related amounts, from the reserve.
+- ``monitor`` measures the free space, and tracks the state.
 - ``window`` limits the accepted entries that a measurement does not show yet.
 - ``strain`` detects a follower that receives more data than it has space to compact.
 - ``history_limit`` decides how much of the history is given up.

@@ -19,6 +19,7 @@ from collections.abc import Callable
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scheduler, Timer
+from kvnode.space.policy import SpaceState
 from kvnode.space.strain import Strain
 from kvnode.space.volume import Trace, Volume
 
@@ -30,7 +31,7 @@ SETTLE_S = 1.0
 
 
 class DiskSpaceMonitor:
-    """Polls the free space, sooner if much is written, and compares it with the thresholds."""
+    """Polls the free space, sooner if much is written, and tracks the ``SpaceState``."""
 
     def __init__(
         self,
@@ -71,10 +72,21 @@ class DiskSpaceMonitor:
         """The time of the latest check that found less than the reserve."""
         self.free: int | None = None
         """The free bytes at the last poll, or None before the first."""
-        self.write_refusal = ""
+        self._policy = volume.policy
+        self.state = SpaceState.NORMAL
+
+    @property
+    def write_refusal(self) -> str:
         """Why writes that add data must be rejected; empty if they are accepted."""
-        self.is_full = False
+        if self.state is SpaceState.NORMAL:
+            return ""
+        reserve = self._volume.thresholds.reserve
+        return f"the volume is nearly full, {reserve >> 10} KiB of it must stay free"
+
+    @property
+    def is_full(self) -> bool:
         """Whether the volume is too full for any log entry."""
+        return self.state is SpaceState.FULL
 
     def start(self) -> None:
         """Check now, and from then on regularly."""
@@ -109,28 +121,31 @@ class DiskSpaceMonitor:
         self._logged_max = limits.unchecked_log_at(usable)
         self.strain.update(self._scheduler.time(), usable, self._unmeasured)
         self._unmeasured = 0
-        full = usable <= limits.resume_entries if self.is_full else usable < limits.full
-        if full and not self.is_full:
-            self._trace("volume_full", {"free_bytes": free})
-        elif self.is_full and not full:
-            self._trace("volume_not_full", {"free_bytes": free})
-        self.is_full = full
-        is_borrowed = self._is_reclaiming() and limits.sweep_floor <= free < limits.reserve
-        if backlog or not is_borrowed:
-            self._check_reserve(free - max(0, backlog - limits.compaction))
+        self._update_state(free, backlog)
         self._measured(free)
 
-    def _check_reserve(self, free: int) -> None:
-        now, limits = self._scheduler.time(), self._volume.thresholds
-        if free < limits.reserve:
+    def _update_state(self, free: int, backlog: int) -> None:
+        now = self._scheduler.time()
+        reserve = self._volume.thresholds.reserve
+        is_borrowed = self._is_reclaiming() and self._policy.may_borrow(free, backlog)
+        for_writes = self._policy.free_for_writes(free, backlog)
+        if for_writes < reserve and not is_borrowed:
             self._short_at = now
-        is_settling = self.write_refusal and now - self._short_at < SETTLE_S
-        should_reject = free <= limits.resume_writes if is_settling else free < limits.reserve
-        if should_reject and not self.write_refusal:
-            self.write_refusal = (
-                f"the volume is nearly full, {limits.reserve >> 10} KiB of it must stay free"
-            )
-            self._trace("volume_nearly_full", {"free_bytes": free, "reserve_bytes": limits.reserve})
-        elif self.write_refusal and not should_reject:
-            self.write_refusal = ""
-            self._trace("volume_has_space_again", {"free_bytes": free})
+        previous = self.state
+        self.state = self._policy.next_state(
+            previous,
+            free,
+            backlog,
+            is_borrowed=is_borrowed,
+            is_settling=now - self._short_at < SETTLE_S,
+        )
+        if self.state is previous:
+            return
+        if self.state is SpaceState.FULL:
+            self._trace("volume_full", {"free_bytes": free})
+        elif previous is SpaceState.FULL:
+            self._trace("volume_not_full", {"free_bytes": free})
+        if previous is SpaceState.NORMAL:
+            self._trace("volume_nearly_full", {"free_bytes": for_writes, "reserve_bytes": reserve})
+        elif self.state is SpaceState.NORMAL:
+            self._trace("volume_has_space_again", {"free_bytes": for_writes})

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from kvnode.disk.files import FileSystem
 from kvnode.ports import Worker
+from kvnode.space.policy import SpacePolicy
 from kvnode.space.thresholds import Thresholds
 
 Trace = Callable[[str, dict[str, Any]], None]
@@ -25,3 +26,8 @@ class Volume(NamedTuple):
     """Runs the periodic calls of ``free_bytes``, because a network volume may respond slowly."""
     sweeper: Worker
     """Runs compactions and deletions. They can take seconds, so nothing else uses this worker."""
+
+    @property
+    def policy(self) -> SpacePolicy:
+        """The decisions that follow from ``thresholds``."""
+        return SpacePolicy(self.thresholds)

@@ -16,6 +16,7 @@ import structlog
 
 from kvnode.errors import DiskFailed, MustStop
 from kvnode.space.monitor import INTERVAL_S
+from kvnode.space.policy import SpacePolicy
 from kvnode.space.thresholds import Thresholds
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -39,7 +40,7 @@ def begin_waiting(error: MustStop, data_dir: str) -> bool:
         free, thresholds = _measure(data_dir)
     except OSError:
         return False
-    if free >= thresholds.full:
+    if not SpacePolicy(thresholds).is_full(free):
         return False
     os.environ[_WAIT_VARIABLE] = "1"
     return True
@@ -62,17 +63,19 @@ async def wait_for_free_space(
     if not os.environ.pop(_WAIT_VARIABLE, ""):
         return
     free, thresholds = _measure(data_dir)
-    # When RocksDB opens, it flushes its buffers and may compact.
-    needed = thresholds.restart
-    _LOG.warning("waiting_for_room", free_bytes=free, needed_bytes=needed)
+    policy = SpacePolicy(thresholds)
+    demand = policy.restart_demand(free, is_overdue=False)
+    _LOG.warning("waiting_for_room", free_bytes=free, needed_bytes=demand.needed)
     deadline = asyncio.get_running_loop().time() + PATIENCE_S
-    while free < needed and not stop.is_set():
-        report(f"the volume is full: {free >> 10} KiB are free, and {needed >> 10} KiB are needed")
+    while not demand.fits and not stop.is_set():
+        report(
+            f"the volume is full: {free >> 10} KiB are free, and {demand.needed >> 10} KiB are needed"
+        )
         with suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), INTERVAL_S)
         free, _ = _measure(data_dir)
-        if asyncio.get_running_loop().time() >= deadline:
-            needed = thresholds.resume_entries
+        is_overdue = asyncio.get_running_loop().time() >= deadline
+        demand = policy.restart_demand(free, is_overdue=is_overdue)
 
 
 def _measure(path: str) -> tuple[int, Thresholds]:

@@ -13,6 +13,7 @@ from typing import Final
 from kvnode.errors import DiskNearlyFull, KvnodeError
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests, WriteRequest
+from kvnode.space.policy import Demand
 from kvnode.store.commands.base import unwrap
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.encoding.records import KV, key_range
@@ -42,27 +43,26 @@ class CopySpace:
             node.worker.submit(measure, partial(self._measured, request))
         return False
 
-    def _measure(self, source: EngineSnapshot, copy: KvCopy) -> tuple[int, int]:
+    def _measure(self, source: EngineSnapshot, copy: KvCopy) -> Demand:
         """Return the bytes that the copy needs and the bytes that are available."""
         volume, size = self._node.volume, 0
         with closing(source), closing(source.scan(*key_range(KV, copy.source))) as rows:
             for number, (raw, record) in enumerate(rows):
                 size += len(raw) + len(record)
                 if size > copy.bytes_max or number >= copy.keys_max:
-                    return 0, 0  # the handler rejects it
-        available = volume.free_bytes() - volume.thresholds.compaction
-        return _TEMPORARY_COPIES * size, max(0, available)
+                    return Demand(0, 0)  # the handler rejects it
+        return volume.policy.copy_demand(volume.free_bytes(), _TEMPORARY_COPIES * size)
 
     def _measured(
-        self, request: WriteRequest, sizes: tuple[int, int] | None, error: KvnodeError | None
+        self, request: WriteRequest, demand: Demand | None, error: KvnodeError | None
     ) -> None:
         self._is_measuring = False
         if self._node.stopped:
             return
-        if sizes is not None and sizes[0] > sizes[1]:
+        if demand is not None and not demand.fits:
             error = DiskNearlyFull(
-                f"the copy needs {sizes[0] >> 10} KiB, but the leader has space for "
-                f"{sizes[1] >> 10} KiB; copy fewer keys at a time"
+                f"the copy needs {demand.needed >> 10} KiB, but the leader has space for "
+                f"{demand.available >> 10} KiB; copy fewer keys at a time"
             )
         if error is None:
             self._admitted = request

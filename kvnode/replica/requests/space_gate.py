@@ -7,19 +7,16 @@ rejecting its own clients' writes.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from kvnode.errors import DiskNearlyFull
 from kvnode.features import Feature
 from kvnode.raft.types import Index
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
+from kvnode.space.policy import largest_write, write_demand
 from kvnode.space.window import EntryWindow
 from kvnode.store.commands.base import Command, adds_data
 from kvnode.store.commands.restore import RestorePiece
-
-_STORED_COPIES: Final = 3
-"""During a flush, a write is in the Raft log, in RocksDB's log and in a table."""
 
 
 class SpaceGate:
@@ -45,7 +42,7 @@ class SpaceGate:
         node = self._node
         if node.write_refusal or node.quorum_refusal:
             batch = self.screen(batch)
-        if node.free_bytes < _STORED_COPIES * node.settings.command_bytes_max:
+        if largest_write(node.free_bytes) < node.settings.command_bytes_max:
             batch = self._reject_oversized(batch)
         if not batch or batch[0].stage == DEFERRED:
             return batch  # a precomputed command comes alone, and would lose its reserved index
@@ -60,10 +57,15 @@ class SpaceGate:
         accepted = []
         for request in batch:
             command = request.command
-            needed = _STORED_COPIES * len(request.data)
-            if 0 < free < needed and adds_data(command) and type(command) is not RestorePiece:
+            demand = write_demand(free, len(request.data))
+            if (
+                free > 0
+                and not demand.fits
+                and adds_data(command)
+                and type(command) is not RestorePiece
+            ):
                 error = DiskNearlyFull(
-                    f"the write needs up to {needed >> 10} KiB, but the leader's volume has "
+                    f"the write needs up to {demand.needed >> 10} KiB, but the leader's volume has "
                     f"{free >> 10} KiB free; write less at a time"
                 )
                 self._pending.finish(request, None, error)

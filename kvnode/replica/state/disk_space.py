@@ -150,7 +150,7 @@ class DiskSpace:
         self._sender.give_way(self._reclaimer.is_urgent)
         if node.life.is_running:
             is_short = bool(
-                free < node.volume.thresholds.give_way
+                node.volume.policy.must_delete_old_copies(free)
                 or node.write_refusal
                 or self._snapshot_space.shortage
             )

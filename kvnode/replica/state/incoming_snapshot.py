@@ -68,7 +68,7 @@ class DirectSnapshot:
 
     def write(self, chunk: bytes) -> None:
         """Verify and load a chunk. Raises ``DiskFull`` while the log still has space."""
-        if self._volume.free_bytes() < self._volume.thresholds.receive_snapshot:
+        if not self._volume.policy.may_receive_snapshot(self._volume.free_bytes()):
             raise DiskFull("the snapshot does not fit on the volume")
         self._open().add(chunk)
 

@@ -62,9 +62,8 @@ class RowEraser:
     def _usable_bytes(self) -> int:
         """Return the space that a step may use without causing writes or entries to be rejected."""
         volume = self._node.volume
-        limits = volume.thresholds
-        floor = limits.resume_entries if self._node.write_refusal else limits.sweep_floor
-        return volume.free_bytes() - floor
+        is_short = bool(self._node.write_refusal)
+        return volume.policy.erasure_budget(volume.free_bytes(), is_short=is_short)
 
     def _step(self, engine: Engine, erasure: Erasure) -> None:
         if not self._node.stopped:

@@ -97,18 +97,16 @@ class Restorer:
         node.worker.submit(partial(self._state.prepare, source, since, can_defer=can_defer), done)
 
     def _has_space_for_copy(self) -> bool:
-        return (
-            self._node.volume.free_bytes() - self._state.unsettled_bytes
-            >= self._node.volume.thresholds.restore_copy
-        )
+        volume = self._node.volume
+        return volume.policy.may_restore_by_copy(volume.free_bytes(), self._state.unsettled_bytes)
 
     def _fits(self, pieces: int) -> bool:
         """Return whether the rows that the final entry writes fit. A small restore may use the reserve."""
-        free, thresholds = self._node.volume.free_bytes(), self._node.volume.thresholds
-        margin = thresholds.reserve
-        if pieces <= min(UNPREPARED_PIECES_MAX, thresholds.restore_pieces):
-            margin = min(margin, free // 2)
-        return free - self._state.unsettled_bytes >= margin
+        volume = self._node.volume
+        is_small = pieces <= min(UNPREPARED_PIECES_MAX, volume.thresholds.restore_pieces)
+        return volume.policy.may_finish_restore(
+            volume.free_bytes(), self._state.unsettled_bytes, is_small=is_small
+        )
 
     def when_prepared(self, done: Done[Any]) -> None:
         """Call ``done`` once this node is no longer preparing the pieces that it has applied.
@@ -184,7 +182,7 @@ class Restorer:
 
         def job() -> bool | None:
             """Return whether keys remain, or None to pause."""
-            if retries and volume.free_bytes() < volume.thresholds.restore_move:
+            if retries and not volume.policy.may_move_restored_keys(volume.free_bytes()):
                 return None
             return self._state.move_step(old, volume.thresholds.restore_step)
 

@@ -118,11 +118,11 @@ class Scrubber:
     def _check_space(self) -> bool:
         """Return whether the rebuilt node would accept writes, although the corrupt data stays."""
         node, was_short = self._node, bool(self._shortage)
-        needed = node.store.engine.size_bytes() + node.volume.thresholds.rebuild
+        demand = node.volume.policy.rebuild_demand(node.free_bytes, node.store.engine.size_bytes())
         self._shortage = ""
-        if node.free_bytes < needed:
+        if not demand.fits:
             self._shortage = (
-                f"--heal-corruption needs {needed >> 10} KiB on the volume for a second copy, "
+                f"--heal-corruption needs {demand.needed >> 10} KiB on the volume for a second copy, "
                 f"but {node.free_bytes >> 10} KiB are free"
             )
             if not was_short:

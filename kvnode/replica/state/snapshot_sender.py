@@ -251,7 +251,7 @@ class _Reader:
     def __init__(self, dump: Dump, volume: Volume) -> None:
         self._dump = dump
         self._volume = volume
-        self._free_min = 0
+        self._free_at_start = 0
         self.has_begun = self.is_released = False
         self.close = dump.close
 
@@ -259,9 +259,8 @@ class _Reader:
         """Return the next chunk, or an empty one at the end."""
         free = self._volume.free_bytes()
         if not self.has_begun:
-            # A leader that was short of space before must still be able to copy its data elsewhere.
             self.has_begun = True
-            self._free_min = min(self._volume.thresholds.send_snapshot, free // 3)
-        if free < self._free_min:
+            self._free_at_start = free
+        if not self._volume.policy.may_send_snapshot(free, self._free_at_start):
             raise DiskNearlyFull("the leader's volume filled up while it was sending the snapshot")
         return next(self._dump, b"")

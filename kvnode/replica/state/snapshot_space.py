@@ -142,23 +142,23 @@ class SnapshotSpace:
         free: int | None,
         error: KvnodeError | None,
     ) -> None:
-        node, thresholds = self._node, self._node.volume.thresholds
+        node, policy = self._node, self._node.volume.policy
         if node.stopped:
             return
         if free is None:
             respond(error)
             return
-        can_discard = self._may_discard(last) and free >= thresholds.discard_state
-        available = free + (node.store.engine.size_bytes() if can_discard else 0)
-        needed = size + (thresholds.end_strain if self._is_paused else thresholds.accept_snapshot)
-        if available < needed:
+        can_discard = self._may_discard(last) and policy.may_discard_state(free)
+        discardable = node.store.engine.size_bytes() if can_discard else 0
+        demand = policy.snapshot_demand(free, size, discardable, is_paused=self._is_paused)
+        if not demand.fits:
             message = (
-                f"the leader's data needs {needed >> 10} KiB, but {node.transport.hello.name} has space for "
-                f"{available >> 10} KiB; enlarge its volume or delete other files on it"
+                f"the leader's data needs {demand.needed >> 10} KiB, but {node.transport.hello.name} "
+                f"has space for {demand.available >> 10} KiB; enlarge its volume or delete other files on it"
             )
             self._shortage = (message, last.index)
             respond(DiskNearlyFull(message))
-        elif can_discard and (self._has_run_out or free < size + thresholds.keep_state):
+        elif can_discard and (self._has_run_out or not policy.may_keep_state(free, size)):
             node.trace("state_discarded", {"index": last.index, "bytes": size, "free_bytes": free})
             self._discard_state(SnapshotMeta(last, node.raft.membership), respond)
         else:

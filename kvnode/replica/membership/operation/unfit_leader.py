@@ -127,7 +127,7 @@ class UnfitLeaderMonitor:
         now = node.scheduler.time()
         if node.write_refusal:
             self._rejected_at = now
-        if node.write_refusal or node.free_bytes < node.volume.thresholds.ample:
+        if node.write_refusal or not node.volume.policy.is_ample(node.free_bytes):
             self._scarce_at = now
         if node.is_volume_full:
             self._full_at = now
@@ -187,8 +187,8 @@ class UnfitLeaderMonitor:
         if node.write_refusal or node.corruption:
             done(False, None)
         elif has_recovered:
-            self._measure(node.volume.thresholds.take_over, done)
-        elif node.free_bytes >= node.volume.thresholds.ample:
+            self._measure(node.volume.policy.may_lead_writes, done)
+        elif node.volume.policy.is_ample(node.free_bytes):
             # A refusal would cost the history, although this node will probably accept in a moment.
             done(None, Overloaded("the volume was nearly full a moment ago"))
         else:
@@ -200,17 +200,17 @@ class UnfitLeaderMonitor:
         if node.corruption or node.scheduler.time() - self._full_at < RECOVERY_S:
             done(False, None)
         else:
-            self._measure(node.volume.thresholds.resume_entries, done)
+            self._measure(node.volume.policy.may_lead_deletes, done)
 
-    def _measure(self, needed: int, done: Done[bool]) -> None:
-        """Respond whether ``needed`` bytes are free now. Equal volumes fill together, between two checks."""
+    def _measure(self, is_enough: Callable[[int], bool], done: Done[bool]) -> None:
+        """Respond whether enough space is free now. Equal volumes fill together, between two checks."""
         if self._is_measuring:
             done(None, Overloaded("the free space is being measured"))
             return
 
         def measured(free: int | None, _error: KvnodeError | None) -> None:
             self._is_measuring = False
-            done(free is not None and free >= needed, None)
+            done(free is not None and is_enough(free), None)
 
         self._is_measuring = True
         self._node.volume.poller.submit(self._node.volume.free_bytes, measured)
