@@ -2,6 +2,7 @@
 files.
 
 - ``definitions`` parses registrations, and ``field_rules`` lists the fields that they may contain.
+- ``check_kinds`` declares the kinds of health check and their fields.
 - ``validation`` checks one node, service or check on its own: field sizes and reserved IDs.
 - ``growth`` checks a write against the stored catalog and the writes that are in flight.
 - ``cluster_node_guard`` rejects writes that would remove, rename or fail the cluster's node.

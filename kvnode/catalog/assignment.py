@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Final
 
+from kvnode.catalog.check_kinds import (
+    PROBED_TYPES,
+)
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, fold
-
-PROBED_TYPES: Final = frozenset({"http", "tcp", "udp", "grpc", "h2ping"})
 
 
 def is_run(check: Check) -> bool:

@@ -14,6 +14,10 @@ from typing import Any, Final
 
 from kvnode import limits
 from kvnode.catalog import field_rules as known
+from kvnode.catalog.check_kinds import (
+    KINDS,
+    target_types,
+)
 from kvnode.catalog.errors import InvalidDefinition, RejectedDefinition
 from kvnode.catalog.field_rules import FieldChecker
 from kvnode.catalog.validation import WEIGHT_MAX, effective_weights, encoded_size, validate
@@ -210,7 +214,7 @@ def _check(members: JsonFields, definition: CheckDefinition, node: str, default_
 
 def _kind(definition: CheckDefinition) -> str:
     """Return the type of an agent's check, or raise an ``InvalidDefinition`` if its fields conflict."""
-    kinds = _target_kinds(definition)
+    kinds = target_types(definition)
     if definition.interval_ns and definition.ttl_ns:
         raise InvalidDefinition("Invalid check: Interval and TTL cannot both be specified")
     if kinds and kinds != ["alias"] and not definition.interval_ns:
@@ -227,50 +231,43 @@ def _kind(definition: CheckDefinition) -> str:
     return kinds[0] if kinds else "ttl"
 
 
-def _target_kinds(definition: CheckDefinition) -> list[str]:
-    """Return the check types for which a definition has a target."""
-    targets = {
-        "http": definition.http,
-        "tcp": definition.tcp,
-        "udp": definition.udp,
-        "grpc": definition.grpc,
-        "h2ping": definition.h2ping,
-        "alias": definition.alias_node or definition.alias_service,
-    }
-    return [kind for kind, target in targets.items() if target]
+def _kind_fields(members: JsonFields, is_local: bool) -> dict[str, Any]:
+    """Return the targets that are set and their flags, as fields of ``CheckDefinition``.
+
+    A flag without its target is dropped, so that the check needs no higher feature level. The exception is
+    ``TCPUseTLS``, which released versions store and return.
+    """
+    fields: dict[str, Any] = {"tcp_use_tls": members.boolean("TCPUseTLS")}
+    for kind in KINDS:
+        targets = {field: members.text(name) for name, field in kind.targets.items()}
+        if any(targets.values()):
+            fields.update(targets)
+            for name, field in kind.flags.items():
+                is_omitted = is_local and members.get(name) is None
+                fields[field] = kind.flag_default if is_omitted else members.boolean(name)
+    return fields
 
 
 def _definition(members: JsonFields, *, is_local: bool = True) -> CheckDefinition:
-    grpc, h2ping = members.text("GRPC"), members.text("H2PING")
-    defaults_to_tls = is_local and members.get("H2PingUseTLS") is None
+    kind_fields = _kind_fields(members, is_local)
     headers = _map(members, "Header", "map[string][]string")
     return CheckDefinition(
-        members.text("HTTP"),
-        members.text("Method"),
-        tuple(
+        method=members.text("Method"),
+        header=tuple(
             [
                 (name, JsonFields({"v": values}, ".Header", "").texts("v", "string"))
                 for name, values in sorted(headers.items())
             ]
         ),
-        members.text("Body"),
-        members.boolean("TLSSkipVerify"),
-        members.text("TCP"),
-        _duration_ns(members, "Interval"),
-        _duration_ns(members, "Timeout"),
-        _duration_ns(members, "DeregisterCriticalServiceAfter"),
-        _duration_ns(members, "TTL"),
-        members.boolean("DisableRedirects"),
-        members.text("TLSServerName"),
-        members.boolean("TCPUseTLS"),
-        udp=members.text("UDP"),
-        grpc=grpc,
-        # A TLS flag without its target is dropped, so that the check needs no higher feature level.
-        grpc_use_tls=bool(grpc) and members.boolean("GRPCUseTLS"),
-        h2ping=h2ping,
-        h2ping_use_tls=bool(h2ping) and (members.boolean("H2PingUseTLS") or defaults_to_tls),
-        alias_node=members.text("AliasNode"),
-        alias_service=members.text("AliasService"),
+        body=members.text("Body"),
+        tls_skip_verify=members.boolean("TLSSkipVerify"),
+        interval_ns=_duration_ns(members, "Interval"),
+        timeout_ns=_duration_ns(members, "Timeout"),
+        deregister_ns=_duration_ns(members, "DeregisterCriticalServiceAfter"),
+        ttl_ns=_duration_ns(members, "TTL"),
+        disable_redirects=members.boolean("DisableRedirects"),
+        tls_server_name=members.text("TLSServerName"),
+        **kind_fields,
     )
 
 
@@ -370,7 +367,7 @@ def _catalog_check(fields: FieldChecker, members: JsonFields, node: Node) -> Che
         _object_fields(fields, members.get("Definition"), known.CATALOG_DEFINITION, ".Definition"),
         is_local=False,
     )
-    kind = next(iter(_target_kinds(definition)), "")
+    kind = next(iter(target_types(definition)), "")
     check = Check(
         members.text("Node") or node.name,
         members.text("CheckID") or name,

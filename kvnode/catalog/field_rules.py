@@ -16,6 +16,9 @@ from collections.abc import Mapping
 from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
+from kvnode.catalog.check_kinds import (
+    KIND_FIELDS,
+)
 from kvnode.catalog.errors import InvalidDefinition, RejectedDefinition
 from kvnode.gocompat.go_text import quote
 from kvnode.limits import UNKNOWN_FIELDS
@@ -152,9 +155,8 @@ _PROXIED: Final = dict.fromkeys(
     "Invalid check: service mesh is not supported (ProxyHTTP, ProxyGRPC)",
 )
 _PROBE_FIELDS: Final = (
-    "HTTP Method Header Body DisableRedirects TLSSkipVerify TLSServerName TCP TCPUseTLS Interval "
-    "Timeout TTL DeregisterCriticalServiceAfter UDP GRPC GRPCUseTLS H2PING H2PingUseTLS AliasNode "
-    "AliasService "
+    "Method Header Body DisableRedirects TLSSkipVerify TLSServerName Interval Timeout TTL "
+    f"DeregisterCriticalServiceAfter {' '.join(KIND_FIELDS)} "
 )
 THRESHOLDS: Final = ("SuccessBeforePassing", "FailuresBeforeWarning", "FailuresBeforeCritical")
 

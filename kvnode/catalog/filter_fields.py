@@ -12,6 +12,10 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from kvnode.catalog.check_kinds import (
+    KIND_FIELDS,
+    TARGET_NAMES,
+)
 from kvnode.gocompat.go_text import FALSE, INT64_MAX, TRUE, quote
 
 
@@ -152,15 +156,12 @@ CHECK: Final = object_of(
     f"ExposedPort {_INDEXES}",
     ServiceTags=TEXTS,
     Definition=object_of(
-        "Interval Timeout DeregisterCriticalServiceAfter HTTP Method Body TLSServerName TCP UDP "
-        "H2PING GRPC AliasNode AliasService",
+        "Interval Timeout DeregisterCriticalServiceAfter Method Body TLSServerName",
         "TTL",
         TLSSkipVerify=BOOLEAN,
         DisableRedirects=BOOLEAN,
-        TCPUseTLS=BOOLEAN,
-        H2PingUseTLS=BOOLEAN,
-        GRPCUseTLS=BOOLEAN,
         Header=map_of(TEXTS),
+        **{name: TEXT if name in TARGET_NAMES else BOOLEAN for name in KIND_FIELDS},
     ),
 )
 HEALTH: Final = object_of(

@@ -37,6 +37,9 @@ from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
 from kvnode.catalog import advice
+from kvnode.catalog.check_kinds import (
+    probed_urls,
+)
 from kvnode.catalog.findings import Finding, Findings
 from kvnode.config import Config
 from kvnode.features import Feature
@@ -201,9 +204,7 @@ def reason_to_stay(service: Service | None, checks: Iterable[Check]) -> str:
 
 
 def _probed_hosts(check: Check) -> Iterator[str]:
-    wanted = check.definition
-    targets = (wanted.tcp, wanted.udp, wanted.grpc, wanted.h2ping)
-    for url in filter(None, (wanted.http, *[f"//{target}" for target in targets if target])):
+    for url in probed_urls(check.definition):
         try:
             yield (urlsplit(url.strip()).hostname or "").rstrip(".")
         except ValueError:  # the probe reports the invalid target

@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from kvnode.catalog.check_kinds import (
+    KIND_FIELDS,
+)
 from kvnode.catalog.validation import effective_weights
 from kvnode.gocompat.go_text import format_duration
 from kvnode.store.catalog_reads import Instance
@@ -171,22 +174,14 @@ def _definition_json(definition: CheckDefinition) -> Json:
         "Interval": _duration(definition.interval_ns),
         "Timeout": _duration(definition.timeout_ns),
         "DeregisterCriticalServiceAfter": _duration(definition.deregister_ns),
-        "HTTP": definition.http,
+        "HTTP": definition.http,  # precedes its options, unlike the other targets
         "TLSServerName": definition.tls_server_name,
         "TLSSkipVerify": definition.tls_skip_verify,
         "Header": {name: list(values) for name, values in sorted(definition.header)},
         "Method": definition.method,
         "Body": definition.body,
         "DisableRedirects": definition.disable_redirects,
-        "TCP": definition.tcp,
-        "TCPUseTLS": definition.tcp_use_tls,
-        "UDP": definition.udp,
-        "H2PING": definition.h2ping,
-        "H2PingUseTLS": definition.h2ping_use_tls,
-        "GRPC": definition.grpc,
-        "GRPCUseTLS": definition.grpc_use_tls,
-        "AliasNode": definition.alias_node,
-        "AliasService": definition.alias_service,
+        **{name: getattr(definition, field) for name, field in KIND_FIELDS.items()},
         "TTL": definition.ttl_ns,
     }
     return {name: value for name, value in fields.items() if value}

@@ -20,6 +20,9 @@ from typing import Any, Final
 
 from kvnode.agent.checks import placeholders
 from kvnode.agent.checks.results import ProbeResult
+from kvnode.catalog.check_kinds import (
+    TARGET_NAMES,
+)
 from kvnode.catalog.definitions import OUTPUT_MAX
 from kvnode.config import Definition
 from kvnode.gocompat.go_text import format_duration
@@ -35,7 +38,7 @@ _STILL_RUNNING: Final = (
     "An earlier run cannot be killed. The check runs again once that has exited."
 )
 _STATUS_OF_CODE: Final = {0: PASSING, 1: WARNING}
-_OTHER_TARGETS: Final = ("http", "tcp", "udp", "grpc", "h2ping", "aliasnode", "aliasservice", "ttl")
+_OTHER_TARGETS: Final = (*map(str.lower, TARGET_NAMES), "ttl")
 _MARK: Final = "\0script:"
 """Precedes the number of a command in the ``TCP`` field, while a definition is being parsed."""
 

@@ -32,6 +32,9 @@ from kvnode.backup.archive.state import (
     text_list,
     write_record,
 )
+from kvnode.catalog.check_kinds import (
+    KIND_FIELDS,
+)
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.catalog import Register
@@ -81,15 +84,8 @@ _DEFINITION_FIELDS: Final = {
     b"SuccessBeforePassing": "success_before_passing",
     b"FailuresBeforeWarning": "failures_before_warning",
     b"FailuresBeforeCritical": "failures_before_critical",
-    b"UDP": "udp",
-    b"H2PING": "h2ping",
-    b"H2PingUseTLS": "h2ping_use_tls",
-    b"GRPC": "grpc",
-    b"GRPCUseTLS": "grpc_use_tls",
-    b"AliasNode": "alias_node",
-    b"AliasService": "alias_service",
-}
-"""The fields of ``CheckDefinition``, by Consul's names."""
+} | {name.encode(): field for name, field in KIND_FIELDS.items()}
+"""The fields of ``CheckDefinition``, by Consul's names. HTTP and TCP are listed to keep their positions."""
 
 
 # --- saving -----------------------------------------------------------------------------------

@@ -186,7 +186,7 @@ class Check(NamedTuple):
     service_name: str = ""
     service_tags: tuple[str, ...] = ()
     type: str = ""
-    """``ttl``, ``http``, ``tcp``, ``udp``, ``grpc``, ``h2ping``, ``alias``, ``maintenance`` or empty."""
+    """A type in ``kvnode.catalog.check_kinds``, ``ttl``, ``script``, ``maintenance`` or empty."""
     definition: CheckDefinition = CheckDefinition()
     is_local: bool = False
     """True if the check was registered through the agent API or by the leader. The cluster runs such a

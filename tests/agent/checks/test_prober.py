@@ -13,7 +13,7 @@ import pytest
 from kvnode.agent.checks import dialer
 from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.results import ProbeResult
-from kvnode.catalog.assignment import PROBED_TYPES
+from kvnode.catalog.check_kinds import PROBED_TYPES
 from kvnode.net.addresses import Address
 from kvnode.tls.authority import make_ca, make_certificate
 from kvnode.tls.ssl_context import trusting_context
@@ -30,6 +30,9 @@ async def test_closed_port_and_invalid_address_are_critical(prober: Prober, kind
         address = f"{'http://' if kind == 'http' else ''}127.0.0.1:{closed.getsockname()[1]}"
         for target in (address, "nonsense", "http://", "http://[::1", "ftp://h/"):
             assert (await prober.probe(check(kind, target))).status == "critical"
+        output = (await prober.probe(check(kind, address))).output
+        assert address in output
+        assert "refused" in output
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", ""])
