@@ -1,6 +1,7 @@
 """Parameter declarations, which parse their values and generate ``/openapi.json`` and the route reference.
 
-This module has the parameters that several routes share. The others are in their route's module.
+This module has the parameters that several routes share. Those of keys are in ``key_parameters``, and the
+others are in their route's module.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 ======================  ====================================================================
 ``kv``                  Consul's KV API and kvnode's extensions
-``kv_parameters``       the query parameters of the KV routes
+``kv_parameters``       parses kvnode's extensions of the KV routes
 ``feed``                the change feed, as server-sent events
 ``session``, ``txn``    sessions and transactions
 ``events``              user events, in log order

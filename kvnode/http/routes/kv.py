@@ -1,7 +1,7 @@
 """The KV routes, ``/v1/kv/…`` and ``/kv/…``.
 
 ``/v1/kv`` is Consul's API. ``/kv`` is a simpler one for use with curl: request and response bodies are
-the raw value, and the status reports the outcome. Their parameters are declared in ``kv_parameters``.
+the raw value, and the status reports the outcome. Their parameters are declared in ``key_parameters``.
 """
 
 from __future__ import annotations
@@ -17,6 +17,32 @@ from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http import errors
 from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH, REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
+from kvnode.http.key_parameters import (
+    ACQUIRE,
+    AS_OF,
+    CAS,
+    COPY,
+    COUNT,
+    DELETES,
+    EXTENDED_WRITES,
+    FLAGS,
+    HISTORY,
+    LOCKS,
+    MOVE,
+    NAMES,
+    OVERWRITE,
+    PARTIAL,
+    RAW,
+    READS,
+    RECURSE,
+    RELEASE,
+    REVISIONS_DEFAULT,
+    REVISIONS_LIMIT,
+    SEPARATOR,
+    SEPERATOR,
+    WITH_TTL,
+    WRITES,
+)
 from kvnode.http.kv_serializers import entry_json, revisions_json, timed_entry_json
 from kvnode.http.listing.key_lists import UNREADABLE, KeyListQuery, PrefixIndexQuery
 from kvnode.http.listing.list_builder import ListResult
@@ -39,7 +65,6 @@ from kvnode.http.parameters import (
     MAX_STALE,
     PRETTY,
     STALE,
-    Parameter,
     conflicting_flags,
     reject_conflicts,
 )
@@ -47,28 +72,6 @@ from kvnode.http.query_options import QueryOptions, parse_options, reject_namesp
 from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
 from kvnode.http.routes import kv_conditions, kv_parameters, session_ids
-from kvnode.http.routes.kv_parameters import (
-    ACQUIRE,
-    AS_OF,
-    CAS,
-    COPY,
-    COUNT,
-    DELETES,
-    FLAGS,
-    HISTORY,
-    LOCKS,
-    MOVE,
-    NAMES,
-    OVERWRITE,
-    PARTIAL,
-    RAW,
-    READS,
-    RECURSE,
-    RELEASE,
-    SEPARATOR,
-    WITH_TTL,
-    WRITES,
-)
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command
@@ -94,7 +97,6 @@ _WRITE_HEAD: Final = VARY + JSON_TYPE + b"X-Kvnode-Index: %d\r\n"
 _OWN_WRITE_HEAD: Final = TEXT_TYPE + b"X-Kvnode-Index: %d\r\n"
 _PLAIN: Final = {query: parse_options(query) for query in (b"", b"consistent", b"stale")}
 """The pre-parsed query strings that select at most a consistency mode."""
-_SEPERATOR: Final = Parameter("seperator", SEPARATOR.description)
 _MISSING_KEY: Final = "Missing key name"
 _NOT_HELD: Final = "not released: this session does not hold the key"
 _NOT_LOCKED: Final = "not locked: another session holds the key, or its lock-delay has not passed"
@@ -197,7 +199,7 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
         hint = "" if v1 or past else "; add ?keys to list all keys"
         raise ApiError(400, _MISSING_KEY + hint)
     if HISTORY.is_given(options):
-        limit = kv_parameters.REVISIONS_LIMIT.parse(options) or kv_parameters.REVISIONS_DEFAULT
+        limit = REVISIONS_LIMIT.parse(options) or REVISIONS_DEFAULT
         return Read(options, partial(_read_history, key, v1, limit), v1=v1)
     raw = not v1 or RAW.is_given(options)
     return Read(
@@ -210,7 +212,7 @@ def _parse_get(v1: bool, key: bytes, options: QueryOptions) -> Read:
 
 def _parse_list(v1: bool, key: bytes, options: QueryOptions) -> Read:
     # Consul also accepts the misspelling, but the correct spelling takes precedence.
-    separator = SEPARATOR if SEPARATOR.is_given(options) else _SEPERATOR
+    separator = SEPARATOR if SEPARATOR.is_given(options) else SEPERATOR
     cut = (separator.raw(options) or b"") if NAMES.is_given(options) else None
     page = kv_parameters.parse_page(options)
     return Read(
@@ -228,7 +230,7 @@ def _parse_put(
     is_copy = COPY.is_given(options) or MOVE.is_given(options)
     if OVERWRITE.is_given(options) and not OVERWRITE.is_on(options) and not is_copy:
         raise ApiError(400, "?overwrite requires ?copy or ?move; to only create a key, use ?cas=0")
-    if not kv_parameters.EXTENDED_WRITES.isdisjoint(values):
+    if not EXTENDED_WRITES.isdisjoint(values):
         return _write(kv_parameters.parse_put(key, options, body, settings), v1)
     if not key:
         raise ApiError(400, _MISSING_KEY)

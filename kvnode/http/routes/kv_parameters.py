@@ -1,5 +1,4 @@
-"""Declares the parameters of the KV routes, and parses the requests that Consul lacks: TTLs, counters, copy
-and move, and pagination.
+"""Parses the KV requests that Consul lacks: TTLs, counters, copy and move, and pagination.
 
 A request without kvnode's parameters behaves as it does in Consul.
 """
@@ -15,25 +14,38 @@ from typing import Final
 from urllib.parse import quote_from_bytes
 
 from kvnode.errors import Reason
-from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, parse_uint, quote
+from kvnode.gocompat.go_text import format_duration, parse_uint, quote
 from kvnode.http.conditions import REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
+from kvnode.http.key_parameters import (
+    ACQUIRE,
+    ADD,
+    AFTER,
+    CAS,
+    COPY,
+    END,
+    EXTENSIONS,
+    FLAGS,
+    IF_INDEX,
+    KEEP,
+    LIMIT,
+    LOCKS,
+    MOVE,
+    OVERWRITE,
+    PAGING_NAMES,
+    RECURSE,
+    RELEASE,
+    REVERSE,
+    START,
+    TTL,
+)
 from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.listing.past_lists import Moment
 from kvnode.http.messages import JSON_TYPE
 from kvnode.http.operations import ReadResult
 from kvnode.http.parameters import (
-    CONDITIONAL_HEADERS,
-    DC,
-    FLAG,
-    IDEMPOTENCY_KEY,
-    INTEGER,
-    TEXT,
-    Number,
     Parameter,
     conflicting_flags,
-    consul_number,
-    decimal,
     reject_conflicts,
 )
 from kvnode.http.query_options import QueryOptions
@@ -43,12 +55,8 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.sessions import KvPut, PutMode
-from kvnode.store.encoding.validation import INT64_MIN, UINT64_MAX
 from kvnode.store.paging import PageRequest
 
-REVISIONS_DEFAULT: Final = 20
-REVISIONS_MAX: Final = 1000
-"""The maximum number of revisions in one response."""
 HISTORY_BYTES_MAX: Final = 4 * 1024 * 1024
 """The approximate limit on the value bytes in one history response."""
 TTL_MAX_NS: Final = 10 * 365 * 86_400 * 10**9
@@ -65,59 +73,6 @@ for a header. Clients treat the cursor as opaque.
 
 # -- reads ----------------------------------------------------------------------------------------
 
-RAW: Final = Parameter("raw", "Return only the raw value.", FLAG)
-RECURSE: Final = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
-AS_OF: Final = Parameter(
-    "as_of",
-    "Read the keys as they were at this index or RFC 3339 time. If the history lacks any of them, "
-    "the status is 410.",
-)
-PARTIAL: Final = Parameter(
-    "partial", "With as_of and recurse: list what the history lacks, instead of failing.", FLAG
-)
-_LIMIT: Final = Number(
-    "limit",
-    "With keys or recurse: the page size. With history: the number of revisions, 20 by "
-    "default and 1000 at most.",
-    {"type": "integer", "minimum": 1},
-    limits=(1, UINT64_MAX),
-    error="Invalid limit: must be a positive integer",
-)
-REVISIONS_LIMIT: Final = Number(
-    _LIMIT.name,
-    _LIMIT.description,
-    limits=(1, REVISIONS_MAX),
-    if_empty=REVISIONS_DEFAULT,
-    error=f"Invalid limit: must be an integer from 1 to {REVISIONS_MAX}",
-)
-"""The meaning of ``limit`` with ``history``."""
-_AFTER: Final = Parameter(
-    "after",
-    "With keys or recurse: start after this key. To get the next page, pass the value of "
-    "X-Kvnode-Next-After.",
-)
-_REVERSE: Final = Parameter("reverse", "With keys or recurse: list in descending order.", FLAG)
-_START: Final = Parameter(
-    "start", "With keys or recurse: the lower bound of the key range (inclusive)."
-)
-_END: Final = Parameter(
-    "end", "With keys or recurse: the upper bound of the key range (exclusive)."
-)
-COUNT: Final = Parameter("count", "With keys or recurse: return only the number of keys.", FLAG)
-_PAGING: Final = (_LIMIT, _AFTER, _REVERSE, _START, _END, COUNT)
-_PAGING_NAMES: Final = frozenset(parameter.name for parameter in _PAGING)
-NAMES: Final = Parameter(
-    "keys", "List only the key names under the prefix. Overrides recurse and raw.", FLAG
-)
-SEPARATOR: Final = Parameter(
-    "separator", "With keys: truncate each name after the first separator that follows the prefix."
-)
-HISTORY: Final = Parameter("history", "Return the key's recent revisions, newest first.", FLAG)
-WITH_TTL: Final = Parameter(
-    "ttl", "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.", FLAG
-)
-READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, PARTIAL, *_PAGING, WITH_TTL)
-
 
 def parse_page(options: QueryOptions) -> PageRequest | None:
     """Parse the pagination and range parameters. Return None if there are none.
@@ -125,16 +80,16 @@ def parse_page(options: QueryOptions) -> PageRequest | None:
     Raises:
         ApiError: A parameter is invalid.
     """
-    if _PAGING_NAMES.isdisjoint(options.values):
+    if PAGING_NAMES.isdisjoint(options.values):
         return None
-    limit, after = _LIMIT.parse(options), parse_cursor(options)
-    start, end = _START.raw(options), _END.raw(options)
-    return PageRequest(limit, after, _REVERSE.is_given(options), start, end)
+    limit, after = LIMIT.parse(options), parse_cursor(options)
+    start, end = START.raw(options), END.raw(options)
+    return PageRequest(limit, after, REVERSE.is_given(options), start, end)
 
 
 def parse_cursor(options: QueryOptions) -> bytes | None:
     """Parse ``after``, the inverse of ``next_after``. Raises ``ApiError`` if it is invalid."""
-    after = _AFTER.raw(options)
+    after = AFTER.raw(options)
     if after is not None and after.startswith(_BASE64_CURSOR):
         try:
             after = b64decode(after[len(_BASE64_CURSOR) :], validate=True)
@@ -186,76 +141,6 @@ def json_page(listed: ListResult) -> ReadResult:
 
 # -- writes ---------------------------------------------------------------------------------------
 
-FLAGS: Final = consul_number("flags", "An opaque number stored with the value. The default is 0.")
-CAS: Final = consul_number(
-    "cas",
-    "Compare-and-set: write only if the ModifyIndex equals this. 0: only if the key is missing.",
-)
-ACQUIRE: Final = Parameter(
-    "acquire", "Acquire the key's lock with this session ID.", excludes="cas release"
-)
-RELEASE: Final = Parameter(
-    "release", "Release the key's lock with this session ID.", excludes="cas"
-)
-LOCKS: Final = (ACQUIRE, RELEASE)
-_IF_INDEX: Final = consul_number(
-    "if-index", "Like cas, but for acquire and release.", excludes="cas"
-)
-_TTL: Final = Number(
-    "ttl",
-    "Delete the key after this duration, such as 30s. By default it never expires.",
-    TEXT,
-    convert=parse_duration_ns,
-)
-_ADD: Final = Number(
-    "add",
-    "Atomically add this to the stored decimal integer and return the result. Takes no body.",
-    INTEGER,
-    convert=decimal(" *[-+]?[0-9]{1,25} *"),  # a plus sign in a query string is decoded as a space
-    limits=(INT64_MIN, INT64_MAX),
-    error="Invalid add {value}: must be an integer from -2^63 to 2^63-1",
-    excludes="acquire copy flags if-index keep move overwrite recurse release",
-)
-_KEEP: Final = Parameter(
-    "keep",
-    "With acquire or release: keep the current value and flags. Takes no body.",
-    FLAG,
-    excludes="flags",
-)
-COPY: Final = Parameter(
-    "copy",
-    "Copy this key (with recurse, this prefix) to the key in the path. Takes no body.",
-    excludes="acquire flags if-index keep move release ttl",
-)
-MOVE: Final = Parameter(
-    "move",
-    "Like copy, but also delete the source atomically.",
-    excludes="acquire flags if-index keep release ttl",
-)
-_EXTENSIONS: Final = (_IF_INDEX, _KEEP, _TTL, _ADD, COPY, MOVE)
-EXTENDED_WRITES: Final = frozenset(parameter.name for parameter in _EXTENSIONS)
-"""The parameters that make a PUT one of kvnode's own."""
-OVERWRITE: Final = Parameter(
-    "overwrite", "With copy or move: replace existing keys instead of rejecting the request.", FLAG
-)
-_EVERY_WRITE: Final = (IDEMPOTENCY_KEY, *CONDITIONAL_HEADERS, DC)
-WRITES: Final = (
-    FLAGS,
-    CAS,
-    *LOCKS,
-    *_EXTENSIONS,
-    Parameter("recurse", "With copy or move: treat the source and the target as prefixes.", FLAG),
-    OVERWRITE,
-    *_EVERY_WRITE,
-)
-DELETES: Final = (
-    RECURSE,
-    consul_number(
-        "cas", "Delete only if the ModifyIndex equals this. Deleting a missing key succeeds."
-    ),
-    *_EVERY_WRITE,
-)
-
 
 def parse_put(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> Command:
     """Parse a PUT that has one of ``EXTENDED_WRITES``.
@@ -263,12 +148,12 @@ def parse_put(key: bytes, options: QueryOptions, body: bytes, settings: HttpSett
     Raises:
         ApiError: A parameter is invalid, or the parameters conflict.
     """
-    reject_conflicts(options, (*LOCKS, *_EXTENSIONS))
+    reject_conflicts(options, (*LOCKS, *EXTENSIONS))
     if COPY.is_given(options) or MOVE.is_given(options):
         return _parse_copy(key, COPY if COPY.is_given(options) else MOVE, options, body, settings)
     if not key:
         raise ApiError(400, "Missing key name")
-    if _ADD.is_given(options):
+    if ADD.is_given(options):
         return _parse_add(key, options, body, settings)
     return _parse_general(key, options, body, settings)
 
@@ -277,13 +162,13 @@ def _parse_general(key: bytes, options: QueryOptions, body: bytes, settings: Htt
     verb = (
         "acquire" if ACQUIRE.is_given(options) else "release" if RELEASE.is_given(options) else ""
     )
-    keep = _KEEP.is_given(options)
+    keep = KEEP.is_given(options)
     if keep and not verb:
         raise ApiError(400, "?keep requires ?acquire or ?release")
     if keep and body:
         raise ApiError(400, "?keep preserves the stored value, so the request takes no body")
     flags = FLAGS.parse(options) or 0
-    cas = (_IF_INDEX if _IF_INDEX.is_given(options) else CAS).parse(options)
+    cas = (IF_INDEX if IF_INDEX.is_given(options) else CAS).parse(options)
     put = KvPut(key, body, flags, cas, keep=keep, ttl_ns=_ttl_ns(options, settings))
     if not verb:
         return put
@@ -294,7 +179,7 @@ def _parse_general(key: bytes, options: QueryOptions, body: bytes, settings: Htt
 
 
 def _ttl_ns(options: QueryOptions, settings: HttpSettings) -> int:
-    ttl_ns = _TTL.parse(options)
+    ttl_ns = TTL.parse(options)
     return 0 if ttl_ns is None else check_ttl(ttl_ns, options.values["ttl"][0], settings)
 
 
@@ -313,7 +198,7 @@ def check_ttl(ttl_ns: int, written: str, settings: HttpSettings) -> int:
 def _parse_add(key: bytes, options: QueryOptions, body: bytes, settings: HttpSettings) -> KvAdd:
     if body:
         raise ApiError(400, "?add changes the stored number, so the request takes no body")
-    return KvAdd(key, _ADD.parse(options) or 0, CAS.parse(options), _ttl_ns(options, settings))
+    return KvAdd(key, ADD.parse(options) or 0, CAS.parse(options), _ttl_ns(options, settings))
 
 
 def _parse_copy(

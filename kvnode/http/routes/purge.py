@@ -11,11 +11,11 @@ from functools import partial
 from kvnode.http import errors
 from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
+from kvnode.http.key_parameters import RECURSE
 from kvnode.http.messages import JSON_TYPE, Response
 from kvnode.http.operations import Request, Write
 from kvnode.http.parameters import DC
 from kvnode.http.router import Group, Route, data_route
-from kvnode.http.routes.kv_parameters import RECURSE
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.results import Result
