@@ -20,6 +20,7 @@ from urllib.parse import quote, unquote_plus
 from multidict import istr
 
 from kvnode.gocompat.go_text import FALSE
+from kvnode.http.key_parameters import KEY_SELECTORS
 from kvnode.http.query_options import QueryOptions, parse_options
 from kvnode.net.api_error import ApiError
 
@@ -30,9 +31,8 @@ PRECONDITIONS: Final = frozenset({"acquire", "cas", "filter", "if-index", "once"
 """Parameters that make a write conditional."""
 REVISIONS: Final = frozenset({"as_of", "history"})
 """Parameters that select earlier values of a key instead of the current one."""
-SELECTORS: Final = frozenset(
+SELECTORS: Final = KEY_SELECTORS | frozenset(
     {
-        "after", "as_of", "end", "limit", "separator", "seperator", "start",
         "connect", "node", "node-meta", "passing", "peer", "sameness-group", "segment", "service", "sg",
         "tag", "address", "id", "name", "ns", "partition", "wan",
     }

@@ -1,4 +1,8 @@
-"""Declares the query parameters of the KV routes."""
+"""Declares the query parameters of the KV routes.
+
+Each one must declare whether it ``selects``. A recursive delete, copy or purge rejects those that do, because
+ignoring one would change more keys than the client meant.
+"""
 
 from __future__ import annotations
 
@@ -16,6 +20,7 @@ from kvnode.http.parameters import (
     Parameter,
     consul_number,
     decimal,
+    selector_names,
 )
 from kvnode.store.encoding.validation import INT64_MIN, UINT64_MAX
 
@@ -25,15 +30,19 @@ REVISIONS_MAX: Final = 1000
 
 # -- reads ----------------------------------------------------------------------------------------
 
-RAW: Final = Parameter("raw", "Return only the raw value.", FLAG)
-RECURSE: Final = Parameter("recurse", "Apply to all keys under the prefix.", FLAG)
+RAW: Final = Parameter("raw", "Return only the raw value.", FLAG, selects=False)
+RECURSE: Final = Parameter("recurse", "Apply to all keys under the prefix.", FLAG, selects=False)
 AS_OF: Final = Parameter(
     "as_of",
     "Read the keys as they were at this index or RFC 3339 time. If the history lacks any of them, "
     "the status is 410.",
+    selects=True,
 )
 PARTIAL: Final = Parameter(
-    "partial", "With as_of and recurse: list what the history lacks, instead of failing.", FLAG
+    "partial",
+    "With as_of and recurse: list what the history lacks, instead of failing.",
+    FLAG,
+    selects=False,
 )
 LIMIT: Final = Number(
     "limit",
@@ -42,6 +51,7 @@ LIMIT: Final = Number(
     {"type": "integer", "minimum": 1},
     limits=(1, UINT64_MAX),
     error="Invalid limit: must be a positive integer",
+    selects=True,
 )
 REVISIONS_LIMIT: Final = Number(
     LIMIT.name,
@@ -49,57 +59,79 @@ REVISIONS_LIMIT: Final = Number(
     limits=(1, REVISIONS_MAX),
     if_empty=REVISIONS_DEFAULT,
     error=f"Invalid limit: must be an integer from 1 to {REVISIONS_MAX}",
+    selects=True,
 )
 """The meaning of ``limit`` with ``history``."""
 AFTER: Final = Parameter(
     "after",
     "With keys or recurse: start after this key. To get the next page, pass the value of "
     "X-Kvnode-Next-After.",
+    selects=True,
 )
-REVERSE: Final = Parameter("reverse", "With keys or recurse: list in descending order.", FLAG)
+REVERSE: Final = Parameter(
+    "reverse", "With keys or recurse: list in descending order.", FLAG, selects=False
+)
 START: Final = Parameter(
-    "start", "With keys or recurse: the lower bound of the key range (inclusive)."
+    "start", "With keys or recurse: the lower bound of the key range (inclusive).", selects=True
 )
-END: Final = Parameter("end", "With keys or recurse: the upper bound of the key range (exclusive).")
-COUNT: Final = Parameter("count", "With keys or recurse: return only the number of keys.", FLAG)
+END: Final = Parameter(
+    "end", "With keys or recurse: the upper bound of the key range (exclusive).", selects=True
+)
+COUNT: Final = Parameter(
+    "count", "With keys or recurse: return only the number of keys.", FLAG, selects=False
+)
 _PAGING: Final = (LIMIT, AFTER, REVERSE, START, END, COUNT)
 PAGING_NAMES: Final = frozenset(parameter.name for parameter in _PAGING)
 NAMES: Final = Parameter(
-    "keys", "List only the key names under the prefix. Overrides recurse and raw.", FLAG
+    "keys",
+    "List only the key names under the prefix. Overrides recurse and raw.",
+    FLAG,
+    selects=False,
 )
 SEPARATOR: Final = Parameter(
-    "separator", "With keys: truncate each name after the first separator that follows the prefix."
+    "separator",
+    "With keys: truncate each name after the first separator that follows the prefix.",
+    selects=True,
 )
-SEPERATOR: Final = Parameter("seperator", SEPARATOR.description)
-HISTORY: Final = Parameter("history", "Return the key's recent revisions, newest first.", FLAG)
+SEPERATOR: Final = Parameter("seperator", SEPARATOR.description, selects=True)
+HISTORY: Final = Parameter(
+    "history", "Return the key's recent revisions, newest first.", FLAG, selects=False
+)
 WITH_TTL: Final = Parameter(
-    "ttl", "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.", FLAG
+    "ttl",
+    "Include the TTL: TTL and TTLIndex in entries, and X-Kvnode-TTL for a single key.",
+    FLAG,
+    selects=False,
 )
 READS: Final = (NAMES, SEPARATOR, HISTORY, AS_OF, PARTIAL, *_PAGING, WITH_TTL)
 
 
 # -- writes ---------------------------------------------------------------------------------------
 
-FLAGS: Final = consul_number("flags", "An opaque number stored with the value. The default is 0.")
+FLAGS: Final = consul_number(
+    "flags", "An opaque number stored with the value. The default is 0.", selects=False
+)
 CAS: Final = consul_number(
     "cas",
     "Compare-and-set: write only if the ModifyIndex equals this. 0: only if the key is missing.",
+    selects=False,
 )
 ACQUIRE: Final = Parameter(
-    "acquire", "Acquire the key's lock with this session ID.", excludes="cas release"
+    "acquire", "Acquire the key's lock with this session ID.", excludes="cas release", selects=False
 )
 RELEASE: Final = Parameter(
-    "release", "Release the key's lock with this session ID.", excludes="cas"
+    "release", "Release the key's lock with this session ID.", excludes="cas", selects=False
 )
 LOCKS: Final = (ACQUIRE, RELEASE)
 IF_INDEX: Final = consul_number(
-    "if-index", "Like cas, but for acquire and release.", excludes="cas"
+    "if-index", "Like cas, but for acquire and release.", excludes="cas", selects=False
 )
 TTL: Final = Number(
     "ttl",
     "Delete the key after this duration, such as 30s. By default it never expires.",
     TEXT,
     convert=parse_duration_ns,
+    selects=False,
 )
 ADD: Final = Number(
     "add",
@@ -109,28 +141,35 @@ ADD: Final = Number(
     limits=(INT64_MIN, INT64_MAX),
     error="Invalid add {value}: must be an integer from -2^63 to 2^63-1",
     excludes="acquire copy flags if-index keep move overwrite recurse release",
+    selects=False,
 )
 KEEP: Final = Parameter(
     "keep",
     "With acquire or release: keep the current value and flags. Takes no body.",
     FLAG,
     excludes="flags",
+    selects=False,
 )
 COPY: Final = Parameter(
     "copy",
     "Copy this key (with recurse, this prefix) to the key in the path. Takes no body.",
     excludes="acquire flags if-index keep move release ttl",
+    selects=False,
 )
 MOVE: Final = Parameter(
     "move",
     "Like copy, but also delete the source atomically.",
     excludes="acquire flags if-index keep release ttl",
+    selects=False,
 )
 EXTENSIONS: Final = (IF_INDEX, KEEP, TTL, ADD, COPY, MOVE)
 EXTENDED_WRITES: Final = frozenset(parameter.name for parameter in EXTENSIONS)
 """The parameters that make a PUT one of kvnode's own."""
 OVERWRITE: Final = Parameter(
-    "overwrite", "With copy or move: replace existing keys instead of rejecting the request.", FLAG
+    "overwrite",
+    "With copy or move: replace existing keys instead of rejecting the request.",
+    FLAG,
+    selects=False,
 )
 _EVERY_WRITE: Final = (IDEMPOTENCY_KEY, *CONDITIONAL_HEADERS, DC)
 WRITES: Final = (
@@ -138,14 +177,24 @@ WRITES: Final = (
     CAS,
     *LOCKS,
     *EXTENSIONS,
-    Parameter("recurse", "With copy or move: treat the source and the target as prefixes.", FLAG),
+    Parameter(
+        "recurse",
+        "With copy or move: treat the source and the target as prefixes.",
+        FLAG,
+        selects=False,
+    ),
     OVERWRITE,
     *_EVERY_WRITE,
 )
 DELETES: Final = (
     RECURSE,
     consul_number(
-        "cas", "Delete only if the ModifyIndex equals this. Deleting a missing key succeeds."
+        "cas",
+        "Delete only if the ModifyIndex equals this. Deleting a missing key succeeds.",
+        selects=False,
     ),
     *_EVERY_WRITE,
 )
+
+KEY_SELECTORS: Final = selector_names((RAW, SEPERATOR, *READS, *WRITES, *DELETES))
+"""The names of the parameters that narrow a request to a part of its prefix."""

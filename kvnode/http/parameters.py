@@ -34,14 +34,18 @@ class Parameter:
 
     def __init__(
         self, name: str, description: str, schema: Mapping[str, Any] = TEXT, where: str = "query",
-        *, excludes: str = "",
+        *, excludes: str = "", selects: bool | None = None,
     ) -> None:  # fmt: skip
-        """``excludes`` names the parameters that conflict with this one, separated by spaces."""
+        """``excludes`` names the parameters that conflict with this one, separated by spaces.
+
+        ``selects`` is whether it narrows the keys that a request covers. KV parameters must declare that.
+        """
         self.name: Final = name
         self.description: Final = description
         self.schema: Final = schema
         self.where: Final = where
         self.excludes: Final = excludes.split()
+        self.selects: Final = selects
 
     def is_given(self, options: Query) -> bool:
         """Whether the parameter is present, with any value."""
@@ -82,7 +86,7 @@ class Number(Parameter):
         self, name: str, description: str, schema: Mapping[str, Any] = NUMBER,
         *, convert: Callable[[str], int] = parse_uint, limits: tuple[int, int] | None = None,
         if_empty: int | None = None, status: int = 400, error: str = "Invalid {name}: {reason}",
-        excludes: str = "",
+        excludes: str = "", selects: bool | None = None,
     ) -> None:  # fmt: skip
         """Declare a number.
 
@@ -96,8 +100,9 @@ class Number(Parameter):
             status: The status for an invalid value.
             error: The message for an invalid value. It may use ``{name}``, ``{value}`` and ``{reason}``.
             excludes: See ``Parameter``.
+            selects: See ``Parameter``.
         """
-        super().__init__(name, description, schema, excludes=excludes)
+        super().__init__(name, description, schema, excludes=excludes, selects=selects)
         self._convert: Final = convert
         self._limits: Final = limits
         self._if_empty: Final = if_empty
@@ -135,9 +140,13 @@ def decimal(pattern: str) -> Callable[[str], int]:
     return convert
 
 
-def consul_number(name: str, description: str, *, excludes: str = "") -> Number:
+def consul_number(
+    name: str, description: str, *, excludes: str = "", selects: bool | None = None
+) -> Number:
     """Declare an unsigned 64-bit integer. An invalid value gets 500 and Go's message, as in Consul."""
-    return Number(name, description, status=500, error="{reason}", excludes=excludes)
+    return Number(
+        name, description, status=500, error="{reason}", excludes=excludes, selects=selects
+    )
 
 
 def own_number(name: str, description: str) -> Number:
@@ -149,6 +158,16 @@ def own_number(name: str, description: str) -> Number:
 def _read_option(name: str, description: str, convert: Callable[[str], int], error: str) -> Number:
     """Declare an option of Consul's reads. An empty value selects the default."""
     return Number(name, description, TEXT, convert=convert, if_empty=0, error=error)
+
+
+def selector_names(parameters: tuple[Parameter, ...]) -> frozenset[str]:
+    """Return the names of the query parameters that select. Raises ``TypeError`` if one does not say."""
+    for parameter in parameters:
+        if parameter.where == "query" and parameter.selects is None:
+            raise TypeError(
+                f"parameter {parameter.name} must declare selects=True or selects=False"
+            )
+    return frozenset([parameter.name for parameter in parameters if parameter.selects])
 
 
 def reject_conflicts(options: Query, parameters: tuple[Parameter, ...]) -> None:
@@ -165,7 +184,7 @@ def conflicting_flags(options: Query) -> ApiError:
 
 
 PRETTY: Final = Parameter("pretty", "Indent the JSON response.", FLAG)
-DC: Final = Parameter("dc", "The datacenter. Only the node's own is accepted.")
+DC: Final = Parameter("dc", "The datacenter. Only the node's own is accepted.", selects=False)
 """The runner rejects any other datacenter on routes that declare this parameter."""
 CONSISTENT: Final = Parameter(
     "consistent",
