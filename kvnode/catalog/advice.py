@@ -28,10 +28,6 @@ NOT_APPLIED_TO_CLUSTER: Final = (
     "this node does not have the ID; the cluster's record with that ID was left alone, and can be reached "
     "through an address in cluster_hosts"
 )
-REMOVED_FROM_CLUSTER: Final = (
-    "the named node does not have the ID, so the request was applied to the cluster's record; set Node to "
-    "_cluster"
-)
 KEPT_IN_CLUSTER: Final = (
     "the named node does not have the ID; the cluster's record with that ID was left alone, and can be "
     "removed with Node set to _cluster"

@@ -6,6 +6,7 @@ import pytest
 
 from kvnode.agent.tasks.cluster_address import LOCK_SCAN_INTERVAL_S
 from kvnode.catalog import advice
+from kvnode.client import KvnodeClient
 from kvnode.feature_levels import level_of
 from tests.catalog.balanced import ACLS, Balanced, warning_of
 from tests.support.waiting import until
@@ -351,17 +352,17 @@ async def test_check_without_a_service_neither_fails_nor_wakes_services(servers,
 # -- a catalog deregistration under a server's name -----------------------------------------------
 
 
-@pytest.mark.parametrize("node", ["kvnode-0", "KVNODE-1"])
-async def test_catalog_deregistration_under_a_servers_name_reaches_the_cluster(servers, node):
-    client = servers.lb(0, await servers.token('service "web" { policy = "write" }'))
-    stranger = servers.lb(0, await servers.token('service "bank" { policy = "write" }'))
-    await client.register()
+@pytest.mark.parametrize("node", ["kvnode-0", "KVNODE-1", "kvnode-2"])
+async def test_catalog_deregistration_under_a_servers_name_only_warns(servers, replicas, node):
+    client = replicas[0]
+    await client.register(address=ADDRESSES[0])
+    session = await client.lock(Checks=["service:web-1"])
+    await servers.kill(2)
     for record in ({"CheckID": "service:web-1"}, {"ServiceID": "web-1"}):
-        assert await stranger.status("catalog/deregister", {"Node": node} | record) == 403
         response = await client.put("catalog/deregister", {"Node": node} | record)
-        assert response.json is True
-        assert "_cluster" in warning_of(response)
-        assert await servers.lb(0).get("health/checks/web") == []
+        assert (response.json, await client.holder()) == (True, session)
+        assert warning_of(response) == advice.KEPT_IN_CLUSTER
+    await client.put("catalog/deregister", {"Node": "_cluster", "ServiceID": "web-1"})
     assert await passing(servers) == []
 
 
@@ -385,13 +386,15 @@ async def test_catalog_deregistration_of_a_servers_own_instance_spares_the_clust
     assert await passing(servers) == ["192.0.2.1"]
 
 
-async def test_catalog_deregistration_under_a_servers_name_spares_other_replicas(servers, replicas):
-    await replicas[0].register(address=ADDRESSES[0])
-    await replicas[1].register(address=ADDRESSES[1])
-    for number in (2, 3):
-        await register_with_check(servers.lb(0), number)
-    before = await replicas[0].get("health/checks/web")
-    for record in ({"CheckID": "service:web-1"}, {"ServiceID": "web-1"}, {"CheckID": "alive"}):
-        response = await replicas[0].put("catalog/deregister", {"Node": "kvnode-0"} | record)
-        assert "left alone" in warning_of(response)
-    assert await replicas[0].get("health/checks/web") == before
+async def test_python_client_keeps_its_instance_and_lock_when_it_changes_servers():
+    async with Balanced(cluster_hosts=("lb", "127.0.0.1")) as servers:
+        await servers.handed_over()
+        addresses = [f"127.0.0.1:{servers.port(number)}" for number in (2, 1)]
+        async with (
+            KvnodeClient(addresses) as client,
+            client.service("web", service_id="web-1", address=ADDRESSES[0]),
+        ):
+            session = await servers.lb(0).lock(Checks=["service:web-1"])
+            await servers.kill(2)
+            await asyncio.sleep(20)  # two TTLs, in virtual time
+            assert await servers.lb(0).holder() == session

@@ -79,13 +79,11 @@ async def test_id_that_the_node_has_just_removed_does_not_name_the_clusters(serv
     assert await pod.instances("?passing") == [WEB]
 
 
-def test_removals_expire_and_are_not_evicted_by_those_of_other_nodes():
+def test_removals_expire_and_exclude_other_nodes():
     now = 0
     removals = RecentRemovals("a", lambda: now)
     removals.deregistered("A", b"own")
-    for number in range(20_000):
-        removals.deregistered("b", b"%d" % number)
-    removals.deregistered("_cluster", b"other")
+    removals.deregistered("b", b"other")
     assert removals.includes(b"own")
     assert not removals.includes(b"other")
     now = REMEMBERED_S

@@ -142,31 +142,21 @@ class RegistrationRoutes:
         if not record_id or scope is None or scope.addressee is Addressee.HOST:
             return self._agent.write(command, lambda _value: _TRUE)
         target = self._agent.target(request, Service if command.service_id else Check, record_id)
-        plan = partial(self._deregister_on_server, request, command, target._replace(scope=scope))
-        return confirmed(request.options, plan)
+        return confirmed(request.options, partial(self._deregister_on_server, command, target))
 
     def _deregister_on_server(
-        self, request: Request, command: Deregister, target: Target, store: ReadableStore
+        self, command: Deregister, target: Target, store: ReadableStore
     ) -> Write:
-        """Remove a server's record, or the cluster's if the client takes that server for its agent."""
+        """Remove a server's record, and warn if the cluster has the ID instead.
+
+        The cluster's record must stay. Released Python clients send this request after a change of servers,
+        to remove a stale copy of their running instance.
+        """
         catalog = unfiltered_catalog(store)
-        record = target.in_scope(catalog) or self._agent.fallback(target)
-        warning = ""
-        if record is not None and record.node != CLUSTER_NODE:
-            return self._agent.write(command, lambda _value: _TRUE)
-        if (
-            record is None
-            or self._agent.successor(target, record)
-            or (isinstance(record, Check) and target.is_ambiguous(catalog, record))
-        ):
-            kept = target.in_cluster(catalog)
-            if kept is not None and has_permission(store, read_permission(kept)):
-                warning = advice.KEPT_IN_CLUSTER
-        else:
-            warning = advice.REMOVED_FROM_CLUSTER
-            command = command._replace(node=CLUSTER_NODE, sender=self._agent.sender(request))
-            if isinstance(record, Check):
-                command = command._replace(check_id=record.check_id)
+        find = catalog.service if target.kind is Service else catalog.check
+        kept = None if find(command.node, target.record_id) else target.in_cluster(catalog)
+        is_visible = kept is not None and has_permission(store, read_permission(kept))
+        warning = advice.KEPT_IN_CLUSTER if is_visible else ""
         return self._agent.write(command, lambda _value: _TRUE, warning)
 
     def register_service(self, request: Request) -> Write:
