@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from contextlib import AsyncExitStack
 from functools import partial
 
@@ -96,6 +97,7 @@ class Balanced:
     def __init__(self, level=LEVEL, **settings):
         self.cluster = ObservedReplica(3, level=level).cluster
         self.machines = self.cluster.machines
+        self._epoch = time.time() - self.cluster.world.now
         self._settings = {"cluster_hosts": ("lb",), "shutdown_s": 0.1, **settings}
         self._stacks = [AsyncExitStack() for _ in self.machines]
         self._wires = {}
@@ -114,6 +116,8 @@ class Balanced:
     async def serve(self, number):
         machine, stack = self.machines[number], self._stacks[number]
         replica, settings = machine.replica, HttpSettings(node_name=machine.name, **self._settings)
+        # The real clock lags behind virtual time, which the nodes would report as skew.
+        replica.wall_clock.local = lambda: self._epoch + self.cluster.world.now
         self.ownerships[number] = ownership = Ownership(settings)
         runner = CheckRunner(replica, machine.name, 8)
         runner.start()
