@@ -156,10 +156,10 @@ async def test_instance_of_the_cluster_is_not_taken_for_a_copy(nodes: Nodes) -> 
     async with web(nodes.application(Host="lb"), address="192.0.2.1") as service:
         path = "/v1/catalog/service/web"
 
-        async def has_node_address() -> bool:
-            return bool((await nodes.direct[0].request("GET", path)).json()[0]["Address"])
+        async def has_node_meta() -> bool:
+            return bool((await nodes.direct[0].request("GET", path)).json()[0]["NodeMeta"])
 
-        await until(has_node_address)  # the leader writes it after the first registration
+        await until(has_node_meta)  # the leader writes it after the first registration
         (registered,) = (await nodes.direct[0].request("GET", path)).json()
         assert registered["Node"] == "_cluster"
         nodes.faults = {0: "down"}
