@@ -32,7 +32,6 @@ from benchmarks.rounds import progress
 from benchmarks.stats import percentile
 from benchmarks.trend_plot import plot
 from kvnode.process.build_info import is_compiled
-from tests.suites.chaos.guarantees import digests_equal
 from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import SERVERS, Fault
 from tests.suites.lived_in.real import (
@@ -43,7 +42,8 @@ from tests.suites.lived_in.real import (
     real_hosting,
 )
 from tests.suites.lived_in.workload import FAULT_S, ROLES, LivedIn, lived_in
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.chaos.guarantees import digests_equal
 
 _QUIET_ROUND_S = 60.0
 _SAMPLE_S = 10.0

@@ -23,9 +23,9 @@ from tests.support.seeds import BASE_SEED
 
 # A failed assertion in these helpers then shows its values.
 pytest.register_assert_rewrite(
-    "tests.suites.chaos.guarantees",
+    "tests.support.chaos.guarantees",
     "tests.support.processes",
-    "tests.suites.conformance.wire",
+    "tests.support.http.wire",
     "tests.suites.consul_clients.programs",
 )
 

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.acl.logins import serve
 from tests.http.conftest import Node, start
+from tests.support.acl.logins import serve
 
 __all__ = ["serve", "start"]
 MANAGEMENT = "11111111-1111-4111-8111-111111111111"

@@ -9,7 +9,7 @@ import pytest
 from kvnode.acl.advice import warning_for
 from kvnode.acl.rules import parse_rules
 from tests.acl.conftest import AclClient
-from tests.acl.teams import PATH, TEAM, status_of
+from tests.support.acl.teams import PATH, TEAM, status_of
 
 
 @pytest.mark.parametrize(

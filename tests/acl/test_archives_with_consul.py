@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.acl.teams import define, link
 from tests.http.conftest import Start, start
 from tests.suites.conformance.conftest import consul
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.acl.teams import define, link
+from tests.support.http.wire import Wire, WireResponse
 
 __all__ = ["consul", "start"]
 pytestmark = pytest.mark.integration

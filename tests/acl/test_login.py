@@ -14,7 +14,7 @@ from kvnode.acl.models import Token, hashed, token_rows
 from kvnode.auth.key_sets import KeySets, KeySource
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-from tests.acl.logins import CONFIG, JWK, PUBLIC, WITHOUT_KEYS, login, prepare, signed
+from tests.support.acl.logins import CONFIG, JWK, PUBLIC, WITHOUT_KEYS, login, prepare, signed
 
 
 async def test_jwt_login_grants_the_bound_role_until_logout(acl_client):

@@ -15,8 +15,8 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.tls.authority import make_ca
 from tests.acl.conftest import AclClient
-from tests.acl.logins import CONFIG, login, signed
-from tests.acl.teams import PATH, TEAM, define, link, status_of, token_of
+from tests.support.acl.logins import CONFIG, login, signed
+from tests.support.acl.teams import PATH, TEAM, define, link, status_of, token_of
 
 RULE = {"AuthMethod": "m", "BindType": "templated-policy", "BindName": "team"}
 

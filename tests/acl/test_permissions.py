@@ -30,8 +30,8 @@ from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.store.applying import apply
 from tests.store.memory import MemoryEngine
+from tests.support.store.applying import apply
 
 PATH = "/v1/catalog/register"
 RULES = """

@@ -17,8 +17,8 @@ from kvnode.http.query_options import parse_options
 from kvnode.http.routes.acl_crud import rows_of
 from kvnode.store.commands.acl import AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.http.runners import runner_for
 from tests.support.cluster import Cluster, Machine
+from tests.support.http.runners import runner_for
 
 AGE_S = 2.0
 STEPS = 250

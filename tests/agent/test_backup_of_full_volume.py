@@ -15,10 +15,10 @@ from random import Random
 
 import pytest
 
-from tests.agent.small_volumes import fill, free_bytes, relieve, text_of, volume
-from tests.backup.archive.archives import archive, key, state
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.archives import archive, key, state
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
+from tests.support.small_volumes import fill, free_bytes, relieve, text_of, volume
 
 pytestmark = pytest.mark.integration
 VOLUME_MIB = 32

@@ -8,7 +8,7 @@ from kvnode.agent.tasks.cluster_address import resolve_hosts
 from kvnode.errors import PeerUnreachable
 from kvnode.net.cluster_hosts import ClusterHosts
 from kvnode.store.commands.handover import HANDOVER_ITEMS_MAX, HandOver
-from tests.catalog.balanced import ACLS, Balanced
+from tests.support.balanced import ACLS, Balanced
 from tests.support.waiting import until
 
 WEB = ("_cluster", "web-1", "192.0.2.1")

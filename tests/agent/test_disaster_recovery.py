@@ -35,11 +35,11 @@ from kvnode.store.commands.restore import RestoreFinish, RestorePiece, header_ro
 from kvnode.store.encoding.records import KV, encode_key
 from kvnode.store.snapshot import encode_rows
 from kvnode.store.store import Store
-from tests.store.restores import key_row, pieces
-from tests.suites.upgrades import released
-from tests.suites.upgrades.volumes import Record, nodes_on, unpack
+from tests.support import released
 from tests.support.engine_files import copy_open
 from tests.support.processes import running
+from tests.support.released_volumes import Record, nodes_on, unpack
+from tests.support.store.restores import key_row, pieces
 
 BUMP: Final = 10**12
 

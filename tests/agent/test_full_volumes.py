@@ -14,7 +14,6 @@ from random import Random
 import aiohttp
 import pytest
 
-from tests.agent.small_volumes import MIB, fill, free_bytes, relieve, text_of, volume
 from tests.support.processes import (
     LONG_TIMEOUTS,
     Cluster,
@@ -22,6 +21,7 @@ from tests.support.processes import (
     check_no_write_lost,
     running_cluster,
 )
+from tests.support.small_volumes import MIB, fill, free_bytes, relieve, text_of, volume
 
 pytestmark = pytest.mark.integration
 

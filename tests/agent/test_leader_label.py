@@ -12,7 +12,7 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.leader_label import LABEL, LeaderLabel
 from kvnode.config import Config
 from kvnode.kubernetes import ApiServer
-from tests.suites.deployment import api_server
+from tests.support.deployment import api_server
 from tests.support.waiting import until
 
 

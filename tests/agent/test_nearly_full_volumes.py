@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.small_volumes import MIB, volume
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, cluster_nodes, running
+from tests.support.small_volumes import MIB, volume
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.integration

@@ -18,7 +18,7 @@ from kvnode.http.operations import Request
 from kvnode.http.routes.health import HealthRoutes
 from kvnode.kubernetes import ApiServer
 from kvnode.raft.types import Role
-from tests.suites.deployment import api_server
+from tests.support.deployment import api_server
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -17,7 +17,7 @@ from kvnode.disk.registration_file import FILE
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Service
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

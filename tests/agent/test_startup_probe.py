@@ -16,8 +16,8 @@ import pytest
 from kvnode.agent.startup import startup_probe
 from kvnode.agent.startup.startup_probe import StartupProbeServer
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.suites.chaos.machines import lacks_strace, tool
-from tests.suites.deployment.api_server import certificates
+from tests.support.chaos.machines import lacks_strace, tool
+from tests.support.deployment.api_server import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import Node
 from tests.support.replicas import ObservedReplica

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.small_volumes import fill, text_of, volume
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, cluster_nodes, running
+from tests.support.small_volumes import fill, text_of, volume
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.integration

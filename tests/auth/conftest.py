@@ -8,8 +8,8 @@ from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
-from tests.acl.logins import serve
 from tests.http.conftest import Start, start
+from tests.support.acl.logins import serve
 
 __all__ = ["acl_client", "serve", "start"]
 

@@ -15,7 +15,7 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric import ec
 from yarl import URL
 
-from tests.acl.logins import jwk_of
+from tests.support.acl.logins import jwk_of
 
 CLIENT_ID, CLIENT_SECRET = "kvnode", "the-client-secret"
 

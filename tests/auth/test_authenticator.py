@@ -19,7 +19,7 @@ from kvnode.auth import jwts
 from kvnode.auth.fetch import redacted
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca, make_certificate
-from tests.acl.logins import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
+from tests.support.acl.logins import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
 from tests.support.ports import free_ports
 
 REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"

@@ -12,8 +12,8 @@ from kvnode.acl.models import BindingRule, put
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.acl.conftest import MANAGEMENT
-from tests.acl.logins import CONFIG, KEY, login, signed
 from tests.suites.conformance.conftest import consul
+from tests.support.acl.logins import CONFIG, KEY, login, signed
 
 __all__ = ["consul"]
 

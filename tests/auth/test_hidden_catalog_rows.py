@@ -13,7 +13,7 @@ from kvnode.store.encoding.records import RELEASE
 from tests.acl.conftest import MANAGEMENT
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.suites.conformance.conftest import consul
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.waiting import until
 
 __all__ = ["consul"]

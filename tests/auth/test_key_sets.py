@@ -10,7 +10,7 @@ from kvnode import limits
 from kvnode.auth import key_sets
 from kvnode.auth.fetch import FetchError
 from kvnode.auth.key_sets import FRESH_S, PAUSE_S, STALE_S, KeySet, KeySets, KeySource, fetch_keys
-from tests.acl.logins import JWK
+from tests.support.acl.logins import JWK
 
 SOURCE = KeySource("https://issuer.invalid", "", False)
 

@@ -16,11 +16,11 @@ from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
 from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.acl.logins import CONFIG, login, prepare
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.auth.oidc_provider import CLIENT_ID, CLIENT_SECRET, Provider, provider
 from tests.suites.conformance.conftest import consul, consul_settings
-from tests.suites.conformance.wire import Wire
+from tests.support.acl.logins import CONFIG, login, prepare
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S
 

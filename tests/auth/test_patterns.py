@@ -15,9 +15,9 @@ from kvnode.auth import bindings
 from kvnode.auth.identity import Identity
 from kvnode.backup.archive import state
 from tests.acl.conftest import AclClient
-from tests.acl.logins import CONFIG, login, signed
-from tests.acl.teams import define, link
 from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.logins import CONFIG, login, signed
+from tests.support.acl.teams import define, link
 from tests.support.replicas import ObservedReplica
 
 RULE = {

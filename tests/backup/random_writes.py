@@ -17,7 +17,7 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.suites.conformance.wire import WireResponse
+from tests.support.http.wire import WireResponse
 
 SendRequest = Callable[..., Awaitable[WireResponse]]
 """Sends ``method, path, body`` with a management token, or with the keyword argument ``secret``."""

@@ -18,8 +18,8 @@ from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
 from tests.http.conftest import Start, start
 from tests.suites.conformance.conftest import consul, consul_settings
-from tests.suites.conformance.wire import Wire, WireResponse
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.processes import Cluster, running_cluster
 from tests.support.replicas import ObservedReplica
 

@@ -8,7 +8,7 @@ from kvnode.agent.tasks.cluster_address import LOCK_SCAN_INTERVAL_S
 from kvnode.catalog import advice
 from kvnode.client import KvnodeClient
 from kvnode.feature_levels import level_of
-from tests.catalog.balanced import ACLS, Balanced, warning_of
+from tests.support.balanced import ACLS, Balanced, warning_of
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

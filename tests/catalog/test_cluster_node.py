@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.replica.clocks.cluster_record import META_GRACE_S, ClusterRecord
 from kvnode.store.encoding.catalog import Node
-from tests.catalog.balanced import ACLS, Balanced
+from tests.support.balanced import ACLS, Balanced
 from tests.support.join_graphs import join_graph
 from tests.support.waiting import until
 

@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from tests.catalog.balanced import ACLS, Balanced
+from tests.support.balanced import ACLS, Balanced
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -8,7 +8,7 @@ from kvnode.catalog import advice
 from kvnode.catalog.findings import LIFETIME_S, PER_KIND_MAX, Findings
 from kvnode.catalog.removals import REMEMBERED_S, RecentRemovals
 from kvnode.net.cluster_hosts import ClusterHosts
-from tests.catalog.balanced import ACLS, Balanced, warning_of
+from tests.support.balanced import ACLS, Balanced, warning_of
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -7,7 +7,7 @@ import pytest
 
 from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.results import ProbeResult
-from tests.catalog.balanced import ACLS, Balanced
+from tests.support.balanced import ACLS, Balanced
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from tests.cli.examples import run_example
+from tests.support.examples import run_example
 from tests.support.waiting import HANG_S
 
 ROOT = Path(__file__).parents[2]

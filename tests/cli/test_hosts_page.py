@@ -18,10 +18,10 @@ from pathlib import Path
 import pytest
 
 from tests.cli.conftest import Node
-from tests.cli.examples import run_example
-from tests.suites.consul_clients.haproxy import running_haproxy
-from tests.suites.deployment.agent_clients import rollout
-from tests.suites.deployment.agent_clients.processes import Processes
+from tests.support.deployment.agent_clients import rollout
+from tests.support.deployment.agent_clients.processes import Processes
+from tests.support.examples import run_example
+from tests.support.haproxy import running_haproxy
 from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S, block_until
 

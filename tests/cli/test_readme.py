@@ -13,7 +13,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from tests.cli.examples import Ended, run_example
+from tests.support.examples import Ended, run_example
 from tests.support.waiting import HANG_S
 
 README = (Path(__file__).parents[2] / "README.md").read_text()

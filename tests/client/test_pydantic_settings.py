@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from kvnode.client import SyncKvnodeClient
 from kvnode.formats import read
-from tests.suites.upgrades import released
+from tests.support import released
 
 
 @pytest.mark.slow  # pydantic is slow to import

@@ -13,7 +13,7 @@ import pytest
 from kvnode.disk import lock
 from kvnode.disk.data_dir import DataDir
 from kvnode.errors import DirectoryInUse
-from tests.suites.chaos.machines import lacks_strace, tool
+from tests.support.chaos.machines import lacks_strace, tool
 
 _ENGINE = """
 import sys

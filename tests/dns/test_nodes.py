@@ -13,8 +13,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.dns.lookups import look_up
 from tests.support import processes
+from tests.support.dns_lookups import look_up
 from tests.support.ports import free_ports
 from tests.support.waiting import until
 

@@ -21,7 +21,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
-from tests.suites.conformance.wire import Wire, read_wire_response
+from tests.support.http.wire import Wire, read_wire_response
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -17,7 +17,7 @@ from kvnode.feature_levels import LEVEL
 from kvnode.http.router import Route
 from tests.acl.conftest import MANAGEMENT
 from tests.http.conftest import Node, Start
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

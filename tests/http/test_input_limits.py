@@ -12,7 +12,7 @@ from kvnode import limits
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
 from tests.http.conftest import Node
-from tests.suites.conformance.wire import WireResponse
+from tests.support.http.wire import WireResponse
 
 SERVICE, CHECK = "agent/service/register", "agent/check/register"
 TTL = {"TTL": "24h"}

@@ -14,7 +14,7 @@ from kvnode.net.api_error import ApiError
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Result
-from tests.http.runners import runner_for
+from tests.support.http.runners import runner_for
 from tests.support.replicas import ObservedReplica
 
 

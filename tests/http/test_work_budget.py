@@ -31,7 +31,7 @@ from tests.http.generated_bodies import (
     places,
     replaced,
 )
-from tests.suites.conformance.wire import WireResponse
+from tests.support.http.wire import WireResponse
 
 CALLS_MAX = 1_000_000
 """Python and C function calls for one request, including applying its log entry."""

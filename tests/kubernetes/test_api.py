@@ -14,7 +14,7 @@ from kvnode.config import Config
 from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes import ApiServer
 from kvnode.ports import Scale
-from tests.suites.deployment import api_server
+from tests.support.deployment import api_server
 
 GET = ("get", "statefulsets", "kvnode")
 PATCH = ("patch", "pods", "")

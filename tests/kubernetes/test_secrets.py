@@ -19,7 +19,7 @@ from kvnode.kubernetes import ApiServer
 from kvnode.kubernetes.secrets import CertificateRequest, Secrets
 from kvnode.tls import authority
 from kvnode.transport.secret import parse_secrets
-from tests.suites.deployment import api_server
+from tests.support.deployment import api_server
 
 RIGHTS = [
     ("create", "secrets", ""),

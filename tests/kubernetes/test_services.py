@@ -16,7 +16,7 @@ from kvnode.errors import BadRequest
 from kvnode.kubernetes.services import NODE, instances
 from kvnode.store.commands.catalog import Register
 from tests.store import memory
-from tests.suites.deployment.api_server import ApiServer
+from tests.support.deployment.api_server import ApiServer
 from tests.support.ports import free_ports
 from tests.support.processes import Node, running
 from tests.support.replicas import ObservedReplica

@@ -49,7 +49,7 @@ from kvnode.raft.messages import (
 )
 from kvnode.raft.rawnode import Ready
 from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, Role, SnapshotMeta, Term
-from tests.raft.cluster import Cluster, Node, command, member, nid
+from tests.support.raft.cluster import Cluster, Node, command, member, nid
 
 KINDS = ("state", "apply", "disk", "messages", "heartbeats")
 

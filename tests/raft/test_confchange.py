@@ -7,7 +7,7 @@ import pytest
 from kvnode.errors import MembershipRefused, NotLeader
 from kvnode.raft.messages import AppendEntries, HeartbeatReply, TimeoutNow
 from kvnode.raft.types import Index, Membership, Role, Term
-from tests.raft.cluster import Cluster, Node, member, membership, nid
+from tests.support.raft.cluster import Cluster, Node, member, membership, nid
 
 
 def grow(cluster: Cluster, number: int) -> None:

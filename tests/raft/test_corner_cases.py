@@ -19,8 +19,17 @@ from kvnode.raft.messages import (
 )
 from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
-from tests.raft.cluster import Cluster, command, lid, log_of, member, membership, nid, without_n3
 from tests.support.planted import fails_with
+from tests.support.raft.cluster import (
+    Cluster,
+    command,
+    lid,
+    log_of,
+    member,
+    membership,
+    nid,
+    without_n3,
+)
 
 
 def test_removing_the_last_other_voter_releases_the_open_read_round() -> None:

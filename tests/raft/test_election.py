@@ -22,7 +22,7 @@ from kvnode.raft.messages import (
     VoteReply,
 )
 from kvnode.raft.types import ZERO, HardState, Index, Role, SnapshotMeta, Term
-from tests.raft.cluster import Cluster, Disk, lid, log_of, membership, nid
+from tests.support.raft.cluster import Cluster, Disk, lid, log_of, membership, nid
 
 
 def sent(node, kind):  # type: ignore[no-untyped-def]

@@ -12,7 +12,7 @@ from kvnode.raft.messages import (
     VoteReply,
 )
 from kvnode.raft.types import Role, Term
-from tests.raft.cluster import Cluster, Node, nid
+from tests.support.raft.cluster import Cluster, Node, nid
 
 PROMISE_MS = 250
 """Five ticks. The election timeout is ten."""

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from kvnode.errors import InvariantBroken
 from kvnode.raft.log import RaftLog, entry_bytes
 from kvnode.raft.types import ZERO, Entry, EntryKind, Index, Term
-from tests.raft.cluster import command, lid, log_of, membership, nid
+from tests.support.raft.cluster import command, lid, log_of, membership, nid
 
 
 def make(*terms: int) -> RaftLog:

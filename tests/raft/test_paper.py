@@ -21,7 +21,7 @@ from kvnode.raft.messages import (
     VoteReply,
 )
 from kvnode.raft.types import ZERO, Entry, EntryKind, HardState, Index, Role, Term
-from tests.raft.cluster import Cluster, Disk, Node, command, lid, log_of, membership, nid
+from tests.support.raft.cluster import Cluster, Disk, Node, command, lid, log_of, membership, nid
 
 
 def terms(node: Node) -> list[int]:

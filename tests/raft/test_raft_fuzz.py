@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.raft.fuzzer import CoreFuzz
+from tests.support.raft.fuzzer import CoreFuzz
 from tests.support.seeds import BASE_SEED
 
 

@@ -8,7 +8,7 @@ from kvnode.errors import InvariantBroken, NotLeader
 from kvnode.raft import RaftConfig, RawNode, election
 from kvnode.raft.messages import AppendEntries, Heartbeat, PreVote, Vote, VoteReply
 from kvnode.raft.types import ZERO, HardState, Index, Role, Term
-from tests.raft.cluster import Cluster, FixedDraw, command, lid, membership, nid
+from tests.support.raft.cluster import Cluster, FixedDraw, command, lid, membership, nid
 
 
 def load(**over: object) -> RawNode:

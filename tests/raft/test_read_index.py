@@ -7,7 +7,7 @@ import pytest
 from kvnode.errors import NotLeader
 from kvnode.raft.messages import Heartbeat, HeartbeatReply
 from kvnode.raft.types import Index, LogId, NodeId, Role, Term
-from tests.raft.cluster import Cluster, Node, nid
+from tests.support.raft.cluster import Cluster, Node, nid
 
 
 def served(node: Node) -> list[object]:

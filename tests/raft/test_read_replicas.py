@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from kvnode.raft.messages import AppendEntries, Message
-from tests.raft.cluster import Cluster, Node, member, nid
+from tests.support.raft.cluster import Cluster, Node, member, nid
 
 PACE = 5
 

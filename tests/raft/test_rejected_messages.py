@@ -9,7 +9,7 @@ import pytest
 from kvnode.raft.log import entry_bytes
 from kvnode.raft.messages import AppendEntries, InstallSnapshot
 from kvnode.wire_limits import APPEND_ENTRIES_MAX
-from tests.raft.cluster import Cluster, nid, without_n3
+from tests.support.raft.cluster import Cluster, nid, without_n3
 
 
 def run_rejecting(

@@ -15,8 +15,8 @@ from kvnode.raft.messages import (
     InstallSnapshot,
 )
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
-from tests.raft.cluster import Cluster, Node, command, lid, nid, without_n3
 from tests.support.planted import fails_with
+from tests.support.raft.cluster import Cluster, Node, command, lid, nid, without_n3
 
 
 def sent_by(node: Node, kind, to: int | None = None):  # type: ignore[no-untyped-def]

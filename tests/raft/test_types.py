@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.raft.types import REMOVED_MAX, Member, Membership
-from tests.raft.cluster import lid, member, membership, nid
+from tests.support.raft.cluster import lid, member, membership, nid
 
 
 def test_a_position_is_printed_index_at_term() -> None:

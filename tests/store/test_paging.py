@@ -9,7 +9,7 @@ import pytest
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.paging import SKIP_AFTER_ROWS, PageRequest
 from kvnode.store.store import Store
-from tests.store.reads import cut_names, list_keys, read_page
+from tests.support.store.reads import cut_names, list_keys, read_page
 
 
 def fill(store: Store, *names: bytes) -> None:

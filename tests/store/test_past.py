@@ -23,10 +23,10 @@ from kvnode.store.past import Past
 from kvnode.store.snapshot import Dump, load
 from kvnode.store.store import Store
 from kvnode.store.write_log import WriteLog
-from tests.store import applying
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import PREFIXES, entries, stamps
+from tests.support.store import applying
+from tests.support.store.checks import check
+from tests.support.store.random_entries import PREFIXES, entries, stamps
 from tests.support.tiers import sized
 
 

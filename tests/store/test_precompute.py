@@ -29,7 +29,8 @@ from kvnode.store.precompute import (
     PrecomputedTree,
 )
 from kvnode.store.store import Store
-from tests.store.applying import (
+from tests.store.memory import MemoryEngine
+from tests.support.store.applying import (
     Entries,
     apply_precomputed,
     apply_without_pauses,
@@ -37,10 +38,9 @@ from tests.store.applying import (
     record_validity,
     rows,
 )
-from tests.store.checks import check
-from tests.store.memory import MemoryEngine
-from tests.store.random_entries import entries, stamps
-from tests.store.restores import HOLDER
+from tests.support.store.checks import check
+from tests.support.store.random_entries import entries, stamps
+from tests.support.store.restores import HOLDER
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.paging import PageRequest, PageWalk
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.store.reads import cut_names, list_keys, list_pairs, prefix_index, read_page
+from tests.support.store.reads import cut_names, list_keys, list_pairs, prefix_index, read_page
 
 
 def fill(store: Store, *commands: Command) -> None:

@@ -15,11 +15,11 @@ from kvnode.store.encoding.records import META_KEY, Meta, encode_meta
 from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.applying import precomputable
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import entries
-from tests.store.restores import acl_row, apply, catalog_row, key_row, pieces, session_row
+from tests.support.store.applying import precomputable
+from tests.support.store.checks import check
+from tests.support.store.random_entries import entries
+from tests.support.store.restores import acl_row, apply, catalog_row, key_row, pieces, session_row
 
 HIGH = 10**9
 MEMBER = Register(

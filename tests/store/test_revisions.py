@@ -20,10 +20,10 @@ from kvnode.store.encoding.records import CHANGES, REVISIONS, key_range
 from kvnode.store.revisions import RevisionReader
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.applying import all_changes, apply, rows
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
-from tests.store.random_entries import entries, stamps
+from tests.support.store.applying import all_changes, apply, rows
+from tests.support.store.checks import check
+from tests.support.store.random_entries import entries, stamps
 
 pytestmark = pytest.mark.slow
 

@@ -15,10 +15,10 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.encoding.records import Meta
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.applying import Entries, apply_without_pauses, listening, rows
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import entries
+from tests.support.store.applying import Entries, apply_without_pauses, listening, rows
+from tests.support.store.checks import check
+from tests.support.store.random_entries import entries
 
 pytestmark = pytest.mark.slow
 

@@ -19,9 +19,9 @@ from kvnode.store.engine import Engine, Write
 from kvnode.store.results import Result
 from kvnode.store.snapshot import load
 from kvnode.store.store import DIGESTS_KEPT, Store
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_keys, list_tombstones
+from tests.support.store.checks import check
+from tests.support.store.reads import list_keys, list_tombstones
 
 
 class Unknown(NamedTuple):

@@ -30,8 +30,8 @@ from kvnode.replica.settings import ReplicaSettings
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
-from tests.suites.upgrades.released import tree, versions
 from tests.support.network import over_the_wire
+from tests.support.released import tree, versions
 
 SEAMS = ("errors", "ports", "raft.types", "raft.messages")
 """Modules that both builds share. Changes to them must be backward compatible."""

@@ -21,7 +21,7 @@ from kvnode.kubernetes import ApiServer
 from kvnode.store.encoding.catalog import PASSING, Check, CheckDefinition
 from kvnode.tls.contexts import TlsFiles, build
 from kvnode.tls.ssl_context import trusting_context
-from tests.suites.deployment.api_server import ApiServer as StandIn
+from tests.support.deployment.api_server import ApiServer as StandIn
 
 pytestmark = [pytest.mark.integration, pytest.mark.usefixtures("python_313")]  # they run openssl
 

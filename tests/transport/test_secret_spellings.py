@@ -11,7 +11,7 @@ from kvnode.agent.tasks.security import read_secrets
 from kvnode.config import load
 from kvnode.errors import SettingError
 from kvnode.transport.secret import spellings
-from tests.suites.upgrades.released import ambient
+from tests.support.released import ambient
 
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
 FILES = {

@@ -17,7 +17,7 @@ import pytest
 import pytest_asyncio
 
 from scripts.fetch_clients import OIDC_PROVIDER_MODULES
-from tests.suites.deployment import charts
+from tests.support.deployment import charts
 from tests.support.processes import Cluster
 from tests.support.waiting import HANG_S, block_until
 from tests.ui.browser import Browser, Tab

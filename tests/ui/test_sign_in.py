@@ -16,8 +16,8 @@ import pytest
 import pytest_asyncio
 import yaml
 
-from tests.suites.consul_clients.haproxy import haproxy
-from tests.suites.deployment import charts
+from tests.support.deployment import charts
+from tests.support.haproxy import haproxy
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, running_cluster
 from tests.support.waiting import until

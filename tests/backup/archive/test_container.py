@@ -13,7 +13,7 @@ from isal import igzip
 
 from kvnode.backup.archive import ArchiveMeta, open_container, write_container
 from kvnode.errors import BadArchive, DiskNearlyFull, InvariantBroken
-from tests.backup.archive.archives import archive, meta, state, sums, take_apart, tar
+from tests.support.archives import archive, meta, state, sums, take_apart, tar
 
 LIMIT = 1 << 20
 

@@ -26,11 +26,11 @@ from kvnode.store.encoding.records import DELETE, KV, RELEASE, SESSIONS, decode_
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.snapshot import read_chunk
 from kvnode.store.store import Store
-from tests.backup.archive.archives import CONSUL, HEADER, ID, SESSION, key, pack, state, take_apart
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_held, list_keys, list_pairs
-from tests.store.restores import RESTORE, apply
+from tests.support.archives import CONSUL, HEADER, ID, SESSION, key, pack, state, take_apart
+from tests.support.store.checks import check
+from tests.support.store.reads import list_held, list_keys, list_pairs
+from tests.support.store.restores import RESTORE, apply
 
 TWO = "8a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 

@@ -29,8 +29,8 @@ from kvnode.cli.children.dev_cluster import (
 )
 from kvnode.cli.commands import dev
 from kvnode.config import load
-from tests.cli.examples import run_example
-from tests.dns.lookups import look_up
+from tests.support.dns_lookups import look_up
+from tests.support.examples import run_example
 from tests.support.ports import free_ports
 from tests.support.waiting import block_until
 

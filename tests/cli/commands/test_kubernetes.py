@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from tests.suites.deployment import api_server
+from tests.support.deployment import api_server
 
 
 @pytest.fixture

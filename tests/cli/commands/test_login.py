@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.acl.logins import CONFIG, signed
 from tests.cli.conftest import Run
+from tests.support.acl.logins import CONFIG, signed
 
 
 @pytest.mark.integration

@@ -14,8 +14,8 @@ from kvnode.cli.app import app
 from kvnode.cli.children.trial_restore import temporary_cluster
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import PermissionDenied
-from tests.backup.archive.archives import CONSUL, archive, key, state
 from tests.cli.conftest import Run
+from tests.support.archives import CONSUL, archive, key, state
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from kvnode.cli.app import app
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, PermissionDenied
 from tests.acl.conftest import AclClient, acl_client, start
-from tests.acl.logins import CONFIG, prepare, signed
+from tests.support.acl.logins import CONFIG, prepare, signed
 
 __all__ = ["acl_client", "start"]
 pytestmark = pytest.mark.parametrize("acl_client", [True], ids=["fast"], indirect=True)

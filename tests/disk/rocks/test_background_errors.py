@@ -13,8 +13,8 @@ from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine
 from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.store.engine import Obstacle
-from tests.agent.small_volumes import volume
 from tests.support.engine_files import newest_file
+from tests.support.small_volumes import volume
 from tests.support.waiting import block_until
 
 CONFIG = Config(write_buffer_bytes=1 << 20)

@@ -38,9 +38,9 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.engine import Rows
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.checks import check
-from tests.store.reads import list_pairs, prefix_index
 from tests.support.engine_files import copy_open, newest_file
+from tests.support.store.checks import check
+from tests.support.store.reads import list_pairs, prefix_index
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.slow
@@ -372,7 +372,7 @@ from kvnode.disk.rocks import RocksEngine
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.store.reads import list_pairs
+from tests.support.store.reads import list_pairs
 config = Config(write_buffer_bytes=65536, block_cache_bytes=262144)
 store = Store(RocksEngineFactory(pathlib.Path(sys.argv[1]), config).open_current())
 index = store.applied_index

@@ -24,9 +24,9 @@ from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.store import Store
-from tests.store.applying import apply, rows
 from tests.store.memory import MemoryEngine
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.store.applying import apply, rows
 
 pytestmark = pytest.mark.slow
 

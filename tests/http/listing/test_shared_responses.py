@@ -21,7 +21,7 @@ from kvnode.store.encoding.records import RELEASE
 from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.http import conftest
 from tests.http.conftest import Start
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 from tests.support.waiting import until
 
 WATCHERS = 200

@@ -16,7 +16,7 @@ from kvnode.store.encoding.catalog import Node as RegisteredNode
 from kvnode.store.encoding.catalog import Service
 from tests.http.conftest import Node, Start
 from tests.store import memory
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.waiting import until
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 

@@ -30,7 +30,7 @@ from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.http.conftest import Node, Start
 from tests.store.memory import MemoryEngine, MemorySnapshot
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 from tests.support.waiting import until
 from tests.support.work import Counted, measure
 

@@ -16,8 +16,8 @@ from kvnode.http.operations import Operation, Read, Write
 from kvnode.http.query_options import NO_OPTIONS, parse_options
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.encoding.records import KVPair
-from tests.http.kv_requests import parse_kv
-from tests.http.runners import runner_for
+from tests.support.http.kv_requests import parse_kv
+from tests.support.http.runners import runner_for
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -6,7 +6,7 @@ from itertools import combinations
 
 from kvnode.http import HttpSettings
 from kvnode.http.messages import Response
-from tests.http.kv_requests import parse_kv
+from tests.support.http.kv_requests import parse_kv
 
 VERBS = ("acquire", "release", "add", "copy", "move")
 CONFLICTS = {

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.http.conftest import Start
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.launcher import end_with_parent
 from tests.support.ports import free_ports
 from tests.support.replicas import ObservedReplica

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from tests.http.conftest import Node
-from tests.suites.conformance.wire import WireResponse
+from tests.support.http.wire import WireResponse
 
 
 async def create(node: Node, tags: list[str], **template: object) -> WireResponse:

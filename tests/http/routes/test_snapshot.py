@@ -25,9 +25,9 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.catalog import Service
-from tests.backup.archive.archives import ID, archive, key, state
 from tests.http.conftest import Node, Start
-from tests.suites.conformance.wire import Wire
+from tests.support.archives import ID, archive, key, state
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.http.conftest import Node
-from tests.suites.conformance.wire import WireResponse, read_wire_response
+from tests.support.http.wire import WireResponse, read_wire_response
 
 HOST = b"Host: x\r\n"
 

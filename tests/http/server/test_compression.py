@@ -13,7 +13,7 @@ import pytest
 from kvnode.http.server import compression
 from kvnode.http.server.compression import INLINE_BYTES_MAX, accepts_gzip
 from tests.http.conftest import Node, Start
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.waiting import HANG_S, until
 
 GZIP = {"Accept-Encoding": "gzip"}

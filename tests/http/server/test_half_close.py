@@ -8,7 +8,7 @@ import json
 import pytest
 
 from tests.http.conftest import Start
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 
 QUICK = [
     ("GET", "/v1/kv/none", b""),

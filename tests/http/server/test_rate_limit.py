@@ -9,7 +9,7 @@ import pytest
 from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.http.conftest import Start
 from tests.http.server.raw_http import request, talk, until_closed
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 from tests.support.waiting import until
 
 

@@ -15,7 +15,7 @@ from kvnode.http.messages import Response, text
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
 from tests.http.conftest import Node, Start
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 from tests.support.waiting import until
 
 

@@ -34,9 +34,9 @@ from kvnode.store.encoding.catalog import (
     Service,
 )
 from tests.replica.clocks.sessions import SECOND, done, submit
-from tests.store.restores import key_row, pieces
 from tests.support.cluster import Cluster, Machine
 from tests.support.planted import fails_with
+from tests.support.store.restores import key_row, pieces
 
 TTL_S = 3
 BEAT = UpdateCheck("n0", "c", "ttl", PASSING, "")

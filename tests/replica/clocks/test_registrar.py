@@ -17,9 +17,9 @@ from kvnode.store.commands.sessions import KvLock, SessionCreate
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, CheckDefinition, Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Refused
-from tests.store.checks import check as audit
 from tests.support.cluster import Cluster, Machine
 from tests.support.planted import fails_with
+from tests.support.store.checks import check as audit
 
 pytestmark = pytest.mark.slow
 

@@ -19,8 +19,8 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from tests.replica.clocks.sessions import A, B, create, done, renew, submit
-from tests.store.checks import check
 from tests.support.cluster import Cluster, Completion
+from tests.support.store.checks import check
 
 pytestmark = pytest.mark.slow
 

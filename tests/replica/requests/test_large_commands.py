@@ -17,10 +17,10 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.precompute import PrecomputedCommand, PrecomputedTree
-from tests.replica.state.followers import assert_identical
-from tests.store.applying import record_validity
-from tests.store.reads import list_keys
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.followers import assert_identical
+from tests.support.store.applying import record_validity
+from tests.support.store.reads import list_keys
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ from typing import Any
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
-from tests.store.restores import key_row, session_row
 from tests.support.cluster import Cluster, Machine
+from tests.support.store.restores import key_row, session_row
 
 ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
 RESERVE = 16

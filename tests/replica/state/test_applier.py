@@ -12,10 +12,10 @@ from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.replica.state.followers import assert_identical
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_keys
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.followers import assert_identical
+from tests.support.store.reads import list_keys
 
 pytestmark = pytest.mark.slow
 

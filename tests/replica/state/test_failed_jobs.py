@@ -12,12 +12,12 @@ from kvnode.errors import DiskFailed
 from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
-from tests.replica.state.followers import assert_identical, behind
 from tests.replica.state.restores import RESERVE, ROWS, submit, tight, used
 from tests.replica.state.volumes import cut_power, nearly_full
-from tests.store.restores import pieces
 from tests.support.cluster import Cluster, Machine
+from tests.support.followers import assert_identical, behind
 from tests.support.mistakes import established, write_many
+from tests.support.store.restores import pieces
 
 pytestmark = pytest.mark.slow
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 from typing import Any
 
 from kvnode.store.commands.kv import KvDelete
-from tests.store.checks import check
 from tests.support.cluster import Cluster, Machine
 from tests.support.machine import EPOCH
+from tests.support.store.checks import check
 
 
 def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:

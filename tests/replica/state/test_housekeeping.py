@@ -13,10 +13,10 @@ from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_tombstones
-from tests.store.restores import key_row, pieces
 from tests.support.cluster import Cluster, Machine
 from tests.support.planted import fails_with
+from tests.support.store.reads import list_tombstones
+from tests.support.store.restores import key_row, pieces
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from kvnode.replica.state.restored_state import RestoredState
 from kvnode.store.commands.restore import header_row
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.store.restores import apply, key_row, pieces
+from tests.support.store.restores import apply, key_row, pieces
 
 
 @pytest.mark.parametrize(("has_space", "can_defer"), [(True, True), (False, True), (False, False)])

@@ -18,11 +18,11 @@ from kvnode.replica.requests import intake
 from kvnode.replica.state import incoming_snapshot, recovery
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.store.commands.kv import KvSet
-from tests.replica.state.followers import assert_identical, behind, caught_up
 from tests.replica.state.volumes import CAPACITY, cut_power, limit, nearly_full
-from tests.store.restores import key_row, pieces
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.followers import assert_identical, behind, caught_up
 from tests.support.planted import fails_with
+from tests.support.store.restores import key_row, pieces
 
 pytestmark = pytest.mark.slow
 

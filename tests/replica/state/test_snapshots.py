@@ -23,8 +23,8 @@ from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotM
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Event
 from kvnode.store.engine import Track
-from tests.replica.state.followers import behind, caught_up, store_snapshot
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.followers import behind, caught_up, store_snapshot
 
 
 class SnapshotSteps:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvnode.store.commands.kv import KvSet
-from tests.replica.state.followers import caught_up
 from tests.support.cluster import Cluster, Machine
+from tests.support.followers import caught_up
 
 CAPACITY = 100_000
 

@@ -22,7 +22,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import PASSING, AnyRecord, Check, Node, Record, Service
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
-from tests.store.checks import check as audit
+from tests.support.store.checks import check as audit
 
 NODE = Node("", "n1", "10.0.0.1")
 WEB = Service("n1", "web-1", "web", ("a",), port=80)

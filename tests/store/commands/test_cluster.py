@@ -26,7 +26,7 @@ from kvnode.store.encoding.records import EVENTS
 from kvnode.store.engine import Engine
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.checks import check
+from tests.support.store.checks import check
 
 SET = AutopilotSet(True, 200_000_000, 250, 3, 10**9, "zone", False, "build")
 

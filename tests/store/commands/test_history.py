@@ -17,9 +17,9 @@ from kvnode.store.encoding.records import DELETE, RELEASE, Cause
 from kvnode.store.engine import Engine
 from kvnode.store.revisions import oldest_changes, trim_bound
 from kvnode.store.store import Store
-from tests.store.applying import START, all_changes
-from tests.store.checks import check
-from tests.store.reads import prefix_index
+from tests.support.store.applying import START, all_changes
+from tests.support.store.checks import check
+from tests.support.store.reads import prefix_index
 
 WHO = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 

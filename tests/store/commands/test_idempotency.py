@@ -25,7 +25,7 @@ from kvnode.store.encoding.records import RELEASE, KVPair
 from kvnode.store.encoding.results import pack, unpack
 from kvnode.store.results import RefusalReason, Refused, Result, TxnOutcome
 from kvnode.store.store import Store
-from tests.store.checks import check
+from tests.support.store.checks import check
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

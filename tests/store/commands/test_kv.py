@@ -10,8 +10,8 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.encoding.records import KV, KVPair, key_range
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.checks import check
-from tests.store.reads import list_keys, list_tombstones
+from tests.support.store.checks import check
+from tests.support.store.reads import list_keys, list_tombstones
 
 
 def apply(store: Store, command: Command) -> Result:

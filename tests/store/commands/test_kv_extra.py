@@ -21,9 +21,15 @@ from kvnode.store.engine import Engine
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_held, list_keys, list_pairs, list_tombstones, prefix_index
+from tests.support.store.checks import check
+from tests.support.store.reads import (
+    list_held,
+    list_keys,
+    list_pairs,
+    list_tombstones,
+    prefix_index,
+)
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

@@ -13,10 +13,10 @@ from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
-from tests.store.applying import all_changes, apply, apply_precomputed, rows
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import entries, stamps
+from tests.support.store.applying import all_changes, apply, apply_precomputed, rows
+from tests.support.store.checks import check
+from tests.support.store.random_entries import entries, stamps
 
 
 def test_no_row_contains_a_purged_value(store: Store) -> None:

@@ -28,10 +28,10 @@ from kvnode.store.engine import Engine
 from kvnode.store.rebuild import Rebuild
 from kvnode.store.snapshot import Row, encode_rows, load
 from kvnode.store.store import Store
-from tests.store.checks import check
 from tests.store.memory import MemoryEngine
-from tests.store.reads import list_held, list_keys, prefix_index
-from tests.store.restores import (
+from tests.support.store.checks import check
+from tests.support.store.reads import list_held, list_keys, prefix_index
+from tests.support.store.restores import (
     HOLDER,
     OTHER,
     RESTORE,

@@ -20,8 +20,8 @@ from kvnode.store.encoding.records import DELETE, RELEASE, KVPair, Session
 from kvnode.store.engine import Engine
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.checks import check
-from tests.store.reads import list_held, list_pairs, list_tombstones
+from tests.support.store.checks import check
+from tests.support.store.reads import list_held, list_pairs, list_tombstones
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

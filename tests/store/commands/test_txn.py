@@ -11,8 +11,8 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import RELEASE, KVPair
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.store import Store
-from tests.store.checks import check
-from tests.store.reads import list_held, list_pairs, list_tombstones
+from tests.support.store.checks import check
+from tests.support.store.reads import list_held, list_pairs, list_tombstones
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"

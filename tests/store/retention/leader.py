@@ -12,7 +12,7 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.store import Store
 from kvnode.store.write_log import WriteLog
-from tests.store.checks import check
+from tests.support.store.checks import check
 
 HOUR, DAY = 3600, 86_400
 LIMIT = 400

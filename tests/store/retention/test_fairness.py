@@ -20,8 +20,8 @@ from kvnode.store.retention.admission import CHURN
 from kvnode.store.retention.policy import RetentionPolicy
 from kvnode.store.retention.subtrees import Write, first_to_give_way
 from kvnode.store.write_log import WriteLog
-from tests.store.checks import check
 from tests.store.retention.leader import DAY, HOUR, Leader
+from tests.support.store.checks import check
 from tests.support.tiers import sized
 
 QUEUES = {

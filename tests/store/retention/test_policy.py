@@ -14,8 +14,8 @@ from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.encoding.retention import read_samples
 from kvnode.store.retention import admission, samples
 from kvnode.store.write_log import WriteLog
-from tests.store.checks import check
 from tests.store.retention.leader import DAY, HOUR, LIMIT, RESERVE, Leader
+from tests.support.store.checks import check
 
 
 @pytest.fixture

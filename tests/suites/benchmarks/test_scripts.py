@@ -15,7 +15,7 @@ import pytest
 
 from benchmarks import loads, systems
 from benchmarks.processes import Process
-from tests.suites.chaos.machines import tool
+from tests.support.chaos.machines import tool
 from tests.support.launcher import ROOT, launch
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS

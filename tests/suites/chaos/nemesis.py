@@ -18,10 +18,10 @@ from signal import SIGCONT, SIGSTOP
 
 import aiohttp
 
-from tests.suites.chaos.guarantees import healthy
-from tests.suites.chaos.netswitch import Link
-from tests.suites.chaos.sandbox_cluster import SandboxCluster, SandboxNode
-from tests.suites.chaos.workload import Workload
+from tests.support.chaos.guarantees import healthy
+from tests.support.chaos.netswitch import Link
+from tests.support.chaos.sandbox_cluster import SandboxCluster, SandboxNode
+from tests.support.chaos.workload import Workload
 
 TRACE_S = 8.0
 """How long a system call fault stays armed. A partitioned node may never make the call."""

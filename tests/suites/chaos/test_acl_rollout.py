@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import (
     LONG_TIMEOUTS,
     Cluster,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.examples import Ended, run_example
+from tests.support.examples import Ended, run_example
 from tests.support.ports import free_ports
 from tests.support.processes import (
     Cluster,

@@ -11,7 +11,7 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import Compacted
-from tests.suites.chaos.feed_clients import Reader, Writers
+from tests.support.chaos.feed_clients import Reader, Writers
 from tests.support.processes import Cluster, running_cluster
 from tests.support.tiers import sized
 

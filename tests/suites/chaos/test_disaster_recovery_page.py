@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import pytest
 
-from tests.cli.examples import Ended, run_example
+from tests.support.examples import Ended, run_example
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running
 

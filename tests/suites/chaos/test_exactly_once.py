@@ -16,7 +16,7 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import NotNow
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import Cluster, running_cluster
 from tests.support.tiers import sized
 

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal, healthy
-from tests.suites.upgrades.released import environment
+from tests.support.chaos.guarantees import digests_equal, healthy
 from tests.support.ports import free_ports
 from tests.support.processes import (
     LONG_TIMEOUTS,
@@ -21,6 +20,7 @@ from tests.support.processes import (
     running,
     running_cluster,
 )
+from tests.support.released import environment
 from tests.support.tiers import soak
 from tests.support.waiting import HANG_S
 

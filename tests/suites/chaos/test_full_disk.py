@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.suites.chaos.machines import lacks_machines, lacks_volumes
-from tests.suites.chaos.sandbox_cluster import SandboxCluster, SandboxNode, sandbox_cluster
+from tests.support.chaos.guarantees import check_logs, digests_equal, healthy
+from tests.support.chaos.machines import lacks_machines, lacks_volumes
+from tests.support.chaos.sandbox_cluster import SandboxCluster, SandboxNode, sandbox_cluster
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 
 WHY = lacks_machines() or lacks_volumes()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import healthy
+from tests.support.chaos.guarantees import healthy
 from tests.support.processes import LONG_TIMEOUTS, running_cluster
 
 pytestmark = pytest.mark.integration

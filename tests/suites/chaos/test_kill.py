@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import Cluster, Writers, check_no_write_lost, running_cluster
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import sized

@@ -16,11 +16,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.suites.chaos.full_cluster import FullCluster, fullness
-from tests.suites.chaos.guarantees import digests_equal, healthy
-from tests.suites.chaos.machines import lacks_volumes
-from tests.suites.chaos.sandbox_cluster import SandboxNode
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.chaos.full_cluster import FullCluster, fullness
+from tests.support.chaos.guarantees import digests_equal, healthy
+from tests.support.chaos.machines import lacks_volumes
+from tests.support.chaos.sandbox_cluster import SandboxNode
 from tests.support.tiers import sized, soak
 
 WHY = lacks_volumes()

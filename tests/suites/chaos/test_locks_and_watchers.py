@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
-from tests.suites.chaos.lock_clients import (
+from tests.support.chaos.guarantees import digests_equal
+from tests.support.chaos.lock_clients import (
     Locker,
     LockHistory,
     Watcher,

@@ -14,8 +14,8 @@ import pytest
 
 from kvnode.cli.commands.snapshot import summarize_archive
 from kvnode.diagnosis import analyze
-from tests.suites.chaos.full_cluster import FullCluster, fullness, start
-from tests.suites.chaos.machines import lacks_volumes
+from tests.support.chaos.full_cluster import FullCluster, fullness, start
+from tests.support.chaos.machines import lacks_volumes
 from tests.support.tiers import sized, soak
 
 WHY = lacks_volumes()

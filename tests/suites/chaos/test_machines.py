@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.machines import (
+from tests.support.chaos.machines import (
     ROOT,
     Machine,
     Sandbox,
@@ -19,7 +19,7 @@ from tests.suites.chaos.machines import (
     lacks_volumes,
     open_sandbox,
 )
-from tests.suites.chaos.netswitch import Link
+from tests.support.chaos.netswitch import Link
 from tests.support.waiting import HANG_S, block_until
 
 pytestmark = [
@@ -154,7 +154,7 @@ def test_nothing_is_left_when_the_test_itself_is_killed(tmp_path: Path) -> None:
     """Namespaces, mounts and processes all disappear with the test process."""
     script = (
         "import sys, time; from pathlib import Path\n"
-        "from tests.suites.chaos.machines import open_sandbox, Volume\n"
+        "from tests.support.chaos.machines import open_sandbox, Volume\n"
         "with open_sandbox(Path(sys.argv[1]), 2) as sandbox:\n"
         "    Volume(sandbox.machines[0], 16)\n"
         "    print(*[m.pid for m in (*sandbox.machines, sandbox.clients)], flush=True)\n"

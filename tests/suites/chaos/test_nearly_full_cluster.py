@@ -11,15 +11,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.full_cluster import (
+from tests.support.chaos.full_cluster import (
     CATCH_UP_TIMEOUT_S,
     FullCluster,
     fullness,
     has_compacted,
     start,
 )
-from tests.suites.chaos.guarantees import check_logs, digests_equal
-from tests.suites.chaos.machines import lacks_volumes
+from tests.support.chaos.guarantees import check_logs, digests_equal
+from tests.support.chaos.machines import lacks_volumes
 from tests.support.processes import Writers, check_no_write_lost
 from tests.support.tiers import sized, soak
 

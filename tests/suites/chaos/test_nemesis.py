@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import check_guarantees, healthy
-from tests.suites.chaos.machines import lacks_faketime, lacks_strace, lacks_volumes
 from tests.suites.chaos.nemesis import Nemesis, schedule
-from tests.suites.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
-from tests.suites.chaos.workload import Workload
+from tests.support.chaos.guarantees import check_guarantees, healthy
+from tests.support.chaos.machines import lacks_faketime, lacks_strace, lacks_volumes
+from tests.support.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
+from tests.support.chaos.workload import Workload
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import sized, soak
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.suites.chaos.machines import lacks_machines
-from tests.suites.chaos.sandbox_cluster import SandboxNode, sandbox_cluster
+from tests.support.chaos.guarantees import check_logs, digests_equal, healthy
+from tests.support.chaos.machines import lacks_machines
+from tests.support.chaos.sandbox_cluster import SandboxNode, sandbox_cluster
 from tests.support.processes import Writers, check_no_write_lost
 
 pytestmark = [

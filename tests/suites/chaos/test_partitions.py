@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import check_logs, digests_equal, healthy
-from tests.suites.chaos.machines import lacks_machines
-from tests.suites.chaos.plain_http import Connection, NoResponse, Response
-from tests.suites.chaos.sandbox_cluster import (
+from tests.support.chaos.guarantees import check_logs, digests_equal, healthy
+from tests.support.chaos.machines import lacks_machines
+from tests.support.chaos.sandbox_cluster import (
     HTTP_PORT,
     SandboxCluster,
     SandboxNode,
     sandbox_cluster,
 )
+from tests.support.http.plain_http import Connection, NoResponse, Response
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 from tests.support.waiting import HANG_S
 

@@ -4,8 +4,8 @@ import asyncio
 import socket
 import ssl
 
-from tests.suites.chaos.plain_http import open_streams
-from tests.suites.chaos.rotation import Material, trusting
+from tests.support.chaos.rotation import Material, trusting
+from tests.support.http.plain_http import open_streams
 from tests.support.waiting import HANG_S, until
 
 

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import check_guarantees, healthy
-from tests.suites.chaos.machines import lacks_machines, lacks_strace, lacks_volumes
 from tests.suites.chaos.nemesis import Nemesis
-from tests.suites.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
-from tests.suites.chaos.workload import Workload
+from tests.support.chaos.guarantees import check_guarantees, healthy
+from tests.support.chaos.machines import lacks_machines, lacks_strace, lacks_volumes
+from tests.support.chaos.sandbox_cluster import VOLUME_MIB, sandbox_cluster
+from tests.support.chaos.workload import Workload
 
 pytestmark = [
     pytest.mark.soak,  # slow, and detection depends on timing

@@ -12,8 +12,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.backup.archive.archives import ID, archive, key, state, take_apart
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.archives import ID, archive, key, state, take_apart
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
 from tests.support.tiers import sized
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
-from tests.suites.chaos.rotation import BOTH_CAS, ONE, TWO, Material, rotate, trusting
+from tests.support.chaos.guarantees import digests_equal
+from tests.support.chaos.rotation import BOTH_CAS, ONE, TWO, Material, rotate, trusting
 from tests.support.processes import (
     LONG_TIMEOUTS,
     Cluster,

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.dns_server import DnsServer
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running

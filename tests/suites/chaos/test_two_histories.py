@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 
 from kvnode import embedded
-from tests.cli.examples import Ended, run_example
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.examples import Ended, run_example
 from tests.support.ports import free_ports
 from tests.support.processes import Node, cluster_nodes, running, running_cluster
 from tests.support.waiting import until

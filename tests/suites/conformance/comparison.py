@@ -6,7 +6,7 @@ import re
 from dataclasses import replace
 from typing import Any
 
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 
 COMPARED = {
     "allow",

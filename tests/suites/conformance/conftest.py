@@ -16,9 +16,9 @@ import pytest
 
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.suites.conformance.comparison import OlderWire
-from tests.suites.conformance.wire import Kv, Sessions, Wire
 from tests.suites.consul_clients.programs import find_consul
 from tests.support import processes
+from tests.support.http.wire import Kv, Sessions, Wire
 from tests.support.ports import free_ports
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S, until

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from tests.suites.conformance.comparison import COMPARED, INDEX, Side
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 
 NODES = ["n1", "n2", "n-3"]
 SERVICES = ["web", "Web", "db"]

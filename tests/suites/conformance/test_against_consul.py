@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.suites.conformance.comparison import Side
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration

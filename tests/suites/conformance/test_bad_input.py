@@ -8,7 +8,7 @@ import random
 
 import pytest
 
-from tests.suites.conformance.wire import Kv, Wire, read_wire_response
+from tests.support.http.wire import Kv, Wire, read_wire_response
 from tests.support.replicas import ObservedReplica
 
 KIB = 1024

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.suites.conformance.conftest import Target
-from tests.suites.conformance.wire import Kv, Wire, WireResponse
+from tests.support.http.wire import Kv, Wire, WireResponse
 
 LONG = "wait=30s"
 """A wait time that is far longer than any passing test needs."""

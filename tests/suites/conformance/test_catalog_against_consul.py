@@ -16,7 +16,7 @@ from tests.suites.conformance.random_catalog import (
     compare,
     txn_requests,
 )
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.suites.conformance.conftest import Target
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 
 LONG = "1h"
 

@@ -22,10 +22,10 @@ from typing import Any
 
 import pytest
 
-from tests.catalog.balanced import Balanced
 from tests.suites.conformance.comparison import without_newer_fields
 from tests.suites.conformance.random_catalog import agent_requests, compare
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.balanced import Balanced
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration

@@ -13,7 +13,7 @@ from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.config import load
 from kvnode.config.hcl import parse_hcl
 from tests.suites.conformance.conftest import NODE_NAME
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 
 pytestmark = pytest.mark.integration
 

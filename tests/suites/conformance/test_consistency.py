@@ -6,7 +6,7 @@ import pytest
 
 from kvnode import errors
 from kvnode.replica.facade import Consistency, ReadView
-from tests.suites.conformance.wire import Kv, Wire
+from tests.support.http.wire import Kv, Wire
 from tests.support.replicas import ObservedReplica
 
 

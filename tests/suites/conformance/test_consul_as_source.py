@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.backup.archive.keys import read_source
 from kvnode.client import KvnodeClient, Source, compare
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 
 pytestmark = pytest.mark.integration
 

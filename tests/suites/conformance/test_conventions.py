@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.suites.conformance.wire import Kv, Wire, read_wire_response
+from tests.support.http.wire import Kv, Wire, read_wire_response
 
 QUERY_HEADERS = {
     "x-consul-index",

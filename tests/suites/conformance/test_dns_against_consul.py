@@ -21,7 +21,7 @@ from dnslib import QTYPE, RCODE, RR, DNSHeader, DNSQuestion, DNSRecord, EDNSOpti
 from kvnode.config import load
 from kvnode.dns import DnsServer, DnsSettings
 from tests.suites.conformance.comparison import synchronised
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.seeds import BASE_SEED
 from tests.support.waiting import HANG_S

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 
 pytestmark = pytest.mark.integration
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.suites.conformance.wire import Kv, Sessions, Wire, WireResponse
+from tests.support.http.wire import Kv, Sessions, Wire, WireResponse
 
 
 @pytest.fixture

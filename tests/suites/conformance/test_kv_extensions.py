@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from tests.suites.conformance.wire import Kv, Sessions, WireResponse
+from tests.support.http.wire import Kv, Sessions, WireResponse
 
 # --- pagination
 

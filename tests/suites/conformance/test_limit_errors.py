@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.config.settings import SETTINGS
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 
 

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.suites.conformance.wire import Kv, Sessions, WireResponse
+from tests.support.http.wire import Kv, Sessions, WireResponse
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from tests.suites.conformance.comparison import COMPARED, INDEX, Side
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration

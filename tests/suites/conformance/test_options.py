@@ -10,7 +10,7 @@ import pytest
 
 from kvnode.errors import NoLeader
 from tests.suites.conformance.conftest import Target
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 
 PROMETHEUS = (

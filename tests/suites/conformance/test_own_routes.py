@@ -11,7 +11,7 @@ from kvnode.raft.types import Index
 from kvnode.replica.facade import PodStatus
 from kvnode.store.commands.kv import KvSet
 from tests.suites.conformance.conftest import TTL_MIN_MS
-from tests.suites.conformance.wire import Kv, Wire
+from tests.support.http.wire import Kv, Wire
 from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica
 
 # --- the plain API --------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.suites.conformance.comparison import synchronised
-from tests.suites.conformance.wire import Wire, WireResponse
+from tests.support.http.wire import Wire, WireResponse
 from tests.support.seeds import BASE_SEED
 
 pytestmark = pytest.mark.integration

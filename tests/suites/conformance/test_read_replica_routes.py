@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.client.results import parse_members
 from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.replicas import ME, OTHER, ObservedReplica
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.suites.conformance.wire import Kv, Wire
+from tests.support.http.wire import Kv, Wire
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.suites.conformance.conftest import TTL_MIN_MS, Target
-from tests.suites.conformance.wire import Kv, Sessions, Wire, WireResponse
+from tests.support.http.wire import Kv, Sessions, Wire, WireResponse
 from tests.support.replicas import ObservedReplica
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.errors import LeadershipLost, NoLeader
-from tests.suites.conformance.wire import Kv, Sessions, Wire, WireResponse, read_wire_response
+from tests.support.http.wire import Kv, Sessions, Wire, WireResponse, read_wire_response
 from tests.support.replicas import ObservedReplica
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from tests.suites.conformance.conftest import NODE_NAME
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.ports import free_ports
 from tests.support.processes import Node
 from tests.support.waiting import block_until, fetch

@@ -20,9 +20,9 @@ import consul
 import pytest
 from aiohttp import web
 
-from tests.suites.consul_clients.haproxy import haproxy
 from tests.suites.consul_clients.programs import TOOLS
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.haproxy import haproxy
 from tests.support.ports import free_ports
 from tests.support.processes import cluster_nodes, running
 from tests.support.tiers import soak

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.consul_clients.haproxy import haproxy
 from tests.suites.consul_clients.postgres import Server, find_programs
+from tests.support.haproxy import haproxy
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running_cluster
 from tests.support.waiting import HANG_S, until

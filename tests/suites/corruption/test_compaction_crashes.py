@@ -22,8 +22,8 @@ from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
-from tests.store.reads import list_pairs
 from tests.support.disk import SimCrash, SimDisk
+from tests.support.store.reads import list_pairs
 
 MEMBERSHIP = Membership(voters=frozenset({NodeId("a")}))
 TERM = Term(1)

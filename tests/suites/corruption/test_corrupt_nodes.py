@@ -11,7 +11,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.engine_files import newest_file
 from tests.support.processes import Cluster, Node, Writers, check_no_write_lost, running_cluster
 from tests.support.seeds import BASE_SEED

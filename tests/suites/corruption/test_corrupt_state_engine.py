@@ -23,10 +23,10 @@ from kvnode.disk.rocks import engine as rocks_engine
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.store.checks import check
-from tests.store.reads import list_pairs
 from tests.support.engine_files import copy_open, newest_file
 from tests.support.seeds import BASE_SEED
+from tests.support.store.checks import check
+from tests.support.store.reads import list_pairs
 
 SMALL = Config(write_buffer_bytes=64 * 1024)
 BATCHES = 3000

@@ -40,11 +40,11 @@ from kvnode.raft.types import (
 )
 from kvnode.replica.codec import decode
 from kvnode.replica.state.recovery import recover
-from tests.store.checks import check
-from tests.store.reads import list_pairs
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Node, running
 from tests.support.seeds import BASE_SEED
+from tests.support.store.checks import check
+from tests.support.store.reads import list_pairs
 
 pytestmark = pytest.mark.integration
 

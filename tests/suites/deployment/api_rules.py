@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from tests.suites.deployment.charts import Object, pod_specs
+from tests.support.deployment.charts import Object, pod_specs
 
 _LABEL = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?"
 DNS_LABEL = re.compile(rf"(?!.{{64}}){_LABEL}")

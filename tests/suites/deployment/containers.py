@@ -24,8 +24,8 @@ from typing import Any
 
 import pytest
 
-from tests.suites.chaos.machines import tool
-from tests.suites.deployment.charts import ROOT, Object, environment, expanded, the, voters
+from tests.support.chaos.machines import tool
+from tests.support.deployment.charts import ROOT, Object, environment, expanded, the, voters
 from tests.support.waiting import HANG_S, block_until
 
 STORE = ROOT / ".cache" / "podman"

@@ -17,15 +17,15 @@ from typing import Any
 
 import aiohttp
 
-from tests.suites.chaos.machines import Sandbox, lacks_machines, open_sandbox, tool
-from tests.suites.chaos.sandbox_cluster import (
+from tests.support.chaos.machines import Sandbox, lacks_machines, open_sandbox, tool
+from tests.support.chaos.sandbox_cluster import (
     HTTP_PORT,
     PEER_PORT,
     SandboxCluster,
     SandboxNode,
     node_on,
 )
-from tests.suites.deployment.api_server import ApiServer
+from tests.support.deployment.api_server import ApiServer
 from tests.support.waiting import HANG_S, until
 
 NAME = "kvnode"

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 import yaml
 
-from tests.suites.deployment.charts import CHART, ROOT, render, run, the
+from tests.support.deployment.charts import CHART, ROOT, render, run, the
 
 pytestmark = pytest.mark.integration
 

@@ -16,7 +16,7 @@ import yaml
 from kvnode import __version__
 from kvnode.config.settings import SETTINGS
 from kvnode.net.cluster_hosts import ClusterHosts
-from tests.suites.deployment.charts import (
+from tests.support.deployment.charts import (
     CHART,
     CRDS,
     DUMPER,
@@ -34,7 +34,7 @@ from tests.suites.deployment.charts import (
     the,
     voters,
 )
-from tests.suites.deployment.variants import SETS, agent_config, rendered, values_of
+from tests.support.deployment.variants import SETS, agent_config, rendered, values_of
 
 pytestmark = pytest.mark.integration
 

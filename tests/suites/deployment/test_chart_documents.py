@@ -14,7 +14,7 @@ import yaml
 from kvnode import __version__
 from kvnode.config.settings import SETTINGS
 from scripts import chart_docs
-from tests.suites.deployment.charts import CHART, ROOT, render, the
+from tests.support.deployment.charts import CHART, ROOT, render, the
 from tests.support.processes import running_cluster
 from tests.tls.conftest import Files
 

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from tests.suites.deployment.charts import HELMS, Object, helm, parsed, render, the
+from tests.support.deployment.charts import HELMS, Object, helm, parsed, render, the
 
 pytestmark = pytest.mark.integration
 

@@ -14,7 +14,7 @@ import yaml
 
 from scripts import chart_docs
 from tests.suites.deployment.api_rules import amount, problems
-from tests.suites.deployment.charts import (
+from tests.support.deployment.charts import (
     CHART,
     LOADER,
     Object,
@@ -26,7 +26,7 @@ from tests.suites.deployment.charts import (
     the,
     voters,
 )
-from tests.suites.deployment.variants import SETS, rendered
+from tests.support.deployment.variants import SETS, rendered
 
 pytestmark = pytest.mark.integration
 

@@ -15,9 +15,6 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.suites.chaos.machines import tool
-from tests.suites.deployment.api_server import ApiServer
-from tests.suites.deployment.charts import ROOT, Object, expanded, parsed, render, the
 from tests.suites.deployment.containers import (
     IMAGE,
     Network,
@@ -30,6 +27,9 @@ from tests.suites.deployment.containers import (
     podman,
     run_job,
 )
+from tests.support.chaos.machines import tool
+from tests.support.deployment.api_server import ApiServer
+from tests.support.deployment.charts import ROOT, Object, expanded, parsed, render, the
 from tests.support.waiting import block_until
 
 pytestmark = [

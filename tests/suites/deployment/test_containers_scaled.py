@@ -13,9 +13,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.netswitch import enter_network
-from tests.suites.deployment.api_server import ApiServer
-from tests.suites.deployment.charts import Object, render, the
 from tests.suites.deployment.containers import (
     SUBNET,
     Network,
@@ -26,6 +23,9 @@ from tests.suites.deployment.containers import (
     lacks_containers,
     network,
 )
+from tests.support.chaos.netswitch import enter_network
+from tests.support.deployment.api_server import ApiServer
+from tests.support.deployment.charts import Object, render, the
 from tests.support.waiting import HANG_S, block_until
 
 pytestmark = [

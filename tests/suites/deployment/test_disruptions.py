@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.machines import lacks_strace
-from tests.suites.chaos.sandbox_cluster import SandboxNode
 from tests.suites.deployment.statefulset import (
     NAME,
     StatefulSet,
@@ -17,6 +15,8 @@ from tests.suites.deployment.statefulset import (
     lacks_statefulsets,
     statefulset,
 )
+from tests.support.chaos.machines import lacks_strace
+from tests.support.chaos.sandbox_cluster import SandboxNode
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 from tests.support.waiting import until
 

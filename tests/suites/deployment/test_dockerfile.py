@@ -14,7 +14,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from kvnode.config.invocation import ENTRY_POINT
-from tests.suites.deployment.charts import ROOT
+from tests.support.deployment.charts import ROOT
 
 DOCKERFILE = ROOT / "Dockerfile"
 LOCK = ROOT / "docker" / "requirements.txt"

@@ -13,9 +13,9 @@ import yaml
 
 from kvnode.client import SyncKvnodeClient
 from tests.cli.conftest import Node, start
-from tests.suites.deployment.charts import Object, environment, pod_specs, render
-from tests.suites.deployment.variants import values_of
 from tests.support.age import key_file
+from tests.support.deployment.charts import Object, environment, pod_specs, render
+from tests.support.deployment.variants import values_of
 
 __all__ = ["start"]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.deployment.charts import ROOT
+from tests.support.deployment.charts import ROOT
 
 pytestmark = pytest.mark.integration
 

@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from tests.suites.deployment import charts
 from tests.suites.deployment.live import cluster, test_production
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.deployment import charts
 
 
 def test_running_cluster_gets_the_current_image_once(

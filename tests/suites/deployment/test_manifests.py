@@ -11,7 +11,7 @@ import yaml
 from kvnode import __version__
 from kvnode.config.loading import LoadedConfig, load
 from kvnode.net.cluster_hosts import ClusterHosts
-from tests.suites.deployment.charts import (
+from tests.support.deployment.charts import (
     COMPONENT,
     KUBECTLS,
     KUBERNETES,

@@ -10,7 +10,6 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.suites.chaos.sandbox_cluster import SandboxNode
 from tests.suites.deployment.statefulset import (
     NAME,
     StatefulSet,
@@ -18,6 +17,7 @@ from tests.suites.deployment.statefulset import (
     lacks_statefulsets,
     statefulset,
 )
+from tests.support.chaos.sandbox_cluster import SandboxNode
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 from tests.support.waiting import until
 

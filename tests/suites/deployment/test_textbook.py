@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.suites.chaos.machines import ROOT
+from tests.support.chaos.machines import ROOT
 from tests.support.dns_server import DnsServer
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Node

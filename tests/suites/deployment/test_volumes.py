@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from tests.suites.chaos.machines import tool
+from tests.support.chaos.machines import tool
 from tests.support.ports import free_ports
 from tests.support.processes import Node
 from tests.support.waiting import HANG_S, block_until

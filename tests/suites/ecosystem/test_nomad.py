@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.cli.examples import run_example
 from tests.suites.ecosystem.testbed import Testbed, request
+from tests.support.examples import run_example
 from tests.support.ports import free_ports
 
 pytestmark = pytest.mark.integration

@@ -30,7 +30,6 @@ from kvnode.http.server.headers import HeadParser, RequestHead
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.sessions import SessionCreate
-from tests.http.kv_requests import parse_kv
 from tests.suites.fuzz.harness import (
     INTERESTING,
     fuzz,
@@ -39,6 +38,7 @@ from tests.suites.fuzz.harness import (
     text,
     value,
 )
+from tests.support.http.kv_requests import parse_kv
 from tests.support.replicas import ObservedReplica
 
 SETTINGS = HttpSettings(

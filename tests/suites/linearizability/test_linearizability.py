@@ -7,8 +7,8 @@ import random
 
 import pytest
 
-from tests.suites.linearizability.linearizability import Verdict, check
-from tests.suites.linearizability.operations import Operation, Recorder
+from tests.support.linearizability.linearizability import Verdict, check
+from tests.support.linearizability.operations import Operation, Recorder
 
 
 def wrote(

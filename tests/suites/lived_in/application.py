@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, ClassVar
 
-from tests.suites.chaos.plain_http import NeverSent, NoResponse, Response, StreamConnection
 from tests.suites.lived_in.balancer import Balancer
 from tests.suites.lived_in.hosting import CLUSTER_HOST, Hosting, Streams
 from tests.support.clock import derive
+from tests.support.http.plain_http import NeverSent, NoResponse, Response, StreamConnection
 
 RETRY_S = 0.25
 

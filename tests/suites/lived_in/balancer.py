@@ -7,8 +7,8 @@ from contextlib import closing
 from functools import partial
 from random import Random
 
-from tests.suites.chaos.plain_http import NeverSent, NoResponse, StreamConnection
 from tests.suites.lived_in.hosting import CLUSTER_HOST, SERVERS, Hosting
+from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
 
 # The chart's readiness probe.
 PERIOD_S = 5.0

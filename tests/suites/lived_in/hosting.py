@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager
 from enum import StrEnum
 from typing import Any, Protocol
 
-from tests.suites.chaos.plain_http import Streams
+from tests.support.http.plain_http import Streams
 
 SERVERS = range(3)
 CLUSTER_HOST = "kv.invalid"

@@ -16,10 +16,6 @@ import aiohttp
 from kvnode.agent.settings import volume_bytes
 from kvnode.feature_levels import LEVEL
 from kvnode.space.thresholds import Thresholds
-from tests.suites.chaos import full_cluster, rotation
-from tests.suites.chaos.machines import DEVICE, lacks_strace, lacks_volumes, open_sandbox
-from tests.suites.chaos.plain_http import open_streams
-from tests.suites.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxCluster, node_on
 from tests.suites.lived_in import hosting
 from tests.suites.lived_in.hosting import (
     CLUSTER_HOST,
@@ -29,7 +25,11 @@ from tests.suites.lived_in.hosting import (
     Fault,
     Streams,
 )
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.chaos import full_cluster, rotation
+from tests.support.chaos.machines import DEVICE, lacks_strace, lacks_volumes, open_sandbox
+from tests.support.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxCluster, node_on
+from tests.support.http.plain_http import open_streams
 from tests.support.listener import Listener
 
 CHART_VOLUME_MIB = 1024

@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.guarantees import digests_equal
 from tests.suites.overload.generator import flood
 from tests.suites.overload.monitor import LOADS, elections, probe, rss_mib, watched
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running, running_cluster
 from tests.support.waiting import HANG_S

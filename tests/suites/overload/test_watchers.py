@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.plain_http import Connection
 from tests.suites.overload.monitor import LOADS, watched
+from tests.support.http.plain_http import Connection
 from tests.support.processes import running_cluster
 from tests.support.waiting import HANG_S
 

@@ -57,8 +57,8 @@ from kvnode.raft.messages import AppendEntries
 from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
 from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
-from tests.http.kv_requests import parse_kv
 from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.http.kv_requests import parse_kv
 
 pytestmark = pytest.mark.slow
 

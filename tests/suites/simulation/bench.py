@@ -29,10 +29,10 @@ from kvnode.store.rebuild import Rebuild
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
-from tests.suites.linearizability.operations import Recorder
-from tests.suites.simulation.checkers import Invariants, Violation
 from tests.suites.simulation.node import SimNode
 from tests.support.clock import NodeClock, World
+from tests.support.linearizability.operations import Recorder
+from tests.support.raft.checkers import Invariants, Violation
 
 if TYPE_CHECKING:
     from tests.suites.simulation.swarm import Swarm

@@ -26,7 +26,6 @@ from kvnode.store import store
 from kvnode.store.commands.base import Command, unwrap
 from kvnode.store.commands.kv import KvSet
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Invariants, Violation
 from tests.suites.simulation.nemesis import Nemesis
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.swarm import ABSENCE, Swarm, draw
@@ -35,6 +34,7 @@ from tests.support.builds import CURRENT, released
 from tests.support.clock import World, derive
 from tests.support.cluster import Cluster
 from tests.support.disk import SimCrash
+from tests.support.raft.checkers import Invariants, Violation
 
 
 @dataclass

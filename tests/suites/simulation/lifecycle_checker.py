@@ -7,7 +7,7 @@ from functools import cache
 
 from kvnode.replica.lifecycle import TRANSITIONS, Participation
 from kvnode.replica.replica import Replica
-from tests.suites.simulation.checkers import Violation
+from tests.support.raft.checkers import Violation
 
 
 @cache

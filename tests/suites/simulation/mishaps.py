@@ -6,9 +6,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from kvnode.errors import KvnodeError
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.support.machine import EPOCH
+from tests.support.raft.checkers import Violation
 
 if TYPE_CHECKING:
     from tests.suites.simulation.cluster import Simulation

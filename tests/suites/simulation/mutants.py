@@ -13,10 +13,10 @@ from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 
-from tests.raft.fuzzer import CoreFuzz
 from tests.suites.simulation.cluster import Simulation
 from tests.suites.simulation.mutant import MUTANTS, Mutant
 from tests.suites.simulation.swarm import draw, for_leases, undisturbed
+from tests.support.raft.fuzzer import CoreFuzz
 
 for _module in sorted(Path(__file__).parent.glob("*_mutants.py")):
     if not _module.stem.startswith("test_"):

@@ -24,13 +24,13 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.replica import Replica
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.space.quarantine_cleanup import RECEIPT_NAME
-from tests.suites.simulation.checkers import NoInvariants, Violation
 from tests.suites.simulation.lifecycle_checker import LifecycleChecker
 from tests.support.builds import CURRENT, Build
 from tests.support.clock import NodeClock, derive
 from tests.support.disk import SimCrash
 from tests.support.engines import SimEngines
 from tests.support.machine import Machine
+from tests.support.raft.checkers import NoInvariants, Violation
 
 if TYPE_CHECKING:
     from tests.suites.simulation.cluster import Simulation

@@ -9,9 +9,9 @@ from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
 from tests.suites.simulation.workloads.change_feed import ChangeFeed
 from tests.suites.simulation.workloads.long_commands import LongCommands
 from tests.suites.simulation.workloads.upgrades import Upgrades
-from tests.suites.upgrades.released import versions
 from tests.support.clock import derive
 from tests.support.network import NetworkConditions
+from tests.support.released import versions
 
 
 @dataclass(frozen=True)

@@ -6,8 +6,8 @@ import pytest
 
 from kvnode.raft.messages import AppendEntriesReply
 from kvnode.raft.types import ZERO, Entry, EntryKind, HardState, Index, NodeId, Term
-from tests.suites.simulation.checkers import Invariants, Violation
 from tests.support.planted import fails_with
+from tests.support.raft.checkers import Invariants, Violation
 
 N = NodeId("n")
 

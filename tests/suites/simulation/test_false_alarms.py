@@ -15,7 +15,6 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import KvLock, ReapLockDelays, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
-from tests.replica.state.followers import behind, caught_up
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.cluster import Simulation
 from tests.suites.simulation.nemesis import Nemesis
@@ -24,6 +23,7 @@ from tests.suites.simulation.swarm import undisturbed
 from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
 from tests.suites.simulation.workloads.sessions import Sessions
 from tests.suites.simulation.workloads.upgrades import Upgrades
+from tests.support.followers import behind, caught_up
 from tests.support.network import SimTransport
 from tests.support.planted import fails_with
 

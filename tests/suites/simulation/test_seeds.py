@@ -20,9 +20,9 @@ from tests.suites.simulation.nemesis import Nemesis
 from tests.suites.simulation.swarm import USURPERS, Swarm, draw, undisturbed
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.base import Workload
-from tests.suites.upgrades.released import versions
 from tests.support.launcher import ROOT
 from tests.support.network import NetworkConditions
+from tests.support.released import versions
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import sized, soak
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.acl.builtin import READ_ONLY_ID
 from tests.suites.upgrades.differential.outcomes import missing
-from tests.suites.upgrades.volumes import Exchange
+from tests.support.released_volumes import Exchange
 
 
 def differences(older: Exchange, newer: Exchange) -> list[str]:

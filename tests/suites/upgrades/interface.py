@@ -20,10 +20,10 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from tests.suites.upgrades import released
-from tests.suites.upgrades.volumes import Record, nodes_on, unpack
+from tests.support import released
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, running
+from tests.support.released_volumes import Record, nodes_on, unpack
 
 FOLDER: Final = Path(__file__).parent / "interface"
 VOLUME: Final = "0.1.0-three"

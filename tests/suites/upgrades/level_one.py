@@ -7,7 +7,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tests.suites.upgrades.volumes import FLAGS, TEN_YEARS, Author
+from tests.support.released_volumes import FLAGS, TEN_YEARS, Author
 
 MANAGEMENT: Final = "00000000-0000-4000-8000-00000000000a"
 TENANT: Final = "00000000-0000-4000-8000-00000000000b"

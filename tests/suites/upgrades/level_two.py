@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.suites.upgrades.level_one import TENANT, LevelOneAuthor
-from tests.suites.upgrades.volumes import TEN_YEARS
+from tests.support.released_volumes import TEN_YEARS
 
 
 class LevelTwoAuthor(LevelOneAuthor):

@@ -16,14 +16,15 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.suites.upgrades import released
 from tests.suites.upgrades.compare import differences
 from tests.suites.upgrades.level_five import LevelFiveAuthor
 from tests.suites.upgrades.level_four import LevelFourAuthor
 from tests.suites.upgrades.level_one import LevelOneAuthor
 from tests.suites.upgrades.level_three import LevelThreeAuthor
 from tests.suites.upgrades.level_two import LevelTwoAuthor
-from tests.suites.upgrades.volumes import (
+from tests.support import released
+from tests.support.processes import Cluster, Node, running
+from tests.support.released_volumes import (
     FOLDER,
     Author,
     Record,
@@ -32,7 +33,6 @@ from tests.suites.upgrades.volumes import (
     send_request,
     unpack,
 )
-from tests.support.processes import Cluster, Node, running
 
 COMPACT = "--log-entries-max=20"
 AUTHORS = {

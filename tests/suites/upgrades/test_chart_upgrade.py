@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from tests.suites.deployment.charts import CHART, CRDS, HERE, Object, parsed, run, the, voters
-from tests.suites.deployment.variants import agent_config
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.deployment.charts import CHART, CRDS, HERE, Object, parsed, run, the, voters
+from tests.support.deployment.variants import agent_config
 
 pytestmark = pytest.mark.integration
 

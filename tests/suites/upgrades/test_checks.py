@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.suites.upgrades import released
+from tests.support import released
 from tests.support.processes import Cluster, Node, running_cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(300)]

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from tests.suites.upgrades import released
 from tests.suites.upgrades.interface import declared, kept, seen
+from tests.support import released
 
 PARTS = ("http", "commands", "settings", "python", "chart")
 

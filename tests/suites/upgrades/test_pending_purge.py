@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.purge_record import write_purge_record
-from tests.suites.upgrades import released
+from tests.support import released
 from tests.support.processes import running_cluster
 
 

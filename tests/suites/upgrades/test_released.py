@@ -16,10 +16,10 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import MEMBER_CHECK, PASSING, Check, Node, Service
 from kvnode.store.store import Store
-from tests.backup.archive.archives import ID
 from tests.store.memory import MemoryEngine
-from tests.store.restores import apply
-from tests.suites.upgrades.released import ambient, tree, versions
+from tests.support.archives import ID
+from tests.support.released import ambient, tree, versions
+from tests.support.store.restores import apply
 
 pytestmark = pytest.mark.slow
 

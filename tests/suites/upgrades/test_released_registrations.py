@@ -5,8 +5,8 @@ import sys
 
 import pytest
 
-from tests.catalog.balanced import Balanced
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.balanced import Balanced
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.real_time]

@@ -12,10 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.chaos.feed_clients import Reader
-from tests.suites.chaos.feed_clients import Writers as Changers
-from tests.suites.chaos.guarantees import check_guarantees
-from tests.suites.chaos.lock_clients import (
+from tests.suites.upgrades.level_one import ACL_FLAGS
+from tests.suites.upgrades.upgrade_clients import AllWritesClient, RetryingClient
+from tests.support import released
+from tests.support.chaos.feed_clients import Reader
+from tests.support.chaos.feed_clients import Writers as Changers
+from tests.support.chaos.guarantees import check_guarantees
+from tests.support.chaos.lock_clients import (
     Locker,
     LockHistory,
     Watcher,
@@ -23,10 +26,7 @@ from tests.suites.chaos.lock_clients import (
     final_states_are_seen,
     write_under,
 )
-from tests.suites.chaos.workload import Workload
-from tests.suites.upgrades import released
-from tests.suites.upgrades.level_one import ACL_FLAGS
-from tests.suites.upgrades.upgrade_clients import AllWritesClient, RetryingClient
+from tests.support.chaos.workload import Workload
 from tests.support.processes import Cluster, Node, running_cluster
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import sized

@@ -39,8 +39,8 @@ from kvnode.store.encoding.catalog import (
     Service,
 )
 from kvnode.store.encoding.records import RELEASE
-from tests.store.random_entries import entries
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.store.random_entries import entries
 
 pytestmark = pytest.mark.integration
 
@@ -52,7 +52,7 @@ Log = list[tuple[int, "Command | None"]]
 
 
 def random_log(seed: int) -> Log:
-    """Return random entries, including some kinds that ``tests/store/random_entries.py`` omits.
+    """Return random entries, including some kinds that ``tests/support/store/random_entries.py`` omits.
 
     That module generates only commands of the first release, because newer ones need a higher feature
     level.

@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvnode.disk.identity import FORMAT_RECOVERING
-from tests.suites.upgrades import released
 from tests.suites.upgrades.compare import differences
-from tests.suites.upgrades.volumes import FOLDER, Record, names, nodes_on, send_request, unpack
+from tests.support import released
 from tests.support.launcher import launch
 from tests.support.processes import Cluster, running
+from tests.support.released_volumes import FOLDER, Record, names, nodes_on, send_request, unpack
 from tests.support.waiting import HANG_S
 
 VOLUMES = [name for name in names() if not name.endswith(("-snapshot", "-recovering"))]

@@ -8,8 +8,8 @@ import random
 import uuid
 from collections import Counter
 
-from tests.suites.chaos.lock_clients import FailoverClient
-from tests.suites.chaos.plain_http import Connection, NeverSent, NoResponse
+from tests.support.chaos.lock_clients import FailoverClient
+from tests.support.http.plain_http import Connection, NeverSent, NoResponse
 from tests.support.processes import Cluster, Node
 
 _REQUEST_TIMEOUT_S = 20.0

@@ -8,7 +8,7 @@ import pytest
 
 from tests.http.conftest import Node, Start
 from tests.http.server.raw_http import HOST, STATUS, request, talk, until_closed
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 from tests.support.waiting import until
 
 

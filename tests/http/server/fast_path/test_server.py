@@ -8,7 +8,7 @@ import pytest
 
 from tests.http.conftest import Start
 from tests.http.server.raw_http import request, until_closed
-from tests.suites.conformance.wire import read_wire_response
+from tests.support.http.wire import read_wire_response
 from tests.support.waiting import until
 
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import yaml
 
-from tests.suites.chaos.machines import tool
 from tests.suites.deployment.containers import BASE_NAME, IMAGE, SUBNET, Network, network, podman
+from tests.support.chaos.machines import tool
 from tests.support.waiting import block_until
 
 HERE = Path(__file__).parent

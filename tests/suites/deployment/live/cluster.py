@@ -19,8 +19,8 @@ import yaml
 
 from kvnode import __version__
 from tests.suites.deployment import containers
-from tests.suites.deployment.charts import ROOT
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.deployment.charts import ROOT
 from tests.support.waiting import block_until
 
 SCRIPT = ROOT / "tests/suites/deployment/kubernetes.sh"

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from tests.suites.deployment.agent_clients import rollout
 from tests.suites.deployment.live.cluster import (
     IMAGE,
     PATIENCE_S,
@@ -18,6 +17,7 @@ from tests.suites.deployment.live.cluster import (
     Namespace,
     until,
 )
+from tests.support.deployment.agent_clients import rollout
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 

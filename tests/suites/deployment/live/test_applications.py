@@ -12,7 +12,7 @@ import pytest
 
 from tests.suites.deployment.live.cluster import SET, UPGRADE, Namespace, until
 from tests.suites.deployment.live.rotation import Applications
-from tests.suites.upgrades import released
+from tests.support import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 PENDING_S = 120

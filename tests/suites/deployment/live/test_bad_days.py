@@ -7,7 +7,6 @@ import re
 
 import pytest
 
-from tests.backup.archive import archives
 from tests.suites.deployment.live.cluster import (
     IMAGE,
     SET,
@@ -17,7 +16,7 @@ from tests.suites.deployment.live.cluster import (
     guide,
     until,
 )
-from tests.suites.upgrades import released
+from tests.support import archives, released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 INSTALL = "helm install kv helm/kvnode --wait"

@@ -7,8 +7,8 @@ import re
 import pytest
 import yaml
 
-from tests.suites.deployment.charts import ROOT
 from tests.suites.deployment.live.cluster import Namespace, example, until
+from tests.support.deployment.charts import ROOT
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 

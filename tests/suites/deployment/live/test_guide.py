@@ -20,7 +20,7 @@ from tests.suites.deployment.live.cluster import (
     section,
     until,
 )
-from tests.suites.upgrades import released
+from tests.support import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 

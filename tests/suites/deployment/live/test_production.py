@@ -15,7 +15,6 @@ import yaml
 
 from kvnode import __version__
 from kvnode.tls import authority
-from tests.suites.deployment.charts import ROOT
 from tests.suites.deployment.live.cluster import (
     CONTROL,
     SCRIPT,
@@ -28,7 +27,8 @@ from tests.suites.deployment.live.cluster import (
     section,
     until,
 )
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.deployment.charts import ROOT
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 ACLS = "operations/kubernetes/acls.md"

@@ -22,8 +22,8 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.results import Refused, Value
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 TOKENS = tuple(f"token-{number}" for number in range(3))
 PREFIX = b"owned/"

@@ -29,14 +29,14 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
-from tests.http.kv_requests import parse_kv
-from tests.store.reads import list_pairs
 from tests.suites.simulation.bench import Bench, Client, GaveUp
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
 from tests.suites.simulation.workloads.keys import Call, key_names
 from tests.support.clock import derive
+from tests.support.http.kv_requests import parse_kv
+from tests.support.raft.checkers import Violation
+from tests.support.store.reads import list_pairs
 
 SETTINGS = HttpSettings(node_name="sim", list_budget_s=1e9)
 """Build each list in one iteration, so that wall-clock time cannot affect the run."""

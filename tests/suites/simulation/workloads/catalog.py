@@ -38,9 +38,9 @@ from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import TxnOutcome, Value
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 SERVICES = 3
 """Number of services, each of which may be registered on any node."""

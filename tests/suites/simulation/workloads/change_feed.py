@@ -27,9 +27,9 @@ from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
 from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 WINDOWS = (5, 30, 200, 100_000)
 """History size limits, of which each seed picks one."""

@@ -24,9 +24,9 @@ from kvnode.store.commands.use import RecordUse
 from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 _NS = 10**9
 

@@ -27,8 +27,8 @@ from kvnode.store.encoding.catalog import (
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Value
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 NAME = "shared"
 IDS = ("shared-0", "shared-1", "shared-2")

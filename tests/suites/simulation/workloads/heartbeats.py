@@ -34,9 +34,9 @@ from kvnode.store.encoding.catalog import (
 )
 from kvnode.store.results import Result, Value
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 SERVICE = "beating"
 CHECK = "beat"

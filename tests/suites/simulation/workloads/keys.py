@@ -11,13 +11,13 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.results import Result
 from kvnode.store.store import Store
-from tests.store.reads import list_pairs
-from tests.suites.linearizability.linearizability import Verdict, check
-from tests.suites.linearizability.operations import Kind, Pending
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode, is_retryable
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.linearizability.linearizability import Verdict, check
+from tests.support.linearizability.operations import Kind, Pending
+from tests.support.raft.checkers import Violation
+from tests.support.store.reads import list_pairs
 
 PREFIX = b"k/"
 _KINDS = ("set", "cas", "read", "list", "delete", "tree")

@@ -31,11 +31,11 @@ from kvnode.store.commands.sessions import KvPut
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
-from tests.store.reads import list_keys
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
+from tests.support.store.reads import list_keys
 
 COUNTER = b"n/counter"
 TIMED_KEYS = 5

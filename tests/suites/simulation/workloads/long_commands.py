@@ -25,11 +25,11 @@ from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Value
-from tests.store.restores import key_row, pieces, session_row
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
+from tests.support.store.restores import key_row, pieces, session_row
 
 LOCKED, TIMED, COPIED, DELETED = b"l/", b"t/", b"c/", b"d/"
 KEYS = {LOCKED: 600, TIMED: 150, COPIED: 1000, DELETED: 3000}

@@ -16,8 +16,8 @@ from kvnode.store.encoding.records import KV, decode_key, key_range
 from kvnode.store.quotas import read_quotas
 from kvnode.store.results import RefusalReason, Refused, Value
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 _ROOT = b"quota/"
 _FOLDERS = (_ROOT + b"a/", _ROOT + b"b/")

@@ -27,12 +27,12 @@ from kvnode.store.encoding.catalog import Check, Node, Service
 from kvnode.store.engine import Row
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
-from tests.store.reads import list_pairs, prefix_index
-from tests.store.restores import acl_row, catalog_row, key_row, pieces, session_row
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
+from tests.support.store.reads import list_pairs, prefix_index
+from tests.support.store.restores import acl_row, catalog_row, key_row, pieces, session_row
 
 PREFIX = b"g/"
 _TRIES_MAX = 12

@@ -36,9 +36,9 @@ from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, Value
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 LOCKS = 3
 ALIVE_MAX = 6

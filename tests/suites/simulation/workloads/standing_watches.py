@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.store.store import Store
-from tests.store.reads import list_pairs
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
+from tests.support.store.reads import list_pairs
 
 _WATCHED: tuple[tuple[bytes, bool], ...] = ((b"k/0", False), (b"k/", True))
 

@@ -15,11 +15,11 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result, TxnOutcome, Value
 from kvnode.store.store import Store
-from tests.store.reads import list_pairs
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
+from tests.support.store.reads import list_pairs
 
 ACCOUNTS = tuple(b"a/%d" % number for number in range(4))
 EACH = 100

@@ -18,8 +18,8 @@ from kvnode.replica.replica import Replica
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
-from tests.suites.simulation.checkers import Violation
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.raft.checkers import Violation
 
 DELAYED_S = 8.0
 """The longest that a pause, a clogged connection and a slow disk together can delay a decision."""

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from tests.suites.upgrades.differential.outcomes import Outcome
-from tests.suites.upgrades.released import ROOT
+from tests.support.released import ROOT
 
 PATH: Final = f"{os.environ['PATH']}:/usr/sbin:/sbin"
 NAMESPACES: Final = ("unshare", "--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc")

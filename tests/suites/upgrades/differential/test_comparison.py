@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.suites.upgrades import released
 from tests.suites.upgrades.differential import exceptions
 from tests.suites.upgrades.differential.outcomes import Outcome, differences
+from tests.support import released
 
 TABLE = "name  role\nn     leader\n"
 EXCEPTION = "0.2.0 :: PUT / with <cas|add>=… :: status: 200 became 400 :: wrong result: ignored"

@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.suites.consul_clients.programs import find_consul
-from tests.suites.upgrades import released
 from tests.suites.upgrades.differential import exceptions, runs
 from tests.suites.upgrades.differential.outcomes import Outcome, differences
+from tests.support import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
 

@@ -27,7 +27,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from tests.suites.chaos.netswitch import TUN_DEVICE, Link, enter_network
+from tests.support.chaos.netswitch import TUN_DEVICE, Link, enter_network
 
 SUBNET = "10.77.0"
 """The subnet exists only inside the namespaces, so it cannot collide with a real one."""

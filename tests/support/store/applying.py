@@ -19,7 +19,7 @@ from kvnode.store.precompute import (
 from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.store.random_entries import stamps
+from tests.support.store.random_entries import stamps
 
 START = Position(0, None)
 

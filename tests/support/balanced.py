@@ -16,7 +16,7 @@ from kvnode.diagnosis import analyze
 from kvnode.feature_levels import LEVEL
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.replica.futures import wait_for
-from tests.suites.conformance.wire import Wire
+from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

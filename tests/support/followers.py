@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.raft.types import SnapshotMeta
-from tests.store.checks import check
 from tests.support.cluster import Cluster, Machine
+from tests.support.store.checks import check
 
 
 def assert_identical(cluster: Cluster) -> None:

@@ -13,9 +13,9 @@ from typing import Final
 
 from kvnode.features import RELEASES
 
-ROOT: Final = Path(__file__).parents[3]
+ROOT: Final = Path(__file__).parents[2]
 FIRST: Final = "0.1.0"
-_ARCHIVES: Final = Path(__file__).parent / "releases"
+_ARCHIVES: Final = ROOT / "tests/suites/upgrades/releases"
 _UNPACKED: Final = ROOT / ".cache" / "releases"
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import aiohttp
 
-from tests.suites.chaos.machines import (
+from tests.support.chaos.machines import (
     Machine,
     Sandbox,
     Volume,

@@ -9,8 +9,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests.cli.examples import run_example
-from tests.suites.deployment.agent_clients.rollout import PROGRAM, REPLICAS
+from tests.support.deployment.agent_clients.rollout import PROGRAM, REPLICAS
+from tests.support.examples import run_example
 from tests.support.waiting import HANG_S, block_until
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.config.loading import load
-from tests.suites.deployment.charts import (
+from tests.support.deployment.charts import (
     CRDS,
     HERE,
     Object,

@@ -21,8 +21,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from tests.suites.chaos.plain_http import Connection, NeverSent, NoResponse, Response
-from tests.suites.linearizability.operations import Operation, Pending, Recorder
+from tests.support.http.plain_http import Connection, NeverSent, NoResponse, Response
+from tests.support.linearizability.operations import Operation, Pending, Recorder
 from tests.support.processes import Cluster, Node
 
 SHARED_KEYS = 8

@@ -88,7 +88,7 @@ from kvnode.store.encoding.retention import (
 )
 from kvnode.store.quotas import read_quotas
 from kvnode.store.store import Store, read_meta
-from tests.store.catalog_checks import CatalogAudit
+from tests.support.store.catalog_checks import CatalogAudit
 
 _REGISTRY = frozenset({NODES, SERVICES, CHECKS, INDEXES, BY_NAME, BY_SERVICE, BOUND})
 

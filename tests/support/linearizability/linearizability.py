@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import NamedTuple
 
-from tests.suites.linearizability.operations import Operation, per_key
+from tests.support.linearizability.operations import Operation, per_key
 
 STEPS_MAX = 2_000_000
 """Search steps per key before the verdict is ``UNKNOWN``; about ten seconds."""

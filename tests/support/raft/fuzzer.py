@@ -34,9 +34,9 @@ from kvnode.raft.types import (
     Term,
 )
 from kvnode.wire_limits import APPEND_ENTRIES_MAX
-from tests.raft.cluster import Disk, Node, member
-from tests.suites.simulation.checkers import Invariants, Violation
 from tests.support.clock import derive
+from tests.support.raft.checkers import Invariants, Violation
+from tests.support.raft.cluster import Disk, Node, member
 
 _WEIGHTS = {
     "deliver": (40, 80, 120),

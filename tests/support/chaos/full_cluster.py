@@ -14,9 +14,9 @@ from pathlib import Path
 import aiohttp
 
 from benchmarks.values import value
-from tests.suites.chaos.guarantees import healthy
-from tests.suites.chaos.machines import Machine, Volume
-from tests.suites.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxNode
+from tests.support.chaos.guarantees import healthy
+from tests.support.chaos.machines import Machine, Volume
+from tests.support.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxNode
 from tests.support.processes import LONG_TIMEOUTS, Cluster
 from tests.support.waiting import HANG_S
 

@@ -8,9 +8,9 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from tests.suites.chaos.workload import Listing, Workload, shared_keys, written
-from tests.suites.linearizability.linearizability import Verdict, check
-from tests.suites.linearizability.operations import Operation
+from tests.support.chaos.workload import Listing, Workload, shared_keys, written
+from tests.support.linearizability.linearizability import Verdict, check
+from tests.support.linearizability.operations import Operation
 from tests.support.processes import Cluster, Node
 from tests.support.waiting import HANG_S, until
 

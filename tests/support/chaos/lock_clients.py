@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.suites.chaos.plain_http import Connection, NeverSent, NoResponse, Response
+from tests.support.http.plain_http import Connection, NeverSent, NoResponse, Response
 from tests.support.processes import Cluster
 
 TTL_S = 5.0

@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import aiohttp
 
-from tests.suites.upgrades.released import extract
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node
+from tests.support.released import ROOT, extract
 
-FOLDER: Final = Path(__file__).parent / "volumes"
+FOLDER: Final = ROOT / "tests/suites/upgrades/volumes"
 FLAGS: Final = (
     "--idempotency-window-s=604800",
     "--node-failure-s=86400",
