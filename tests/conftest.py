@@ -24,6 +24,7 @@ from tests.support.seeds import BASE_SEED
 # A failed assertion in these helpers then shows its values.
 pytest.register_assert_rewrite(
     "tests.support.chaos.guarantees",
+    "tests.support.acl.client",
     "tests.support.processes",
     "tests.support.http.wire",
     "tests.suites.consul_clients.programs",

@@ -14,8 +14,8 @@ from urllib.request import urlopen
 import pytest
 
 from kvnode.client import SyncKvnodeClient
-from tests.client.conftest import address, shared_server
 from tests.support.ports import free_ports
+from tests.support.server import address, shared_server
 from tests.support.waiting import block_until
 
 __all__ = ["address", "shared_server"]

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.acl.advice import warning_for
 from kvnode.acl.rules import parse_rules
-from tests.acl.conftest import AclClient
+from tests.support.acl.client import AclClient
 from tests.support.acl.teams import PATH, TEAM, status_of
 
 

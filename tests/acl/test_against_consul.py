@@ -8,8 +8,8 @@ import re
 
 import pytest
 
-from tests.http.conftest import start
-from tests.suites.conformance.conftest import consul
+from tests.support.consul import consul
+from tests.support.server import start
 
 __all__ = ["consul", "start"]
 pytestmark = pytest.mark.integration

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.http.conftest import Start, start
-from tests.suites.conformance.conftest import consul
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.acl.teams import define, link
+from tests.support.consul import consul
 from tests.support.http.wire import Wire, WireResponse
+from tests.support.server import Start, start
 
 __all__ = ["consul", "start"]
 pytestmark = pytest.mark.integration

@@ -14,7 +14,7 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
-from tests.acl.conftest import AclClient
+from tests.support.acl.client import AclClient
 
 MANAGES = 'acl = "write"\noperator = "write"'
 

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.acl.builtin import READ_ONLY_ID
-from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import finalize_upgrade, secret_for, start_with_acls
 from tests.support.acl.logins import CONFIG, login, signed
 
 READ_ONLY = "builtin/global-read-only"

@@ -14,7 +14,7 @@ from kvnode.acl.templates import check_template_rules
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.tls.authority import make_ca
-from tests.acl.conftest import AclClient
+from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, signed
 from tests.support.acl.teams import PATH, TEAM, define, link, status_of, token_of
 

@@ -29,8 +29,8 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
-from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.store.memory import MemoryEngine
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.store.applying import apply
 
 PATH = "/v1/catalog/register"

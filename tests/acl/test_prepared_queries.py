@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from tests.acl.conftest import AclClient
+from tests.support.acl.client import AclClient
 
 SERVICE = {"Service": "web"}
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.acl.rules import parse_rules
 from kvnode.acl.templates import NAME, TEMPLATES, expand
-from tests.acl.conftest import AclClient
+from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, prepare, signed
 
 API = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "api"}}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.auth.conftest import start_with_acls
+from tests.support.acl.client import start_with_acls
 from tests.support.replicas import ObservedReplica
 
 

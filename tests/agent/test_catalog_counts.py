@@ -5,7 +5,11 @@ from __future__ import annotations
 import json
 
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
-from tests.http.conftest import Node, node, start  # noqa: F401
+from tests.support.server import (
+    Node,
+    node,  # noqa: F401
+    start,  # noqa: F401
+)
 
 
 def values(counter: CatalogCounter) -> dict[str, float]:

@@ -11,9 +11,9 @@ import pytest
 
 from kvnode.agent.startup.file_limit import file_bounds
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX
+from tests.support.certificates import Files
 from tests.support.ports import free_ports
 from tests.support.processes import LONG_TIMEOUTS, Node, running
-from tests.tls.conftest import Files
 
 
 @pytest.mark.parametrize("limit", [64, 256, 1024, 4096, 20_000, 1 << 20])

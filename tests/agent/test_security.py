@@ -8,8 +8,8 @@ from structlog.testing import capture_logs
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.security import Security, read_secrets, tls_files
 from kvnode.config import SettingError, load
+from tests.support.certificates import Files
 from tests.support.waiting import until
-from tests.tls.conftest import Files
 
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
 

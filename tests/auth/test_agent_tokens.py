@@ -12,8 +12,7 @@ from kvnode.auth.agent_tokens import FILE, AgentTokens
 from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.net.addresses import Address
-from tests.acl.conftest import MANAGEMENT
-from tests.auth.conftest import secret_for, start_with_acls
+from tests.support.acl.client import MANAGEMENT, secret_for, start_with_acls
 
 DISCOVERY = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 

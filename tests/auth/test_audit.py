@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.identity import Identity
-from tests.auth.conftest import start_with_acls
+from tests.support.acl.client import start_with_acls
 
 
 def audited(lines: list[dict]) -> list[tuple[str, str, str]]:

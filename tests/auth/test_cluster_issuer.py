@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from kvnode.tls.authority import make_ca, make_certificate
-from tests.auth.conftest import finalize_upgrade, start_with_acls
+from tests.support.acl.client import finalize_upgrade, start_with_acls
 from tests.support.acl.logins import JWK, WITHOUT_KEYS, login, prepare, signed
 
 POD_TOKEN = "token-of-the-pod"

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.auth import freshness
 from kvnode.errors import NoLeader
-from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.support.acl.client import MANAGEMENT, AclClient
 
 PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale")
 

@@ -15,11 +15,16 @@ from kvnode.auth import fetch, jwts, key_sets, oidc, oidc_state, proxy
 from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
-from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
 from tests.auth.oidc_provider import CLIENT_ID, CLIENT_SECRET, Provider, provider
-from tests.suites.conformance.conftest import consul, consul_settings
+from tests.support.acl.client import (
+    MANAGEMENT,
+    AclClient,
+    finalize_upgrade,
+    secret_for,
+    start_with_acls,
+)
 from tests.support.acl.logins import CONFIG, login, prepare
+from tests.support.consul import consul, consul_settings
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S

@@ -14,8 +14,7 @@ from kvnode.acl.rules import parse_stored_rules
 from kvnode.auth import bindings
 from kvnode.auth.identity import Identity
 from kvnode.backup.archive import state
-from tests.acl.conftest import AclClient
-from tests.auth.conftest import finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import AclClient, finalize_upgrade, secret_for, start_with_acls
 from tests.support.acl.logins import CONFIG, login, signed
 from tests.support.acl.teams import define, link
 from tests.support.replicas import ObservedReplica

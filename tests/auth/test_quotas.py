@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.auth.conftest import secret_for, start_with_acls
+from tests.support.acl.client import secret_for, start_with_acls
 
 
 async def test_quota_rejects_growth_but_never_a_delete(start) -> None:

@@ -14,8 +14,8 @@ from kvnode.auth import revocation
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.store.memory import MemoryEngine
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.clock import NodeClock, World
 from tests.support.store.applying import apply
 from tests.support.waiting import HANG_S, until

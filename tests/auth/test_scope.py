@@ -13,7 +13,7 @@ from kvnode.replica.facade import Consistency
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
-from tests.auth.conftest import finalize_upgrade, secret_for
+from tests.support.acl.client import finalize_upgrade, secret_for
 
 RULES = 'session_prefix "" { policy = "write" }\nkey_prefix "" { policy = "write" }'
 

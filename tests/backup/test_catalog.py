@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
-from tests.backup.conftest import ANOTHER_ID, NewSite, Site, skipped
+from tests.backup.sites import ANOTHER_ID, NewSite, Site, skipped
 from tests.support.store.checks import check
 
 LEVELS = pytest.mark.parametrize("level", [1, 2])

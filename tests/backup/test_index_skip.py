@@ -9,7 +9,7 @@ from kvnode.backup.index_skip import SKIP_MAX, SKIP_MIN, indexes_to_skip
 from kvnode.errors import Compacted
 from kvnode.store.commands.history import check_known
 from kvnode.store.commands.kv import KvSet
-from tests.backup.conftest import NewSite, Site
+from tests.backup.sites import NewSite, Site
 from tests.support.planted import fails_with
 from tests.support.replicas import OTHER
 

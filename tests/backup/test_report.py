@@ -11,7 +11,7 @@ from kvnode.errors import LevelTooLow
 from kvnode.feature_levels import level_of
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreFinish
-from tests.backup.conftest import PATH, NewSite, Site, skipped
+from tests.backup.sites import PATH, NewSite, Site, skipped
 from tests.support.archives import ID, SESSION, archive, state
 
 NODE = {b"Node": b"db", b"Address": b"10.0.0.7"}

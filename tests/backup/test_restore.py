@@ -16,7 +16,7 @@ from kvnode.errors import DiskNearlyFull, LeadershipLost, NoLeader
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
-from tests.backup.conftest import PATH, NewSite, Site
+from tests.backup.sites import PATH, NewSite, Site
 from tests.support.archives import archive, key, state
 from tests.support.store.checks import check
 from tests.support.waiting import until

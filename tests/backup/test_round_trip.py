@@ -14,14 +14,14 @@ from kvnode.acl.builtin import READ_ONLY_ID
 from kvnode.store.encoding.catalog import MEMBER_CHECK
 from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
-from tests.acl.conftest import MANAGEMENT, AclClient
 from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
-from tests.http.conftest import Start, start
-from tests.suites.conformance.conftest import consul, consul_settings
 from tests.support import released
+from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.consul import consul, consul_settings
 from tests.support.http.wire import Wire, WireResponse
 from tests.support.processes import Cluster, running_cluster
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Start, start
 
 __all__ = ["consul", "consul_settings", "start"]
 

@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from kvnode.cli.splitter import InvalidArguments, Option, split_words
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 VALUE, SWITCH = Option(True, ""), Option(False, "")
 KNOWN = {

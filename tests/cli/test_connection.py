@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.client.environment import Environment
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 
 def test_token_options_override_a_management_token_in_the_environment(

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Node
+from tests.support.agents import Node
 from tests.support.deployment.agent_clients import rollout
 from tests.support.deployment.agent_clients.processes import Processes
 from tests.support.examples import run_example

@@ -13,7 +13,7 @@ import pytest
 from kvnode.cli.consul import main as consul
 from kvnode.client import SyncKvnodeClient
 from kvnode.client.locks import LOCK_FLAGS
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.support.waiting import HANG_S
 
 

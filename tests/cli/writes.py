@@ -8,7 +8,7 @@ import shlex
 
 from typer.testing import Result
 
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 
 def last_write(run: Run) -> str:

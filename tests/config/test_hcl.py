@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvnode.config.hcl import parse_hcl
-from tests.suites.consul_clients.programs import find_consul
+from tests.support.consul import find_consul
 
 VALID: list[tuple[str, Any]] = [
     ("", {}),

@@ -8,8 +8,8 @@ import pytest
 
 from kvnode.errors import DiskNearlyFull, KvnodeError, LevelTooLow
 from kvnode.store.commands.cluster import RecordBackup, read_backup_time
-from tests.http.conftest import Node
 from tests.support.archives import archive
+from tests.support.server import Node
 from tests.support.waiting import until
 
 METRIC = "kvnode_backup_last_success_timestamp_seconds"

@@ -15,10 +15,10 @@ import pytest
 
 from kvnode.feature_levels import LEVEL
 from kvnode.http.router import Route
-from tests.acl.conftest import MANAGEMENT
-from tests.http.conftest import Node, Start
+from tests.support.acl.client import MANAGEMENT
 from tests.support.http.wire import Wire, WireResponse
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow

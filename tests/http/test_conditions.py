@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.http.conftest import Node, Start
+from tests.support.server import Node, Start
 
 IGNORED = "x-kvnode-ignored-parameters"
 ABSENT, PRESENT = {"If-None-Match": "*"}, {"If-Match": "*"}

@@ -16,9 +16,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.http.conftest import Node, Start
 from tests.http.server.raw_http import request, talk
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 TOKEN = "11111111-1111-4111-8111-111111111111"

@@ -11,8 +11,8 @@ import pytest
 from kvnode import limits
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
-from tests.http.conftest import Node
 from tests.support.http.wire import WireResponse
+from tests.support.server import Node
 
 SERVICE, CHECK = "agent/service/register", "agent/check/register"
 TTL = {"TTL": "24h"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.http.large_bodies import LARGE_BODY_BYTES
-from tests.acl.conftest import AclClient, acl_client
+from tests.support.acl.client import AclClient, acl_client
 
 __all__ = ["acl_client"]
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.http.conftest import Start
 from tests.http.server.raw_http import request
+from tests.support.server import Start
 
 
 @pytest.mark.parametrize("fast_path", [True, False], ids=["fast", "aiohttp"])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.http.conftest import Start
+from tests.support.server import Start
 
 
 async def test_clients_and_backups_are_rejected_until_the_restore(start: Start) -> None:

@@ -10,11 +10,11 @@ import pytest
 from kvnode.config import Config
 from kvnode.http.usage import Shares
 from kvnode.replica.watches import Watches
-from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.http.conftest import Node, Start
 from tests.http.server.raw_http import request, talk, until_closed
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.acl.logins import CONFIG, signed
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 ACLS = {"acl_enabled": True, "acl_initial_management": MANAGEMENT}

@@ -22,7 +22,6 @@ import pytest
 
 from kvnode.http.errors import INTERNAL
 from kvnode.limits import MIB
-from tests.http.conftest import Start
 from tests.http.generated_bodies import (
     DOCUMENT,
     Operation,
@@ -32,6 +31,7 @@ from tests.http.generated_bodies import (
     replaced,
 )
 from tests.support.http.wire import WireResponse
+from tests.support.server import Start
 
 CALLS_MAX = 1_000_000
 """Python and C function calls for one request, including applying its log entry."""

@@ -9,8 +9,8 @@ from kvnode.conditions import Condition, Severity
 from kvnode.diagnosis import Diagnosis, analyze
 from kvnode.http.routes.pods import as_document
 from scripts import condition_docs
-from tests.http.conftest import start as start
 from tests.support.cluster import Cluster, Completion
+from tests.support.server import start as start
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from kvnode.tls.authority import (
     write_file,
 )
 from kvnode.transport.secret import parse_secrets
-from tests.tls.conftest import ca
+from tests.support.certificates import ca
 
 
 def test_a_certificate_never_outlives_its_ca():

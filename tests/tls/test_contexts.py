@@ -11,7 +11,7 @@ from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.tls.authority import make_certificate
 from kvnode.tls.contexts import TlsFiles, build
-from tests.tls.conftest import HOSTS, Files, ca
+from tests.support.certificates import HOSTS, Files, ca
 
 
 def plan(files: Files, **changes):

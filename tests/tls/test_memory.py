@@ -57,7 +57,8 @@ from kvnode.tls.contexts import TlsFiles, build
 from kvnode.transport.peer_tls import PeerTls
 from tests.support.memory import private_kib
 from tests.support.waiting import HANG_S
-from tests.transport.conftest import PATIENT, Net
+from tests.support.transports import PATIENT
+from tests.support.transports import Net
 
 async def main():
     net, contexts = Net(), build(TlsFiles(cert=sys.argv[1], key=sys.argv[2], ca=sys.argv[3]))

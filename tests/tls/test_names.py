@@ -3,7 +3,7 @@
 import pytest
 
 from kvnode.tls.names import certificate_names, matches
-from tests.tls.conftest import HOSTS
+from tests.support.certificates import HOSTS
 
 
 @pytest.mark.parametrize(

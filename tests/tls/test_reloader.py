@@ -8,7 +8,7 @@ from structlog.testing import capture_logs
 from kvnode.errors import SettingError
 from kvnode.tls.contexts import TlsFiles, build
 from kvnode.tls.reloader import Reloader
-from tests.tls.conftest import Files
+from tests.support.certificates import Files
 
 
 def watch(files: Files) -> Reloader:

@@ -12,9 +12,9 @@ import pytest
 
 from kvnode.tls.contexts import TlsFiles, build
 from kvnode.tls.listener import HandshakeRejection, TlsListener
+from tests.support.certificates import Files
 from tests.support.http.half_open import CLOSINGS, HalfOpen
 from tests.support.waiting import HANG_S, until
-from tests.tls.conftest import Files
 
 Run = Callable[[Awaitable[None]], None]
 

@@ -13,8 +13,8 @@ from kvnode.transport import framing
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame, parse_hello
 from kvnode.transport.settings import MIB, TransportSettings
+from tests.support.transports import send_request
 from tests.support.waiting import HANG_S
-from tests.transport.conftest import send_request
 
 
 class StalledBulkPeer:

@@ -20,8 +20,8 @@ from kvnode.transport.handshake import Lane, hello_frame, parse_refused
 from kvnode.transport.peer_tls import PeerTls
 from kvnode.transport.secret import parse_secrets
 from kvnode.transport.tcp import TcpTransport
-from tests.tls.conftest import Files
-from tests.transport.conftest import QUICK
+from tests.support.certificates import Files
+from tests.support.transports import QUICK
 
 pytestmark = pytest.mark.slow
 

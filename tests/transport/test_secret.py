@@ -15,7 +15,7 @@ from kvnode.transport import framing
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame, unpack_hello_frame
 from kvnode.transport.handshake import Lane, RejectReason, hello_frame, parse_refused, refused_frame
 from kvnode.transport.secret import PeerSecrets, Proof, challenge_frame, parse_proof, parse_secrets
-from tests.transport.conftest import QUICK
+from tests.support.transports import QUICK
 
 LONG_TIMEOUTS = replace(QUICK, greet_timeout_s=5.0, connect_timeout_s=5.0)
 """On a busy machine, an early timeout would otherwise suppress other log lines for ten seconds."""

@@ -13,7 +13,7 @@ from kvnode.transport.codec import encode_meta
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame
 from kvnode.transport.settings import TransportSettings
-from tests.transport.conftest import make_hello
+from tests.support.transports import make_hello
 
 META = SnapshotMeta(LogId(42, 7), Membership(frozenset({"a"}), members=(Member("a", "n", "h:1"),)))
 

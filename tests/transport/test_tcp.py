@@ -20,7 +20,7 @@ from kvnode.raft.messages import AppendEntries, Heartbeat, TimeoutNow
 from kvnode.raft.types import ZERO, Entry, EntryKind, LogId
 from kvnode.transport.framing import HELLO_BYTES_MAX
 from kvnode.transport.resolve import ThreadResolver
-from tests.transport.conftest import QUICK
+from tests.support.transports import QUICK
 
 
 def beat(sender="a", to="b", read_round=1):

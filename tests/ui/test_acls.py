@@ -10,7 +10,7 @@ import pytest_asyncio
 
 from tests.support.processes import Cluster, running_cluster
 from tests.ui.browser import Browser, Tab
-from tests.ui.conftest import Site
+from tests.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

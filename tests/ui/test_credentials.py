@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.certificates import Files
 from tests.support.processes import LONG_TIMEOUTS, Node, cluster_nodes, running
 from tests.support.waiting import until
-from tests.tls.conftest import Files
 from tests.ui.browser import Browser
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from tests.ui.conftest import Site
+from tests.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

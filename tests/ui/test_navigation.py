@@ -10,7 +10,7 @@ from aiohttp import web
 from tests.support.ports import free_ports
 from tests.support.processes import running_cluster
 from tests.ui.browser import Browser
-from tests.ui.conftest import Site
+from tests.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

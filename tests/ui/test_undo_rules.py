@@ -10,7 +10,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.client.locks import LOCK_FLAGS, SEMAPHORE_FLAGS
 from tests.support.waiting import until
-from tests.ui.conftest import Site
+from tests.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

@@ -9,8 +9,8 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.ui.conftest import Site
 from tests.ui.picture import picture, send_requests
+from tests.ui.sites import Site
 
 pytestmark = [pytest.mark.integration, pytest.mark.asyncio(loop_scope="session")]
 

@@ -8,7 +8,7 @@ from kvnode.agent.checks.runner import CheckRunner
 from kvnode.catalog.definitions import check_registration
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import Check, Node, Service
-from tests.agent.checks.conftest import NODE, status, write
+from tests.agent.checks.targets import NODE, status, write
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -10,7 +10,7 @@ import pytest
 from kvnode.agent.checks.http import BODY_BYTES_MAX, HEAD_BYTES_MAX, _Request, _Response
 from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.results import ProbeResult
-from tests.agent.checks.conftest import FAILED, OK, Target, check
+from tests.agent.checks.targets import FAILED, OK, Target, check
 
 
 @pytest.mark.parametrize(

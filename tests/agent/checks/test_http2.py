@@ -13,7 +13,7 @@ from hyperframe.frame import DataFrame, GoAwayFrame, HeadersFrame, SettingsFrame
 
 from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.results import ProbeResult
-from tests.agent.checks.conftest import Target, check
+from tests.agent.checks.targets import Target, check
 
 
 @pytest.fixture(scope="module")

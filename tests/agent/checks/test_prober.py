@@ -17,7 +17,7 @@ from kvnode.catalog.check_kinds import PROBED_TYPES
 from kvnode.net.addresses import Address
 from kvnode.tls.authority import make_ca, make_certificate
 from kvnode.tls.ssl_context import trusting_context
-from tests.agent.checks.conftest import Target, check
+from tests.agent.checks.targets import Target, check
 
 
 @pytest.mark.parametrize("kind", sorted(PROBED_TYPES))

@@ -9,7 +9,7 @@ from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
 from kvnode.store.commands.catalog import Register
-from tests.agent.checks.conftest import NODE, check, status, write
+from tests.agent.checks.targets import NODE, check, status, write
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.agent.checks.results import ProbeResult, ResultCounter
 from kvnode.store.encoding.catalog import Check, CheckDefinition
-from tests.agent.checks import conftest
+from tests.agent.checks import targets
 
 
 @pytest.mark.parametrize(
@@ -36,5 +36,5 @@ def test_a_status_changes_at_its_thresholds(
 
 @pytest.mark.parametrize(("output", "passes"), [("", True), ("connection refused", False)])
 def test_failed_check_needs_its_successes_after_it_has_moved(output: str, passes: bool) -> None:
-    stored = conftest.check("tcp", "h:1", success_before_passing=2)._replace(output=output)
+    stored = targets.check("tcp", "h:1", success_before_passing=2)._replace(output=output)
     assert (ResultCounter(stored).count(ProbeResult("passing", "")) is not None) == passes

@@ -11,7 +11,7 @@ from kvnode.agent.checks import slots
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Service
-from tests.agent.checks.conftest import FAILED, NODE, OK, Target, check, status, write
+from tests.agent.checks.targets import FAILED, NODE, OK, Target, check, status, write
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -17,9 +17,9 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from kvnode.tls import authority
-from tests.cli.conftest import Node
 from tests.cli.s3_proxy import S3Proxy
 from tests.support.age import key_file
+from tests.support.agents import Node
 from tests.support.deployment.charts import ROOT
 from tests.support.ports import free_ports
 from tests.support.waiting import block_until

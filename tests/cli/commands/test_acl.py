@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 pytestmark = pytest.mark.slow
 

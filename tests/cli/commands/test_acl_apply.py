@@ -19,8 +19,8 @@ from kvnode.cli.acl.file import read_acl_file
 from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
-from tests.cli.conftest import Node
 from tests.support.acl.logins import CONFIG, signed
+from tests.support.agents import Node
 from tests.support.deployment.charts import HERE, render, the
 from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S

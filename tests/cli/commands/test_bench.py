@@ -14,7 +14,7 @@ from kvnode.bench.plan import Operation
 from kvnode.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
 from kvnode.errors import BadRequest
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 pytestmark = pytest.mark.usefixtures("counted_bench")
 

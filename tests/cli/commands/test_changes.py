@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.support.ports import free_ports
 from tests.support.waiting import HANG_S
 

@@ -17,7 +17,7 @@ from kvnode.cli.cluster.log_stream import follow_log
 from kvnode.cli.commands.debug import redact
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import KvnodeError
-from tests.cli.conftest import MANAGEMENT, NODE_META, PEER_SECRET, Run
+from tests.cli.shared_nodes import MANAGEMENT, NODE_META, PEER_SECRET, Run
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvnode.cli.commands import grep
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 
 def test_names_and_lines_are_printed(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

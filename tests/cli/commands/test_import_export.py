@@ -10,7 +10,7 @@ import pytest
 from kvnode.cli.commands.watch import variables
 from kvnode.formats import Item
 from kvnode.formats.consul import parse
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support.waiting import block_until
 

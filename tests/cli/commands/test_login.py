@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.support.acl.logins import CONFIG, signed
 
 

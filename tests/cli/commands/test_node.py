@@ -10,7 +10,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.support.processes import LONG_TIMEOUTS, running_cluster
 
 

@@ -15,7 +15,7 @@ import pytest
 from kvnode.cli.children.user_command import command_line
 from kvnode.cli.commands import render as render_command
 from kvnode.cli.commands.render import replace
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.support.waiting import block_until
 
 

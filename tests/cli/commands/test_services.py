@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 pytestmark = pytest.mark.slow
 

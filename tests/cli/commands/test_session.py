@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.client import SyncKvnodeClient
-from tests.cli.conftest import MANAGEMENT, Run
+from tests.cli.shared_nodes import MANAGEMENT, Run
 
 
 @pytest.mark.integration

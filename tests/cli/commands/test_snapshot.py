@@ -14,7 +14,7 @@ from kvnode.cli.app import app
 from kvnode.cli.children.trial_restore import temporary_cluster
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import PermissionDenied
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.support.archives import CONSUL, archive, key, state
 
 

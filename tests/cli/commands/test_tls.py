@@ -18,7 +18,7 @@ from kvnode.errors import BadRequest
 from kvnode.tls.authority import make_certificate
 from kvnode.tls.contexts import TlsFiles, build
 from kvnode.transport.secret import parse_secrets
-from tests.tls.conftest import ca
+from tests.support.certificates import ca
 
 MODES = {"ca.crt": 0o644, "ca.key": 0o600, "tls.crt": 0o644, "tls.key": 0o600}
 

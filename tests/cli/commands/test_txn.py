@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 
 def test_transaction_is_atomic(run: Run) -> None:

@@ -15,7 +15,7 @@ from typer.testing import Result
 from kvnode.cli.keys.moments import parse_moment
 from kvnode.cli.keys.sources import Location
 from kvnode.client import SyncKvnodeClient
-from tests.cli.conftest import MANAGEMENT, Run
+from tests.cli.shared_nodes import MANAGEMENT, Run
 from tests.cli.writes import hinted_undo, last_write
 from tests.support.ports import free_ports
 

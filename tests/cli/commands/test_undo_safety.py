@@ -13,7 +13,7 @@ from typer.testing import Result
 
 from kvnode.cli.keys.undo_hint import print_undo_hint
 from kvnode.client import SyncKvnodeClient
-from tests.cli.conftest import MANAGEMENT, Run
+from tests.cli.shared_nodes import MANAGEMENT, Run
 from tests.cli.writes import hinted_undo, last_write
 from tests.support.waiting import block_until
 

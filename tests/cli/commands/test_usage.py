@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.cli.conftest import MANAGEMENT, Run
+from tests.cli.shared_nodes import MANAGEMENT, Run
 
 pytestmark = pytest.mark.slow
 

@@ -8,8 +8,8 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
-from tests.cli.conftest import Run
-from tests.tls.conftest import Files
+from tests.cli.shared_nodes import Run
+from tests.support.certificates import Files
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from kvnode.cli.keys.deletion import undo_warning
 from kvnode.client import KvnodeClient, SyncKvnodeClient
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.kv import KvSet
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support.replicas import ObservedReplica
 

@@ -10,8 +10,9 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from kvnode.cli.consul import main as consul
-from tests.cli.conftest import Node, Run
+from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
+from tests.support.agents import Node
 from tests.support.waiting import block_until, fetch
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvnode.cli.watching.prefixes import relative_items
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 KEYS = ("shop/=", "shop/A=1", "shop/sub/=", "shop-prod/B=2", "app/DB_HOST=3", "web-prod/A=4")
 

@@ -11,7 +11,7 @@ import pytest
 from kvnode.cli.watching import key_watcher
 from kvnode.cli.watching.templates import render_template
 from kvnode.client import KvnodeClient
-from tests.cli.conftest import Run
+from tests.cli.shared_nodes import Run
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,7 @@ from kvnode.cli.fast_start import commands
 from kvnode.cli.watching import key_watcher
 from kvnode.cli.watching.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
-from tests.cli.conftest import Node
+from tests.support.agents import Node
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow

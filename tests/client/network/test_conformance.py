@@ -25,8 +25,8 @@ from kvnode.client.network import stalls
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout, ValueTooLarge
 from kvnode.net import keepalive
 from tests.client.scripted_server import TOKEN
+from tests.support.certificates import Files, files
 from tests.support.waiting import HANG_S
-from tests.tls.conftest import Files, files
 
 __all__ = ["files"]
 

@@ -13,8 +13,9 @@ from typer.testing import CliRunner
 from kvnode.cli.app import app
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, PermissionDenied
-from tests.acl.conftest import AclClient, acl_client, start
+from tests.support.acl.client import AclClient, acl_client
 from tests.support.acl.logins import CONFIG, prepare, signed
+from tests.support.server import start
 
 __all__ = ["acl_client", "start"]
 pytestmark = pytest.mark.parametrize("acl_client", [True], ids=["fast"], indirect=True)

@@ -18,10 +18,10 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
-from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.http import conftest
-from tests.http.conftest import Start
+from tests.support import server
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Start
 from tests.support.waiting import until
 
 WATCHERS = 200
@@ -36,13 +36,13 @@ def session(number: int) -> Command:
     return SessionCreate(f"{number:08d}-" + "0" * 27, "", "n1", 0, RELEASE, "", 0, (), ())
 
 
-async def write(node: conftest.Node, command: Command) -> int:
+async def write(node: server.Node, command: Command) -> int:
     future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
     node.replica.write(command, lambda result, _error: future.set_result(result.index))
     return await future
 
 
-async def write_keys(node: conftest.Node) -> None:
+async def write_keys(node: server.Node) -> None:
     for number in count():
         node.replica.write(KvSet(b"k", b"%d" % number), lambda *_: None)
         await asyncio.sleep(0)

@@ -12,7 +12,7 @@ from kvnode.acl.lookup import find
 from kvnode.acl.models import BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-from tests.acl.conftest import MANAGEMENT, AclClient, acl_client
+from tests.support.acl.client import MANAGEMENT, AclClient, acl_client
 from tests.support.acl.logins import CONFIG, login, prepare, signed
 
 __all__ = ["acl_client"]

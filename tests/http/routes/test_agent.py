@@ -8,8 +8,8 @@ from collections.abc import AsyncGenerator
 import pytest
 
 from kvnode.http.routes import host
-from tests.http.conftest import Node, Start
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node, Start
 
 
 async def test_self_has_the_fields_that_clients_read(start: Start) -> None:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvnode.store.commands.kv import KvSet
-from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.support.acl.client import MANAGEMENT, AclClient
 
 NEW = {"Key": "new", "Index": 0, "Value": "MQ=="}
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvSet
-from tests.http.conftest import Node, Start
+from tests.support.server import Node, Start
 
 
 @pytest.fixture(params=[True, False], ids=["lean", "aiohttp"])

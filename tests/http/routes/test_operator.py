@@ -8,8 +8,8 @@ import re
 import pytest
 
 from kvnode.errors import NoLeader
-from tests.http.conftest import Node, Start
 from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica
+from tests.support.server import Node, Start
 
 CONFIGURATION = "/v1/operator/autopilot/configuration"
 FULL = {

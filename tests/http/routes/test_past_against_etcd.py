@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from tests.http.conftest import Start
 from tests.support.http.wire import Wire
 from tests.support.launcher import end_with_parent
 from tests.support.ports import free_ports
 from tests.support.replicas import ObservedReplica
 from tests.support.seeds import BASE_SEED
+from tests.support.server import Start
 from tests.support.tiers import sized
 from tests.support.waiting import block_until, fetch, until
 

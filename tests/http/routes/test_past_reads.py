@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 from kvnode.store.commands.kv import KvSet
-from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.store.commands.kv import KvSet
-from tests.http.conftest import Start
+from tests.support.server import Start
 
 
 async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: Start) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
 from kvnode.store.commands.acl import read_acl_rows
-from tests.http.conftest import Node, Start
+from tests.support.server import Node, Start
 from tests.support.work import Counted, measure
 
 

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from tests.http.conftest import Node
 from tests.support.http.wire import WireResponse
+from tests.support.server import Node
 
 
 async def create(node: Node, tags: list[str], **template: object) -> WireResponse:

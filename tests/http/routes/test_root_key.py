@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.replica.facade import PodValue
-from tests.http.conftest import Node, Start
+from tests.support.server import Node, Start
 
 
 async def request_root(node: Node, method: str = "GET", body: bytes = b"") -> tuple[int, str]:

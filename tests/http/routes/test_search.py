@@ -10,7 +10,7 @@ from kvnode.gocompat.regexp import LinePattern
 from kvnode.http.listing import key_search
 from kvnode.limits import MATCH_COST
 from kvnode.store.commands.kv import KvSet
-from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.support.acl.client import MANAGEMENT, AclClient
 
 
 async def pages(node, pattern, query=""):

@@ -25,10 +25,10 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.txn import Txn
 from kvnode.store.encoding.catalog import Service
-from tests.http.conftest import Node, Start
 from tests.support.archives import ID, archive, key, state
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 PATH = "/v1/snapshot"

@@ -11,7 +11,7 @@ from kvnode.http.messages import Response
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
 from scripts.route_docs import lines
-from tests.http.conftest import Node, Start
+from tests.support.server import Node, Start
 
 DOCS = Path(__file__).parents[3] / "docs/reference/api.md"
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.http.conftest import Start
+from tests.support.server import Start
 
 
 async def test_known_indexes_have_a_time(start: Start) -> None:

@@ -7,8 +7,8 @@ import json
 from base64 import b64decode
 
 from kvnode.http.routes import ui_api
-from tests.acl.conftest import acl_client
-from tests.http.conftest import Start
+from tests.support.acl.client import acl_client
+from tests.support.server import Start
 
 __all__ = ["acl_client"]
 

@@ -10,8 +10,8 @@ import pytest
 
 from kvnode.errors import LevelTooLow
 from kvnode.feature_levels import LEVEL
-from tests.http.conftest import Node, Start
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node, Start
 
 TOO_OLD = "this needs kvnode 0.2.0 or newer on all members: kvnode-1 runs kvnode 0.1.0"
 

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pytest
 
-from tests.acl.conftest import MANAGEMENT, AclClient
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.waiting import until
 
 RULES = 'key_prefix "shop/" { policy = "write" } key "shop/m" { policy = "deny" }'

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.http.conftest import Node
 from tests.support.http.wire import WireResponse, read_wire_response
+from tests.support.server import Node
 
 HOST = b"Host: x\r\n"
 

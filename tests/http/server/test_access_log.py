@@ -10,9 +10,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.http.server.access_log import PATH_CHARACTERS_MAX
-from tests.acl.conftest import MANAGEMENT
-from tests.http.conftest import Start
 from tests.http.server.raw_http import request, talk
+from tests.support.acl.client import MANAGEMENT
+from tests.support.server import Start
 from tests.support.waiting import until
 
 TRACE = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"

@@ -12,8 +12,8 @@ import pytest
 
 from kvnode.http.server import compression
 from kvnode.http.server.compression import INLINE_BYTES_MAX, accepts_gzip
-from tests.http.conftest import Node, Start
 from tests.support.http.wire import Wire
+from tests.support.server import Node, Start
 from tests.support.waiting import HANG_S, until
 
 GZIP = {"Accept-Encoding": "gzip"}

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from kvnode.http.server.delegation import _ChunkedBody
-from tests.http.conftest import Node
 from tests.http.server.raw_http import request, talk, until_closed
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Node
 from tests.support.waiting import until
 
 HEAD = request("PUT", "/v1/kv/a", None, b"Transfer-Encoding: chunked\r\n")

@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from tests.http.conftest import Start
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Start
 
 QUICK = [
     ("GET", "/v1/kv/none", b""),

@@ -7,9 +7,9 @@ import pytest
 from kvnode.http.messages import Response
 from kvnode.http.router import Router
 from kvnode.http.server.headers import HeadParser, RequestHead
-from tests.http.conftest import Node
 from tests.http.server.raw_http import request, talk
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Node
 
 LINE = b"PUT /v1/kv/a HTTP/1.1"
 

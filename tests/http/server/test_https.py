@@ -14,10 +14,10 @@ from kvnode.client import ClientTls, KvnodeClient
 from kvnode.errors import BadRequest, PeerUnreachable
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.tls.contexts import TlsFiles, build
+from tests.support.certificates import Files
 from tests.support.http.half_open import CLOSINGS, HalfOpen
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S, until
-from tests.tls.conftest import Files
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -13,9 +13,9 @@ import pytest
 from kvnode.http.messages import Response
 from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
-from tests.http.conftest import Node, Start
 from tests.support.http.wire import Wire, read_wire_response
 from tests.support.loops import Loop
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.config import Config
 from kvnode.http.server.perimeter import UI_HEADER, Perimeter
-from tests.http.conftest import Start
+from tests.support.server import Start
 
 pytestmark = pytest.mark.parametrize("fast_path", [True, False])
 

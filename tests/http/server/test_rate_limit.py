@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from tests.acl.conftest import MANAGEMENT, AclClient
-from tests.http.conftest import Start
 from tests.http.server.raw_http import request, talk, until_closed
+from tests.support.acl.client import MANAGEMENT, AclClient
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Start
 from tests.support.waiting import until
 
 

@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from kvnode.store.commands.kv import KvSet
-from tests.http.conftest import Node, Start
+from tests.support.server import Node, Start
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/kv/a", "/v1/status/leader", "/health/live"])

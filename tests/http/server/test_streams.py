@@ -14,8 +14,8 @@ from kvnode.http.bodies import Stream
 from kvnode.http.messages import Response, text
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
-from tests.http.conftest import Node, Start
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 

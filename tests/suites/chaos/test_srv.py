@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.certificates import Files
 from tests.support.chaos.guarantees import digests_equal
 from tests.support.dns_server import DnsServer
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running
-from tests.tls.conftest import Files
 
 DOMAIN = "kvnode.default.svc.cluster.local"
 SERVICE = f"_raft._tcp.{DOMAIN}"

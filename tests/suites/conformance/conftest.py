@@ -6,36 +6,21 @@ Every test runs once per target: an in-process node on virtual time, or a proces
 from __future__ import annotations
 
 import asyncio
-import json
-import subprocess
 from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
-from typing import Any, NamedTuple
 
 import pytest
 
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.suites.conformance.comparison import OlderWire
-from tests.suites.consul_clients.programs import find_consul
+from tests.suites.conformance.targets import TTL_MIN_MS, Target
 from tests.support import processes
+from tests.support.consul import NODE_NAME, consul, consul_settings
 from tests.support.http.wire import Kv, Sessions, Wire
-from tests.support.ports import free_ports
 from tests.support.replicas import ObservedReplica
-from tests.support.waiting import HANG_S, until
+
+__all__ = ["consul", "consul_settings"]
 
 
-class Target(NamedTuple):
-    """The node that a test sends requests to."""
-
-    host: str
-    port: int
-    replica: ObservedReplica | None
-
-
-TTL_MIN_MS = 500
-"""The ``session_ttl_min`` of every target, low enough that no test waits twenty seconds."""
-NODE_NAME = "kvnode-0"
-"""The node name of the in-process replica, and of the Consul server that it is compared with."""
 IN_PROCESS = ["fast", pytest.param("aiohttp", marks=pytest.mark.integration)]
 """A leader with each of the HTTP servers. The fast path delegates some requests to aiohttp."""
 FOLLOWER = pytest.param("follower", marks=pytest.mark.slow)
@@ -136,72 +121,6 @@ async def sessions(wire: Wire) -> AsyncIterator[Sessions]:
 def replica(node: Target) -> ObservedReplica:
     assert node.replica is not None
     return node.replica
-
-
-# --- a real Consul, and an in-process node to compare it with
-
-
-@pytest.fixture
-def consul_settings() -> dict[str, object]:
-    """Additional settings for the Consul server. Tests override this fixture."""
-    return {}
-
-
-@pytest.fixture
-def consul(tmp_path: Path, consul_settings: dict[str, Any]) -> Iterator[Wire]:
-    """Start a new single-node Consul server, because a reused one would have tombstones.
-
-    It does not use ``-dev``, which would indent all JSON.
-    """
-    binary = find_consul()
-    http, server, serf, dns = free_ports(4)
-    config = {
-        "disable_update_check": True,
-        "node_name": NODE_NAME,
-        "bind_addr": "127.0.0.1",
-        "server": True,
-        "bootstrap": True,
-        "data_dir": str(tmp_path / "data"),
-        "ports": {
-            "http": http,
-            "server": server,
-            "serf_lan": serf,
-            "serf_wan": -1,
-            "dns": dns,
-            "grpc": -1,
-        },
-        "performance": {"raft_multiplier": 1},  # elects a leader five seconds sooner
-        **consul_settings,
-    }
-    file = tmp_path / "config.json"
-    file.write_text(json.dumps(config))
-    with (tmp_path / "log").open("wb") as log:
-        process = subprocess.Popen(
-            [binary, "agent", "-config-file", str(file)], stdout=log, stderr=log
-        )
-    try:
-        wire = Wire("127.0.0.1", http)
-        wire.dns_port = dns
-        token = consul_settings.get("acl", {}).get("tokens", {}).get("master")
-        asyncio.run(until(lambda: _is_ready(wire, token), (tmp_path / "log").read_text))
-        yield wire
-    finally:
-        process.kill()
-        process.wait(HANG_S)
-
-
-async def _is_ready(consul: Wire, token: str | None) -> bool:
-    """Whether Consul has a leader and, with ACLs, has left the legacy mode and created its token."""
-    try:
-        if token:
-            policies = await consul("GET", "/v1/acl/policies", headers={"X-Consul-Token": token})
-            return policies.status == 200
-        is_stored = (await consul("PUT", "/v1/kv/ready", b"1")).status == 200
-        return is_stored and (await consul("DELETE", "/v1/kv/ready")).status == 200
-    except OSError:
-        return False
-    finally:
-        await consul.close()
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.suites.conformance.conftest import Target
+from tests.suites.conformance.targets import Target
 from tests.support.http.wire import Kv, Wire, WireResponse
 
 LONG = "wait=30s"

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.suites.conformance.conftest import Target
+from tests.suites.conformance.targets import Target
 from tests.support.http.wire import Wire, WireResponse
 
 LONG = "1h"

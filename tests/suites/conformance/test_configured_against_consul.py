@@ -12,7 +12,7 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.config import load
 from kvnode.config.hcl import parse_hcl
-from tests.suites.conformance.conftest import NODE_NAME
+from tests.support.consul import NODE_NAME
 from tests.support.http.wire import Wire
 
 pytestmark = pytest.mark.integration

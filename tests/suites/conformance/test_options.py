@@ -9,7 +9,7 @@ import asyncio
 import pytest
 
 from kvnode.errors import NoLeader
-from tests.suites.conformance.conftest import Target
+from tests.suites.conformance.targets import Target
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 

@@ -10,7 +10,7 @@ from kvnode import errors
 from kvnode.raft.types import Index
 from kvnode.replica.facade import PodStatus
 from kvnode.store.commands.kv import KvSet
-from tests.suites.conformance.conftest import TTL_MIN_MS
+from tests.suites.conformance.targets import TTL_MIN_MS
 from tests.support.http.wire import Kv, Wire
 from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.suites.conformance.conftest import TTL_MIN_MS, Target
+from tests.suites.conformance.targets import TTL_MIN_MS, Target
 from tests.support.http.wire import Kv, Sessions, Wire, WireResponse
 from tests.support.replicas import ObservedReplica
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from tests.suites.consul_clients.programs import find_consul
 from tests.support.age import find_age, key_file
+from tests.support.consul import find_consul
 from tests.support.http.wire import Wire
 
 pytestmark = pytest.mark.integration

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from tests.suites.conformance.conftest import NODE_NAME
+from tests.support.consul import NODE_NAME
 from tests.support.http.wire import Wire
 from tests.support.ports import free_ports
 from tests.support.processes import Node

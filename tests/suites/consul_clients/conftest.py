@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.consul_clients.programs import Program, Trio, find_consul
+from tests.suites.consul_clients.programs import Program, Trio
+from tests.support.consul import find_consul
 
 
 @pytest.fixture(scope="module")

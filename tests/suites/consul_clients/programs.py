@@ -1,10 +1,9 @@
-"""Locates and runs third-party clients, and provides a cluster for them."""
+"""Runs third-party clients, and provides a cluster for them."""
 
 from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import urllib.error
 import urllib.request
@@ -14,24 +13,8 @@ from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.support.processes import LONG_TIMEOUTS, Node, cluster_nodes
 from tests.support.waiting import HANG_S, block_until
-
-ROOT = Path(__file__).resolve().parents[3]
-TOOLS = ROOT / ".cache" / "tools"
-
-
-def find_consul() -> str:
-    """Return the ``consul`` executable, or skip the test if it is not installed."""
-    found = os.environ.get("CONSUL_BIN") or shutil.which("consul")
-    cached = ROOT / ".cache" / "consul" / "root" / "usr" / "bin" / "consul"
-    if found is None and cached.exists():
-        found = str(cached)
-    if found is None:
-        pytest.skip("consul was not found: set CONSUL_BIN, or run benchmarks/download.sh consul")
-    return found
 
 
 class Trio:

@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from kvnode.formats import FileFormat, read
-from tests.suites.consul_clients.programs import ROOT, Program, Trio, find_consul
+from tests.suites.consul_clients.programs import Program, Trio
+from tests.support.consul import ROOT, find_consul
 from tests.support.waiting import HANG_S, block_until
 
 pytestmark = pytest.mark.integration

@@ -21,7 +21,8 @@ import pytest
 from kvnode.cli.consul.flags import HTTP_FLAGS
 from kvnode.cli.consul.main import COMMAND_MODULES, UNSUPPORTED, commands_of
 from kvnode.cli.consul.native import UNSUPPORTED_FLAGS, NativeCommand
-from tests.suites.consul_clients.programs import Trio, find_consul
+from tests.suites.consul_clients.programs import Trio
+from tests.support.consul import find_consul
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.integration

@@ -20,8 +20,8 @@ import consul
 import pytest
 from aiohttp import web
 
-from tests.suites.consul_clients.programs import TOOLS
 from tests.support import released
+from tests.support.consul import TOOLS
 from tests.support.haproxy import haproxy
 from tests.support.ports import free_ports
 from tests.support.processes import cluster_nodes, running

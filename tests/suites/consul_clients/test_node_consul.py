@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.consul_clients.programs import TOOLS, Trio
+from tests.suites.consul_clients.programs import Trio
+from tests.support.consul import TOOLS
 
 pytestmark = pytest.mark.integration
 

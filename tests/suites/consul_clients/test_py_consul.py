@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.consul_clients.programs import ROOT, TOOLS
+from tests.support.consul import ROOT, TOOLS
 from tests.support.processes import LONG_TIMEOUTS
 
 pytestmark = pytest.mark.integration

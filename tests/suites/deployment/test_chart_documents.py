@@ -14,9 +14,9 @@ import yaml
 from kvnode import __version__
 from kvnode.config.settings import SETTINGS
 from scripts import chart_docs
+from tests.support.certificates import Files
 from tests.support.deployment.charts import CHART, ROOT, render, the
 from tests.support.processes import running_cluster
-from tests.tls.conftest import Files
 
 RULES = {"metrics": {"prometheusRule": {"enabled": True}, "dashboard": {"enabled": True}}}
 

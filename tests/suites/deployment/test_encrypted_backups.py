@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from kvnode.client import SyncKvnodeClient
-from tests.cli.conftest import Node, start
 from tests.support.age import key_file
+from tests.support.agents import Node, start
 from tests.support.deployment.charts import Object, environment, pod_specs, render
 from tests.support.deployment.variants import values_of
 

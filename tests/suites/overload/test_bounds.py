@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX, AdmissionControl
-from tests.http.conftest import Node, Start, start
+from tests.support.server import Node, Start, start
 from tests.support.waiting import until
 
 __all__ = ["start"]  # the fixture

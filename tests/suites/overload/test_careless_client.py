@@ -17,7 +17,7 @@ import pytest
 from dnslib import DNSRecord
 
 from kvnode.agent.startup.file_limit import raise_file_limit
-from tests.acl.conftest import MANAGEMENT
+from tests.support.acl.client import MANAGEMENT
 from tests.support.acl.logins import CONFIG, signed
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, cluster_nodes, running

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.acl.conftest import AclClient
+from tests.support.acl.client import AclClient
 
 PATH = "/v1/acl/templated-policy/name/"
 TEAM = """\

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
+from tests.support.certificates import HOSTS, Files, ca
 from tests.support.processes import Cluster
-from tests.tls.conftest import HOSTS, Files, ca
 
 BOTH_CAS = ("first", "second")
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.http.conftest import Node, Start
 from tests.http.server.raw_http import request, talk
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 

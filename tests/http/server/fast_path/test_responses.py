@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from tests.http.conftest import Node, Start
 from tests.http.server.raw_http import request, talk, until_closed
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Node, Start
 from tests.support.waiting import until
 
 

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from tests.http.conftest import Start
 from tests.http.server.raw_http import request, until_closed
 from tests.support.http.wire import read_wire_response
+from tests.support.server import Start
 from tests.support.waiting import until
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.consul_clients.programs import find_consul
 from tests.suites.deployment.consul_swap.deployment import DEFINITIONS, deployed, observe
 from tests.suites.deployment.containers import Pod, build_image, lacks_containers, network, podman
+from tests.support.consul import find_consul
 
 pytestmark = [
     pytest.mark.integration,

@@ -10,8 +10,8 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from tests.suites.consul_clients.programs import TOOLS
 from tests.suites.deployment.live.cluster import CONTROL, SCRIPT, SET, Namespace
+from tests.support.consul import TOOLS
 from tests.support.waiting import block_until
 
 PROGRAMS = Path(__file__).with_name("applications")

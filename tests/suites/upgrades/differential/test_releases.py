@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.suites.consul_clients.programs import find_consul
 from tests.suites.upgrades.differential import exceptions, runs
 from tests.suites.upgrades.differential.outcomes import Outcome, differences
 from tests.support import released
+from tests.support.consul import find_consul
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
 
