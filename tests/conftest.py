@@ -26,6 +26,7 @@ pytest.register_assert_rewrite(
     "tests.support.chaos.guarantees",
     "tests.support.acl.client",
     "tests.support.processes",
+    "tests.support.http.endpoint",
     "tests.support.http.wire",
     "tests.suites.consul_clients.programs",
 )

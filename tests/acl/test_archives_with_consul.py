@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
 from tests.support.acl.teams import define, link
 from tests.support.consul import consul
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.http.wire import Response, Wire
 from tests.support.server import Start, start
 
 __all__ = ["consul", "start"]
@@ -42,9 +43,7 @@ def names(rows: list[dict[str, Any]]) -> set[str]:
 async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> None:
     """Secrets are preserved on import. On export, each token gets a new secret."""
 
-    async def send(
-        method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
-    ) -> WireResponse:
+    async def send(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Response:
         return await theirs(method, path, body, headers={"X-Consul-Token": secret})
 
     async def make(what: str, **members: Any) -> dict[str, Any]:

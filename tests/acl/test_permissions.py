@@ -30,7 +30,8 @@ from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Service
 from kvnode.store.results import TxnOutcome, TxnRecord
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.store.applying import apply
 
 PATH = "/v1/catalog/register"

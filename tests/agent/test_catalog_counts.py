@@ -5,11 +5,7 @@ from __future__ import annotations
 import json
 
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
-from tests.support.server import (
-    Node,
-    node,  # noqa: F401
-    start,  # noqa: F401
-)
+from tests.support.server import Node, node, start  # noqa: F401
 
 
 def values(counter: CatalogCounter) -> dict[str, float]:
@@ -33,14 +29,14 @@ async def test_counts_follow_the_catalog(node: Node) -> None:  # noqa: F811
             "Service": {"Service": service},
             "Check": check,
         }
-        assert (await node.wire("PUT", "/v1/catalog/register", json.dumps(body))).status == 200
+        assert (await node.request("PUT", "/v1/catalog/register", json.dumps(body))).status == 200
     assert set(values(counter).values()) == {0}, "a scrape does not count"
     await counter.refresh()
     assert values(counter) == {
         "nodes": 3, "services": 3, "service_instances": 4, "passing": 2, "warning": 0, "critical": 2,
     }  # fmt: skip
-    await node.wire("PUT", "/v1/kv/a", "1")
+    await node.request("PUT", "/v1/kv/a", "1")
     assert await counter.refresh() == 0, "an unchanged catalog is not read again"
-    await node.wire("PUT", "/v1/catalog/deregister", '{"Node": "b"}')
+    await node.request("PUT", "/v1/catalog/deregister", '{"Node": "b"}')
     await counter.refresh()
     assert (values(counter)["services"], values(counter)["critical"]) == (2, 0)

@@ -14,10 +14,9 @@ from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.agent.tasks.saved_registrations import SavedRegistrations
 from kvnode.config import Definition
 from kvnode.disk.registration_file import FILE
-from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Service
-from tests.support.http.wire import Wire
+from tests.support import server
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
@@ -182,16 +181,10 @@ async def test_client_gets_its_response_if_the_file_is_never_written(tmp_path: P
 async def test_registration_is_in_the_file_when_the_client_gets_its_response(
     tmp_path: Path,
 ) -> None:
-    async with running(replica := ObservedReplica(), tmp_path) as saved:
-        settings = HttpSettings(node_name=NODE)
-        server = HttpServer(
-            HttpContext(replica=replica, settings=settings, save_registration=saved.record)
-        )
-        await server.start("127.0.0.1", 0)
-        wire = Wire("127.0.0.1", server.port)
-        try:
-            await wire("PUT", "/v1/agent/service/register", b'{"Name": "billing"}')
-            assert b"billing" in (tmp_path / FILE).read_bytes()
-        finally:
-            await wire.close()
-            await server.close()
+    replica = ObservedReplica()
+    async with (
+        running(replica, tmp_path) as saved,
+        server.Node(replica, {"save_registration": saved.record}, node_name=NODE) as node,
+    ):
+        await node.request("PUT", "/v1/agent/service/register", b'{"Name": "billing"}')
+        assert b"billing" in (tmp_path / FILE).read_bytes()

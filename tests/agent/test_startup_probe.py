@@ -15,12 +15,11 @@ import pytest
 
 from kvnode.agent.startup import startup_probe
 from kvnode.agent.startup.startup_probe import StartupProbeServer
-from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.support.chaos.machines import lacks_strace, tool
 from tests.support.deployment.api_server import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import Node
-from tests.support.replicas import ObservedReplica
+from tests.support.server import Node as ServerNode
 from tests.support.waiting import HANG_S, block_until
 
 
@@ -165,7 +164,7 @@ async def test_main_server_serves_the_held_requests(
     (port,) = free_ports(1)
     url = f"{'https' if secure else 'http'}://127.0.0.1:{port}"
     value = b"v" * 400_000
-    server = HttpServer(HttpContext(replica=ObservedReplica(), settings=HttpSettings(), tls=tls))
+    node = ServerNode(context={"tls": tls})
     with closing(StartupProbeServer("n0", "127.0.0.1", port, tls)) as probes:
         probes.open()
         reader, writer = await asyncio.open_connection(
@@ -175,14 +174,14 @@ async def test_main_server_serves_the_held_requests(
         assert (await asyncio.to_thread(get, f"{url}/health/live", trust))[0] == 200
         probes.hand_over()
         socket.create_connection(("127.0.0.1", port)).close()  # the port stays open
-        await server.start("127.0.0.1", port, probes.sockets)
-        await probes.resume(server.make_protocol)
+        await node.start(port, probes.sockets)
+        await probes.resume(node.server.make_protocol)
     try:
         assert (await reader.read()).strip().endswith(b"true")
         assert await asyncio.to_thread(get, f"{url}/v1/kv/a?raw", trust) == (200, value.decode())
     finally:
         writer.close()
-        await server.close()
+        await node.close()
     socket.create_server(("127.0.0.1", port)).close()
 
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.acl.client import (
-    acl_client,
-)
+from tests.support.acl.client import acl_client
 from tests.support.acl.logins import serve
 from tests.support.server import start
 

@@ -12,7 +12,8 @@ from kvnode.auth.agent_tokens import FILE, AgentTokens
 from kvnode.config import Config
 from kvnode.errors import SettingError
 from kvnode.net.addresses import Address
-from tests.support.acl.client import MANAGEMENT, secret_for, start_with_acls
+from tests.support.acl.client import secret_for, start_with_acls
+from tests.support.http.endpoint import MANAGEMENT
 
 DISCOVERY = 'node_prefix "" { policy = "read" } service_prefix "" { policy = "read" }'
 
@@ -78,7 +79,7 @@ async def test_persisted_token_overrides_the_settings_until_it_is_unset(tmp_path
 async def test_agent_reports_the_dns_addresses_that_nomad_reads(start):
     async def reported(*addresses):
         node = await start({"dns_addresses": lambda: addresses})
-        config = (await node.wire("GET", "/v1/agent/self")).json["DebugConfig"]
+        config = (await node.request("GET", "/v1/agent/self")).json["DebugConfig"]
         return config["DNSPort"], config["DNSAddrs"]
 
     assert await reported() == (-1, [])

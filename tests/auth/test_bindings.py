@@ -11,9 +11,9 @@ import pytest
 from kvnode.acl.models import BindingRule, put
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.support.acl.client import MANAGEMENT
 from tests.support.acl.logins import CONFIG, KEY, login, signed
 from tests.support.consul import consul
+from tests.support.http.endpoint import MANAGEMENT
 
 __all__ = ["consul"]
 

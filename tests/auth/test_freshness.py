@@ -6,7 +6,8 @@ import pytest
 
 from kvnode.auth import freshness
 from kvnode.errors import NoLeader
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
+from tests.support.http.endpoint import MANAGEMENT
 
 PATHS = ("/v1/kv/a/x?stale", "/v1/kv/a/?stale&recurse", "/v1/catalog/nodes?stale")
 

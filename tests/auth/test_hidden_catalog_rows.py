@@ -10,8 +10,9 @@ import pytest
 from kvnode.store.commands.acl import read_acl_index
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE
-from tests.support.acl.client import MANAGEMENT, finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import finalize_upgrade, secret_for, start_with_acls
 from tests.support.consul import consul
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Wire
 from tests.support.waiting import until
 

@@ -38,7 +38,7 @@ async def test_hidden_keys_do_not_count_toward_the_read_budget(start, headers) -
     await acl_client.request("PUT", "/v1/kv/shop/z", b"1")
     trees = [("get-tree", prefix) for prefix in ("b", "s", "shop/secret/", "z")]
     body = txn(("set", "shop/a"), *trees)
-    written = await acl_client.node.wire(
+    written = await acl_client.node.request(
         "PUT", "/v1/txn", body, headers={"X-Consul-Token": secret} | headers
     )
     assert written.status == 200, written.body

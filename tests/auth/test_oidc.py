@@ -16,15 +16,10 @@ from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
 from tests.auth.oidc_provider import CLIENT_ID, CLIENT_SECRET, Provider, provider
-from tests.support.acl.client import (
-    MANAGEMENT,
-    AclClient,
-    finalize_upgrade,
-    secret_for,
-    start_with_acls,
-)
+from tests.support.acl.client import AclClient, finalize_upgrade, secret_for, start_with_acls
 from tests.support.acl.logins import CONFIG, login, prepare
 from tests.support.consul import consul, consul_settings
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S
@@ -142,7 +137,7 @@ async def test_people_of_one_team_do_not_share_idempotency_keys(site: Site) -> N
     for subject in ("alice", "bob", "alice"):
         site.provider.claims["sub"] = subject
         headers = {"X-Consul-Token": (await site.sign_in())["SecretID"], "Idempotency-Key": "k"}
-        await site.admin.node.wire("PUT", "/v1/kv/shop/a", b"1", headers=headers)
+        await site.admin.node.request("PUT", "/v1/kv/shop/a", b"1", headers=headers)
         counts.append(len((await site.admin.request("GET", "/v1/kv/shop/a?history")).json))
         await site.admin.request("PUT", "/v1/kv/shop/a", b"2")
     assert counts == [1, 3, 4]

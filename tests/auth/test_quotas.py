@@ -39,7 +39,7 @@ async def test_quota_rejects_growth_but_never_a_delete(start) -> None:
 
 @pytest.mark.feature_level(2)
 async def test_quota_waits_for_the_upgrade(start) -> None:
-    assert (await (await start()).wire("PUT", "/quotas/a?keys=1")).status == 409
+    assert (await (await start()).request("PUT", "/quotas/a?keys=1")).status == 409
 
 
 async def test_usage_counts_only_readable_keys(start) -> None:

@@ -15,8 +15,9 @@ from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
 from tests.support.clock import NodeClock, World
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.store.applying import apply
 from tests.support.waiting import HANG_S, until
 

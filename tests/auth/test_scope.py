@@ -20,7 +20,7 @@ RULES = 'session_prefix "" { policy = "write" }\nkey_prefix "" { policy = "write
 
 async def send(acl_client, secret: str, path: str, key: str = "1"):
     headers = {"X-Consul-Token": secret, "Idempotency-Key": key}
-    return await acl_client.node.wire("PUT", path, b"", headers=headers)
+    return await acl_client.node.request("PUT", path, b"", headers=headers)
 
 
 async def test_tokens_do_not_share_idempotency_keys(acl_client) -> None:

@@ -87,7 +87,7 @@ async def test_key_that_is_acquired_after_authorization_counts(start, way, rules
     session = await session_with(client)
     replica = client.node.replica
     held = replica.held = []
-    request = asyncio.create_task(client.node.wire("PUT", *uses(session)[way], headers=headers))
+    request = asyncio.create_task(client.node.request("PUT", *uses(session)[way], headers=headers))
     while not (held or request.done()):  # noqa: ASYNC110
         await asyncio.sleep(0)
     assert len(encode(replica.commands[-1])) < 300

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.feature_levels import LEVEL
 from tests.backup.sites import NewSite, Site
-from tests.support.acl.client import MANAGEMENT
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.replicas import ME, ObservedReplica
 from tests.support.server import Start, short_linger, start
 

@@ -17,9 +17,9 @@ import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from tests.support.http.wire import WireResponse
+from tests.support.http.wire import Response
 
-SendRequest = Callable[..., Awaitable[WireResponse]]
+SendRequest = Callable[..., Awaitable[Response]]
 """Sends ``method, path, body`` with a management token, or with the keyword argument ``secret``."""
 
 ODD_STRINGS = (

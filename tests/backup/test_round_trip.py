@@ -16,9 +16,10 @@ from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
 from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
 from tests.support import released
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
 from tests.support.consul import consul, consul_settings
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.http.wire import Response, Wire
 from tests.support.processes import Cluster, running_cluster
 from tests.support.replicas import ObservedReplica
 from tests.support.server import Start, start
@@ -135,9 +136,7 @@ async def test_consul_restores_an_archive_of_random_writes(start: Start, consul:
 
 
 def request_sender(cluster: Cluster) -> SendRequest:
-    async def send(
-        method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT
-    ) -> WireResponse:
+    async def send(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Response:
         wire = Wire("127.0.0.1", cluster.nodes[0].http_port)
         try:
             return await wire(method, path, body, {"X-Consul-Token": secret})

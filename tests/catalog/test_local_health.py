@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-import aiohttp
 import pytest
 
 from kvnode.catalog.definitions import service_registration
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
-from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 
 
 class Agent:
@@ -29,15 +28,11 @@ class Agent:
         command = service_registration(body, "kvnode-0", replace_checks=False)
         self.replica.apply(command)
         self.replica.write_error = NoLeader("No cluster leader")
-        settings = HttpSettings(node_name="kvnode-0")
-        self.server = HttpServer(
-            HttpContext(replica=self.replica, settings=settings, local_health=self.local)
-        )
+        self.node = Node(self.replica, {"local_health": self.local})
 
     async def request(self, method: str, path: str) -> tuple[int, str]:
-        url = f"http://127.0.0.1:{self.server.port}/v1/agent/{path}"
-        async with aiohttp.request(method, url) as response:
-            return response.status, await response.text()
+        response = await self.node.request(method, f"/v1/agent/{path}")
+        return response.status, response.text
 
     async def is_healthy(self) -> bool:
         by_id, _ = await self.request("GET", "health/service/id/web")
@@ -50,9 +45,8 @@ class Agent:
 @pytest.fixture
 async def agent() -> AsyncIterator[Agent]:
     agent = Agent()
-    await agent.server.start("127.0.0.1", 0)
-    yield agent
-    await agent.server.close()
+    async with agent.node:
+        yield agent
 
 
 async def test_unsaved_result_is_reported(agent: Agent) -> None:

@@ -15,7 +15,8 @@ from typer.testing import CliRunner, Result
 from kvnode.cli.app import app
 from kvnode.client.wording import command_line_advice
 from tests.cli.shared_nodes import MANAGEMENT, NODE_META, PEER_SECRET, Run
-from tests.support.agents import Node, start
+from tests.support.agents import start
+from tests.support.processes import Agent
 from tests.support.waiting import HANG_S
 
 __all__ = ["start"]
@@ -28,15 +29,12 @@ typer.testing._get_command = functools.cache(typer.testing._get_command)
 @pytest.fixture(scope="session")
 def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Address of one running node."""
-    node = Node(
+    node = Agent(
         "-dev", "--http-port=0", "--peer-port=0", "--node-name=solo", "--session-ttl-min-s=1",
         cwd=tmp_path_factory.mktemp("solo"),
     )  # fmt: skip
-    try:
+    with node:
         yield node.ready()
-    finally:
-        node.process.kill()
-        node.process.wait()
 
 
 @pytest.fixture
@@ -69,17 +67,14 @@ def counted_bench(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(scope="session")
 def node_with_acls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Address of one running node whose ACLs deny by default. It logs every request."""
-    node = Node(
+    node = Agent(
         "--dev", "--http-port=0", "--peer-port=0", "--node-name=solo", "--acl-enabled",
         "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}", "--acl-audit=writes",
         f"--peer-secret={PEER_SECRET}", f"--node-meta=note:{NODE_META}", "--access-log=all",
         cwd=tmp_path_factory.mktemp("acls"),
     )  # fmt: skip
-    try:
+    with node:
         yield node.ready()
-    finally:
-        node.process.kill()
-        node.process.wait()
 
 
 @pytest.fixture

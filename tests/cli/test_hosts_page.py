@@ -17,12 +17,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.agents import Node
 from tests.support.deployment.agent_clients import rollout
 from tests.support.deployment.agent_clients.processes import Processes
 from tests.support.examples import run_example
 from tests.support.haproxy import running_haproxy
 from tests.support.ports import free_ports
+from tests.support.processes import Agent
 from tests.support.waiting import HANG_S, block_until
 
 ROOT = Path(__file__).parents[2]
@@ -94,19 +94,17 @@ def test_pages_secure_three_hosts_and_replace_one(tmp_path: Path) -> None:
 
     with ExitStack() as stack:
 
-        def start(name: str) -> Node:
+        def start(name: str) -> Agent:
             unit = (tmp_path / name / "etc/systemd/system/kvnode.service").read_text()
             (command,) = re.findall(
                 r"^ExecStart=/opt/kvnode/bin/kvnode agent (.*)", unit, re.MULTILINE
             )
-            node = Node(
+            node = Agent(
                 *shlex.split(local(command)), f"--node-name={name[:2]}", f"--bind={HOSTS[name]}",
                 f"--client={HOSTS[name]}", f"--http-port={http}", f"--peer-port={peer}", "--dns-port=-1",
                 cwd=tmp_path / name,
             )  # fmt: skip
-            stack.callback(node.process.wait)
-            stack.callback(lambda: node.process.poll() is None and node.process.kill())
-            return node
+            return stack.enter_context(node)
 
         nodes = [start(name) for name in first]
         for node in nodes:

@@ -15,6 +15,6 @@ __all__ = ["address", "shared_server"]
 @pytest.fixture
 async def kv(virtual_time: None) -> AsyncIterator[KvnodeClient]:
     server = await serve()
-    async with KvnodeClient(f"127.0.0.1:{server.port}", timeout_s=5) as client:
+    async with KvnodeClient(server.address, timeout_s=5) as client:
         yield client
     await server.close()

@@ -8,8 +8,9 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import PermissionDenied
-from tests.support.acl.client import MANAGEMENT, AclClient, acl_client
+from tests.support.acl.client import AclClient, acl_client
 from tests.support.acl.logins import CONFIG, signed
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import start
 
 __all__ = ["acl_client", "start"]

@@ -8,7 +8,8 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, PermissionDenied
-from tests.support.acl.client import MANAGEMENT, AclClient, acl_client
+from tests.support.acl.client import AclClient, acl_client
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import start
 
 __all__ = ["acl_client", "start"]

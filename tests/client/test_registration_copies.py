@@ -15,8 +15,9 @@ from kvnode.catalog.ownership import Ownership
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, Timeout
-from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.http import HttpSettings
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 from tests.support.waiting import until
 
 TTL_S = 3
@@ -82,12 +83,10 @@ async def nodes(
     replica, addresses = ObservedReplica(2), []
     async with AsyncExitStack() as stack:
         for name in (FIRST, SECOND):
-            settings = HttpSettings(node_name=name, cluster_hosts=("lb",))
-            context = HttpContext(replica=replica, settings=settings, ownership=Ownership(settings))
-            server = HttpServer(context)
-            await server.start("127.0.0.1", 0)
-            stack.push_async_callback(server.close)
-            addresses.append(f"127.0.0.1:{server.port}")
+            settings = {"node_name": name, "cluster_hosts": ("lb",)}
+            context = {"ownership": Ownership(HttpSettings(**settings))}
+            node = await stack.enter_async_context(Node(replica, context, **settings))
+            addresses.append(node.address)
         yield Nodes(addresses, stack)
 
 

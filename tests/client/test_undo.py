@@ -16,9 +16,9 @@ from kvnode.client import Applied, KvnodeClient, Source, SyncKvnodeClient, compa
 from kvnode.client.differences import LOCK_FLAGS, SEMAPHORE_FLAGS
 from kvnode.client.routes import Reply
 from kvnode.errors import BadRequest, Compacted, Conflict, PeerUnreachable, Timeout, ValueTooLarge
-from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.kv import KvSet
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 from tests.support.waiting import until
 
 State = dict[str, tuple[bytes, int, str]]
@@ -53,12 +53,8 @@ def intercept(kv: KvnodeClient, patch: pytest.MonkeyPatch, check: Callable[..., 
 async def small(virtual_time: None) -> AsyncIterator[tuple[KvnodeClient, ObservedReplica]]:
     """A node with a short history, whose batches have at most 130 keys."""
     replica = ObservedReplica(history_entries_max=60)
-    settings = HttpSettings(node_name="kvnode-0", copy_keys_max=130)
-    server = HttpServer(HttpContext(replica=replica, settings=settings))
-    await server.start("127.0.0.1", 0)
-    async with KvnodeClient(f"127.0.0.1:{server.port}") as client:
+    async with Node(replica, copy_keys_max=130) as node, KvnodeClient(node.address) as client:
         yield client, replica
-    await server.close()
 
 
 async def test_undo_restores_flags_and_ttls_atomically_and_can_be_undone(kv: KvnodeClient) -> None:

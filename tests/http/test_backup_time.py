@@ -24,30 +24,30 @@ def exported(node: Node) -> float:
 async def test_completed_download_is_replicated_as_a_backup(node: Node) -> None:
     assert exported(node) == 0
     before = int(time.time())
-    await node.wire("GET", "/v1/snapshot")
+    await node.request("GET", "/v1/snapshot")
     assert before <= exported(node) <= time.time()
     recorded_ms = await until(lambda: read_backup_time(node.replica.store.engine.get))
     assert recorded_ms / 1000 == exported(node)
 
 
 async def test_unconfirmed_download_counts_only_after_the_confirmation(node: Node) -> None:
-    assert (await node.wire("GET", "/v1/snapshot?unconfirmed")).status == 200
+    assert (await node.request("GET", "/v1/snapshot?unconfirmed")).status == 200
     assert exported(node) == 0
-    assert (await node.wire("PUT", "/v1/snapshot/confirm")).status == 200
+    assert (await node.request("PUT", "/v1/snapshot/confirm")).status == 200
     assert exported(node) > 0
 
 
 async def test_later_backup_of_another_node_corrects_a_wrong_clock(node: Node) -> None:
-    await node.wire("PUT", "/v1/snapshot/confirm")
+    await node.request("PUT", "/v1/snapshot/confirm")
     node.replica.write(RecordBackup(5000), lambda _result, _error: None)
-    await node.wire("PUT", "/v1/kv/after", b"1")
+    await node.request("PUT", "/v1/kv/after", b"1")
     assert exported(node) == 5
 
 
 async def test_restore_keeps_the_time_of_the_last_backup(node: Node) -> None:
-    await node.wire("PUT", "/v1/snapshot/confirm")
+    await node.request("PUT", "/v1/snapshot/confirm")
     before = exported(node)
-    assert (await node.wire("PUT", "/v1/snapshot", archive())).status == 200
+    assert (await node.request("PUT", "/v1/snapshot", archive())).status == 200
     assert exported(node) == before
 
 
@@ -58,6 +58,6 @@ async def test_time_that_cannot_be_replicated_is_reported_locally(
     if error is None:
         node.replica.report(leader_id=None)
     node.replica.write_error = error
-    assert (await node.wire("PUT", "/v1/snapshot/confirm")).status == 200
+    assert (await node.request("PUT", "/v1/snapshot/confirm")).status == 200
     assert read_backup_time(node.replica.store.engine.get) == 0
     assert exported(node) > 0

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from kvnode.errors import NoLeader
-from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.http import HttpServer, HttpSettings
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.blocking import BlockingQueryManager
 from kvnode.http.listing.list_builder import ListBuilder
@@ -21,8 +21,9 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
-from tests.support.http.wire import Wire, read_wire_response
+from tests.support.http.wire import Wire, read_response
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node as ServerNode
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -38,11 +39,10 @@ async def server(
     request: pytest.FixtureRequest, replica: ObservedReplica
 ) -> AsyncIterator[HttpServer]:
     # An unlimited budget, so that the number of watchers per iteration does not depend on the machine.
-    settings = HttpSettings(node_name="n", fast_path=request.param, list_budget_s=1e9)
-    server = HttpServer(HttpContext(replica=replica, settings=settings))
-    await server.start("127.0.0.1", 0)
-    yield server
-    await server.close()
+    async with ServerNode(
+        replica, node_name="n", fast_path=request.param, list_budget_s=1e9
+    ) as node:
+        yield node.server
 
 
 async def put(replica: ObservedReplica, key: bytes, value: bytes) -> int:
@@ -82,7 +82,7 @@ async def test_a_hundred_watchers_share_one_read_when_they_wake(server, replica)
     replica.reads.clear()
     await put(replica, b"a", b"2")
     for reader, _ in streams:
-        assert (await read_wire_response(reader)).json[0]["Value"] == "Mg=="
+        assert (await read_response(reader)).json[0]["Value"] == "Mg=="
     assert replica.reads == [Consistency.DEFAULT]
     assert server.admission_control.parked == replica.watches.count == 0
     await until(lambda: server.admission_control.requests == 0)
@@ -109,7 +109,7 @@ async def test_closing_the_server_responds_to_parked_queries(server, replica):
     index = await put(replica, b"a", b"1")
     ((reader, writer),) = await park(server, index)
     closing = asyncio.create_task(server.close())
-    assert (await read_wire_response(reader)).index == index
+    assert (await read_response(reader)).index == index
     await closing
     writer.close()
 
@@ -136,7 +136,7 @@ async def test_a_failing_read_after_the_wake_is_an_error(server, replica):
     ((reader, writer),) = await park(server, index)
     replica.read_error = NoLeader("No cluster leader")
     await put(replica, b"a", b"2")
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert (response.status, response.text) == (500, "No cluster leader")
     writer.close()
 
@@ -148,7 +148,7 @@ async def test_watchers_of_one_list_share_one_response(server, replica, monkeypa
     monkeypatch.setattr(Store, "view", lambda store: views.append(1) or real(store))
     streams = await park(server, index, 50, path="a/?recurse&")
     await put(replica, b"a/2", b"2")
-    responses = [await read_wire_response(reader) for reader, _ in streams]
+    responses = [await read_response(reader) for reader, _ in streams]
     assert [item["Key"] for item in responses[0].json] == ["a/1", "a/2"]
     assert {response.body for response in responses} == {responses[0].body}
     assert len(views) == 1
@@ -236,7 +236,7 @@ async def test_isolation_fails_linearizable_queries_and_returns_stale_ones(serve
     (default,) = await park(server, index)
     replica.read_error = NoLeader("No cluster leader")
     replica.isolation.update(True)
-    assert (await read_wire_response(default[0])).status == 500
+    assert (await read_response(default[0])).status == 500
 
     replica.read_error = None
     replica.isolation.update(False)
@@ -255,7 +255,7 @@ async def test_query_keeps_waiting_if_a_leader_returns_in_time(server, replica):
     assert replica.watches.count == 0
     await until(lambda: replica.watches.count == 1)
     await put(replica, b"a", b"2")
-    assert (await read_wire_response(streams[0][0])).json[0]["Value"] == "Mg=="
+    assert (await read_response(streams[0][0])).json[0]["Value"] == "Mg=="
     assert server.admission_control.parked == replica.watches.count == 0
     await close(streams)
 

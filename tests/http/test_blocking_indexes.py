@@ -15,8 +15,8 @@ import pytest
 
 from kvnode.feature_levels import LEVEL
 from kvnode.http.router import Route
-from tests.support.acl.client import MANAGEMENT
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.http.wire import Response, Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.server import Node, Start
 from tests.support.waiting import until
@@ -239,8 +239,8 @@ class Watcher:
     def __init__(self, node: Node, path: str, target: str) -> None:
         self._node, self._path, self.target = node, path, target
         self._wire = Wire("127.0.0.1", node.server.port)
-        self._seen: WireResponse | None = None
-        self._query: asyncio.Task[WireResponse] | None = None
+        self._seen: Response | None = None
+        self._query: asyncio.Task[Response] | None = None
 
     async def check(self, cause: object) -> None:
         """Compare the current response with the previous one."""
@@ -267,7 +267,7 @@ class Watcher:
         await self._wire.close()
 
 
-async def get(wire: Wire, target: str) -> WireResponse:
+async def get(wire: Wire, target: str) -> Response:
     async with asyncio.timeout(None if wire.replica is None else 60):
         return await wire("GET", target, headers={"X-Consul-Token": MANAGEMENT})
 
@@ -280,11 +280,11 @@ class Run:
         node.wire.replica = node.replica
         self._watchers: dict[str, Watcher] = {}
 
-    async def perform(self, operation: Operation, ids: dict[str, str]) -> WireResponse:
+    async def perform(self, operation: Operation, ids: dict[str, str]) -> Response:
         """Send a write, and check every target. The ID of a created object is stored in ``ids``."""
         node, (method, target, body, creates) = self._node, operation
         content = "" if body is None else json.dumps(body).replace("{session}", ids["session"])
-        response = await node.wire(
+        response = await node.request(
             method, target.format_map(ids), content, {"X-Consul-Token": MANAGEMENT}
         )
         if creates and response.status == 200:
@@ -385,9 +385,9 @@ async def test_indirect_change_has_a_higher_index(start: Start, case: str) -> No
 async def test_other_changes_leave_the_index_of_a_service_alone(node: Node) -> None:
     async def indexes_after(*operations: Operation) -> list[int]:
         for method, target, body, _ in operations:
-            assert (await node.wire(method, target, json.dumps(body))).status == 200
+            assert (await node.request(method, target, json.dumps(body))).status == 200
         return [
-            (await node.wire("GET", f"/v1/health/{kind}/db")).index
+            (await node.request("GET", f"/v1/health/{kind}/db")).index
             for kind in ("service", "checks")
         ]
 

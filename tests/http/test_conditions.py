@@ -116,7 +116,9 @@ async def test_every_kind_of_key_write_honours_if_none_match(node: Node) -> None
 async def test_conditional_header_is_part_of_an_idempotent_request(node: Node) -> None:
     key = {"Idempotency-Key": "k"}
     attempts = (key | ABSENT, key | ABSENT, key | PRESENT, key)
-    statuses = [(await node.wire("PUT", "/kv/a", headers=headers)).status for headers in attempts]
+    statuses = [
+        (await node.request("PUT", "/kv/a", headers=headers)).status for headers in attempts
+    ]
     assert statuses == [200, 200, 422, 422]
 
 
@@ -129,10 +131,10 @@ async def test_root_key_honours_cas(start: Start) -> None:
 
 async def test_false_flag_does_not_widen_a_write(node: Node) -> None:
     for key in ("a", "ab"):
-        await node.wire("PUT", f"/kv/{key}", key)
-    assert (await node.wire("PUT", "/kv/ab?copy=a&overwrite=false")).status == 409
-    await node.wire("DELETE", "/v1/kv/a?recurse=false")
-    assert (await node.wire("GET", "/kv/?keys")).json == ["ab"]
+        await node.request("PUT", f"/kv/{key}", key)
+    assert (await node.request("PUT", "/kv/ab?copy=a&overwrite=false")).status == 409
+    await node.request("DELETE", "/v1/kv/a?recurse=false")
+    assert (await node.request("GET", "/kv/?keys")).json == ["ab"]
 
 
 @pytest.mark.parametrize(
@@ -144,17 +146,17 @@ async def test_transaction_rejects_conditions_on_its_writes(
 ) -> None:
     body = json.dumps([{"KV": {"Verb": verb, "Key": "a"}}])
     assert [
-        (await node.wire("PUT", f"/v1/txn{query}", body, headers=headers)).status
+        (await node.request("PUT", f"/v1/txn{query}", body, headers=headers)).status
         for query, headers in (("?cas=0", {}), ("", ABSENT), ("?start=b", {}))
     ] == statuses
 
 
 async def test_default_partition_header_is_accepted(node: Node) -> None:
-    assert (await node.wire("PUT", "/v1/kv/a", headers={"X-Consul-Partition": "default"})).json
+    assert (await node.request("PUT", "/v1/kv/a", headers={"X-Consul-Partition": "default"})).json
 
 
 async def test_routine_parameters_are_accepted(node: Node) -> None:
-    await node.wire("PUT", "/v1/kv/a", "x")
+    await node.request("PUT", "/v1/kv/a", "x")
     for target in (
         "/v1/kv/a?_=1700000000&dc=dc1&near=_agent&filter=&ns=&peer=&cas=3&unknown=a;b",
         "/v1/status/leader?dc=dc1&stale&wait=10s&index=0",
@@ -164,18 +166,18 @@ async def test_routine_parameters_are_accepted(node: Node) -> None:
         "/v1/operator/usage?global=true",
         "/v1/coordinate/nodes?segment=a",
     ):
-        assert (await node.wire("GET", target)).status == 200, target
+        assert (await node.request("GET", target)).status == 200, target
 
 
 @pytest.mark.parametrize("header", ["X-Consul-Namespace", "X-Consul-Partition"])
 async def test_enterprise_headers_are_rejected(node: Node, header: str) -> None:
     for method, path in (("PUT", "kv/a"), ("GET", "watch/a"), ("PUT", "session/create")):
-        response = await node.wire(method, f"/v1/{path}", headers={header: "team"})
+        response = await node.request(method, f"/v1/{path}", headers={header: "team"})
         assert (response.status, f'header: "{header}"' in response.text) == (400, True), path
 
 
 async def test_coordinates_of_another_datacenter_are_not_served(node: Node) -> None:
-    assert (await node.wire("GET", "/v1/coordinate/nodes?dc=other")).status == 500
+    assert (await node.request("GET", "/v1/coordinate/nodes?dc=other")).status == 500
 
 
 async def test_near_lists_that_node_first(start: Start) -> None:
@@ -213,12 +215,12 @@ async def test_near_lists_that_node_first(start: Start) -> None:
 async def test_header_and_parameter_both_apply_or_the_write_is_rejected(
     node: Node, request_line: str, headers: dict[str, str], status: int, value: str | None
 ) -> None:
-    await node.wire("PUT", "/kv/a", "1")
-    await node.wire("PUT", "/kv/b", "2")
-    index = (await node.wire("GET", "/v1/kv/a")).index
+    await node.request("PUT", "/kv/a", "1")
+    await node.request("PUT", "/kv/b", "2")
+    index = (await node.request("GET", "/v1/kv/a")).index
     method, target = request_line.format(index=index).split()
-    response = await node.wire(method, target, "new" if value == "new" else "", headers)
+    response = await node.request(method, target, "new" if value == "new" else "", headers)
     assert response.status == status, response.text
     assert status != 400 or next(iter(headers)).lower() in response.text.lower()
-    stored = await node.wire("GET", "/kv/a")
+    stored = await node.request("GET", "/kv/a")
     assert (stored.text if stored.status == 200 else None) == value

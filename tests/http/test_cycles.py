@@ -17,7 +17,7 @@ from contextlib import contextmanager
 import pytest
 
 from tests.http.server.raw_http import request, talk
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 
@@ -87,7 +87,7 @@ async def test_blocking_queries_create_no_cycles(
         reader, writer = await node.connect()
         writer.write(request("GET", target, extra=SHOWN))
         await (
-            read_wire_response(reader)
+            read_response(reader)
             if waits_for_majority
             else until(lambda: node.server.admission_control.parked)
         )

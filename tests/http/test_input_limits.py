@@ -11,7 +11,7 @@ import pytest
 from kvnode import limits
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
-from tests.support.http.wire import WireResponse
+from tests.support.http.wire import Response
 from tests.support.server import Node
 
 SERVICE, CHECK = "agent/service/register", "agent/check/register"
@@ -20,9 +20,9 @@ UNKNOWN = {f"x{number}": 1 for number in range(30_000)}
 TEMPLATE = {"Type": "name_prefix_match"}
 
 
-async def send(node: Node, path: str, body: Any) -> WireResponse:
+async def send(node: Node, path: str, body: Any) -> Response:
     method = "POST" if path == "query" else "PUT"
-    return await node.wire(method, f"/v1/{path}", json.dumps(body).encode())
+    return await node.request(method, f"/v1/{path}", json.dumps(body).encode())
 
 
 def catalog(**fields: Any) -> dict[str, Any]:
@@ -111,7 +111,7 @@ async def test_only_the_total_size_of_a_service_is_limited(
     node: Node, fields: dict[str, Any]
 ) -> None:
     assert (await send(node, SERVICE, {"Name": "a", "Check": TTL, **fields})).status == 200
-    stored = (await node.wire("GET", "/v1/agent/service/a")).json
+    stored = (await node.request("GET", "/v1/agent/service/a")).json
     assert {name: stored[name] for name in fields} == fields
 
 
@@ -122,7 +122,7 @@ async def test_output_is_truncated_if_the_check_would_not_fit(
     check = {"Node": "n", "Name": "a", "Output": "#" * size}
     await send(node, "catalog/register", catalog(Check=check))
     await send(node, "txn", txn("Check", check | {"Name": "b"}))
-    stored = (await node.wire("GET", "/v1/health/node/n")).json
+    stored = (await node.request("GET", "/v1/health/node/n")).json
     assert [each["Output"].count("#") for each in stored] == [kept, kept]
 
 
@@ -136,15 +136,15 @@ async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: Nod
     name = "s" * (limits.NAME.maximum + 1)
     stored = Service("kvnode-0", name, name, ("t" * limits.CATALOG_RECORD.maximum,))
     node.replica.apply(Register("kvnode-0", service=stored))
-    assert len((await node.wire("GET", f"/v1/catalog/service/{name}")).json) == 1
+    assert len((await node.request("GET", f"/v1/catalog/service/{name}")).json) == 1
     deletion = txn("Service", {"ID": name, "Service": name}, "delete")
     assert (await send(node, "txn", deletion)).status == 200
-    assert (await node.wire("GET", f"/v1/catalog/service/{name}")).json == []
+    assert (await node.request("GET", f"/v1/catalog/service/{name}")).json == []
 
 
 async def test_filter_of_expensive_patterns_is_rejected(node: Node) -> None:
     expression = " or ".join(rf"Node matches `\pL{{40}}{number}`" for number in range(125))
-    response = await node.wire("GET", f"/v1/catalog/nodes?filter={quote(expression)}")
+    response = await node.request("GET", f"/v1/catalog/nodes?filter={quote(expression)}")
     assert response.status == 400
     assert "compiled size" in response.text
 
@@ -152,27 +152,27 @@ async def test_filter_of_expensive_patterns_is_rejected(node: Node) -> None:
 async def test_filter_stops_at_an_item_that_is_too_expensive(node: Node) -> None:
     await send(node, CHECK, {"Name": "c", "Notes": "a" * 100_000, **TTL})
     path = "/v1/health/state/any?filter="
-    assert len((await node.wire("GET", path + quote("Notes matches `^a+$`"))).json) == 1
-    response = await node.wire("GET", path + quote("Notes matches `(.*){200}x`"))
+    assert len((await node.request("GET", path + quote("Notes matches `^a+$`"))).json) == 1
+    response = await node.request("GET", path + quote("Notes matches `(.*){200}x`"))
     assert response.status == 400
     assert "cost of matching" in response.text
 
 
 async def test_template_output_is_limited_for_a_long_name(node: Node) -> None:
     await send(node, "query", query(TEMPLATE, Service="${name.full}" * 200))
-    assert (await node.wire("GET", "/v1/query/qq/explain")).status == 200
-    response = await node.wire("GET", f"/v1/query/{'q' * 10_000}/execute")
+    assert (await node.request("GET", "/v1/query/qq/explain")).status == 200
+    response = await node.request("GET", f"/v1/query/{'q' * 10_000}/execute")
     assert "values that a template inserts" in response.text
 
 
 async def test_query_for_mesh_instances_finds_none(node: Node) -> None:
     await send(node, "query", query(Service="consul", Connect=True))
-    assert (await node.wire("GET", "/v1/query/q/execute")).json["Nodes"] == []
+    assert (await node.request("GET", "/v1/query/q/execute")).json["Nodes"] == []
 
 
 async def test_session_depends_on_both_lists_of_checks(node: Node) -> None:
     await send(node, CHECK, {"Name": "c", "Status": "passing", **TTL})
     await send(node, "session/create", {"NodeChecks": ["serfHealth"], "Checks": ["c"]})
-    assert len((await node.wire("GET", "/v1/session/list")).json) == 1
-    await node.wire("PUT", "/v1/agent/check/fail/c")
-    assert (await node.wire("GET", "/v1/session/list")).json == []
+    assert len((await node.request("GET", "/v1/session/list")).json) == 1
+    await node.request("PUT", "/v1/agent/check/fail/c")
+    assert (await node.request("GET", "/v1/session/list")).json == []

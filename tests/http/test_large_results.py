@@ -43,7 +43,7 @@ async def test_only_a_transaction_with_a_large_result_waits_for_memory(node, hea
 async def test_large_read_waits_for_memory_and_returns_the_newer_state(node, query):
     memory = node.server.memory
     everything = memory.charge("other", 1 << 30)
-    read = asyncio.ensure_future(node.wire("GET", "/v1/kv/large" + query))
+    read = asyncio.ensure_future(node.request("GET", "/v1/kv/large" + query))
     await until(lambda: memory.is_exhausted)
     index = node.replica.apply(KvSet(b"large", bytes(60_000)))
     memory.release(everything)
@@ -54,4 +54,4 @@ async def test_large_read_waits_for_memory_and_returns_the_newer_state(node, que
 async def test_read_that_gets_no_memory_fails_as_overloaded(node, monkeypatch):
     monkeypatch.setattr("kvnode.http.large_results.READ_WAIT_S", 0.1)
     node.server.memory.charge("other", 1 << 30)
-    assert (await node.wire("GET", "/kv/large")).status == 429
+    assert (await node.request("GET", "/kv/large")).status == 429

@@ -51,7 +51,7 @@ async def join(cluster):
 
 async def stale_read(start, machine):
     node = await start(replica=machine.replica)
-    return await node.wire("GET", "/v1/kv/k?stale&raw")
+    return await node.request("GET", "/v1/kv/k?stale&raw")
 
 
 @pytest.mark.parametrize("acls", [False, True])
@@ -63,7 +63,7 @@ async def test_no_route_serves_the_store_before_the_node_has_joined(start, clust
     for route in node.server.router.routes:
         if route.method == "GET" and not route.path.startswith(ABOUT_THE_NODE):
             path = route.path + UUID * route.path.endswith("/")
-            response = await node.wire("GET", f"{path}?stale", headers={"X-Consul-Token": UUID})
+            response = await node.request("GET", f"{path}?stale", headers={"X-Consul-Token": UUID})
             if response.status not in (400, 401, 500, 501, 503):
                 served.add(route.path)
     assert served <= CONSTANT
@@ -73,20 +73,22 @@ async def test_new_node_describes_itself_but_fails_dns(start, cluster) -> None:
     new = cluster.machines[3]
     node = await start(replica=new.replica)
     for path in ("/v1/agent/self", "/health/live", "/v1/operator/raft/configuration?stale"):
-        assert (await node.wire("GET", path)).status == 200, path
-    assert [each["Name"] for each in (await node.wire("GET", "/v1/agent/members")).json] == ["new"]
+        assert (await node.request("GET", path)).status == 200, path
+    assert [each["Name"] for each in (await node.request("GET", "/v1/agent/members")).json] == [
+        "new"
+    ]
     response = await stale_read(start, new)
     assert (response.status, response.headers["x-kvnode-error-reason"]) == (500, "awaiting_data")
     assert dns_code(new) == dns_code(new, "1.0.0.10.in-addr.arpa") == "SERVFAIL"
 
     await join(cluster)
     assert dns_code(new) == "NXDOMAIN"
-    assert (await node.wire("GET", "/v1/kv/absent?stale")).status == 404
+    assert (await node.request("GET", "/v1/kv/absent?stale")).status == 404
 
 
 async def test_agent_request_waits_until_the_node_has_joined(start, cluster) -> None:
     node = await start(replica=cluster.machines[3].replica)
-    request = asyncio.create_task(node.wire("GET", "/v1/agent/services"))
+    request = asyncio.create_task(node.request("GET", "/v1/agent/services"))
     await until(lambda: node.server.admission_control.requests)
     await join(cluster)
     assert (await request).status == 200

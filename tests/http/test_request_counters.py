@@ -13,16 +13,16 @@ async def test_blocking_queries_and_streams_are_counted_but_not_timed(
     start: Start, fast_path: bool
 ) -> None:
     node = await start(fast_path=fast_path)
-    await node.wire("PUT", "/v1/kv/a", "1")
-    index = (await node.wire("GET", "/v1/kv/a?index=0")).index
-    await node.wire("GET", f"/v1/kv/a?index={index}&wait=1ms")
-    await node.wire("GET", f"/v1/catalog/services?index={index + 9}&wait=1ms")
-    await node.wire("GET", "/v1/agent/service/web?hash=1&wait=1ms")
-    await node.wire("GET", "/v1/snapshot")
+    await node.request("PUT", "/v1/kv/a", "1")
+    index = (await node.request("GET", "/v1/kv/a?index=0")).index
+    await node.request("GET", f"/v1/kv/a?index={index}&wait=1ms")
+    await node.request("GET", f"/v1/catalog/services?index={index + 9}&wait=1ms")
+    await node.request("GET", "/v1/agent/service/web?hash=1&wait=1ms")
+    await node.request("GET", "/v1/snapshot")
     reader, writer = await node.connect()
     writer.write(request("GET", "/v1/watch/"))
     await reader.readuntil(b"\r\n\r\n")
-    lines = (await node.wire("GET", "/metrics")).text.splitlines()
+    lines = (await node.request("GET", "/metrics")).text.splitlines()
     for expected in (
         'kvnode_http_requests_total{method="GET",route="/v1/kv/",status="200"} 2.0',
         'kvnode_http_request_duration_seconds_count{route="/v1/kv/"} 2.0',
@@ -48,6 +48,6 @@ async def test_probes_and_operator_routes_are_not_client_traffic(start: Start) -
 async def test_overload_has_its_own_route_label_and_counts_as_client_traffic(start: Start) -> None:
     node = await start(requests_max=1)
     node.server.admission_control.enter()
-    assert (await node.wire("GET", "/v1/kv/a")).status == 500
+    assert (await node.request("GET", "/v1/kv/a")).status == 500
     assert node.server.recorder.counts[("overload", "GET", 500)] == 1
     assert node.server.recorder.client_traffic().errors == 1

@@ -97,13 +97,13 @@ async def test_rows_read_per_iteration_are_limited(
         counted.watch(kind, monkeypatch)
     for path in PATHS:
         header = {"X-Consul-Token": ROOT}
-        response = await measure(counted, lambda: node.wire("GET", path, headers=header))  # noqa: B023
+        response = await measure(counted, lambda: node.request("GET", path, headers=header))  # noqa: B023
         assert response.status == 200, path
         assert json.loads(response.body) is not None, path
         assert counted.most <= ROWS_MAX, path
     # A token without permissions scans just as many rows.
     for path in ("/v1/catalog/nodes", "/v1/health/service/web", "/v1/session/list"):
-        response = await measure(counted, lambda: node.wire("GET", path))  # noqa: B023
+        response = await measure(counted, lambda: node.request("GET", path))  # noqa: B023
         assert json.loads(response.body) == [], path
         assert counted.most <= ROWS_MAX < counted.all, path
 
@@ -126,13 +126,13 @@ async def test_watcher_with_an_old_index_returns_only_if_the_tree_changed(tree) 
     node, counted = tree
     index = node.replica.store.get(b"tree/%03d" % (ROWS - 1)).modify_index
     path = "/v1/kv/tree/?keys&wait=30s&index="
-    response = await measure(counted, lambda: node.wire("GET", f"{path}{index - 1}"))
+    response = await measure(counted, lambda: node.request("GET", f"{path}{index - 1}"))
     assert len(json.loads(response.body)) == ROWS
     assert counted.most <= ROWS_MAX
     node.replica.apply(KvSet(b"other", b"again"))
     node.replica.store.cache.clear()
     counted.begin()
-    waiting = asyncio.ensure_future(node.wire("GET", f"{path}{index}"))
+    waiting = asyncio.ensure_future(node.request("GET", f"{path}{index}"))
     while counted.all < ROWS and not waiting.done():
         await asyncio.sleep(0)
         counted.end_turn()
@@ -152,7 +152,7 @@ async def test_unproposed_transaction_scans_trees_in_slices(
 ) -> None:
     node, counted = tree
     body = json.dumps([{"KV": {"Verb": verb, "Key": "tree/"}} for verb in verbs]).encode()
-    response = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
+    response = await measure(counted, lambda: node.request("PUT", "/v1/txn", body))
     assert (response.status, len(json.loads(response.body)["Results"] or ())) == (status, results)
     assert counted.most <= ROWS_MAX < counted.all
 
@@ -172,7 +172,9 @@ async def test_health_of_many_instances_is_computed_in_slices(
         check = Check("kvnode-0", id_, "c", worst if id_ == "s200" else "passing", service_id=id_)
         registered.append(Register("kvnode-0", None, Service("kvnode-0", id_, "web"), (check,)))
     node.replica.apply(*registered)
-    whole = b"[%b]" % b",".join([(await node.wire("GET", f"{path}id/{id_}")).body for id_ in ids])
+    whole = b"[%b]" % b",".join(
+        [(await node.request("GET", f"{path}id/{id_}")).body for id_ in ids]
+    )
     bodies = {"": whole, "?pretty": prettify(whole), "?format=text": worst.encode()}
     for query, body in bodies.items():
         for is_known in (False, True):
@@ -204,7 +206,7 @@ async def test_tree_results_are_encoded_in_slices(
     send = partial(node.wire, "PUT", f"/v1/txn{query}", json.dumps(operations).encode())
     response = await measure(counted, send)
     assert counted.most <= 10 < ROWS == counted.all
-    entries = (await node.wire("GET", "/v1/kv/tree/?recurse")).json
+    entries = (await node.request("GET", "/v1/kv/tree/?recurse")).json
     assert (response.status, response.json["Results"]) == (200, [{"KV": each} for each in entries])
     assert response.body == (prettify(response.body) if query else dump_json(response.json))
 
@@ -214,7 +216,7 @@ async def test_long_and_short_transaction_responses_have_the_same_headers(tree) 
     heads = []
     for prefix in ("tree/00", "tree/"):
         operations = [{"KV": {"Verb": verb, "Key": prefix}} for verb in ("set", "get-tree")]
-        response = await node.wire("PUT", "/v1/txn", json.dumps(operations).encode())
+        response = await node.request("PUT", "/v1/txn", json.dumps(operations).encode())
         assert int(response.headers["x-kvnode-index"]) == node.replica.store.applied_index
         heads.append(list(response.headers))
     assert heads[0] == heads[1]
@@ -241,6 +243,6 @@ async def test_node_is_found_by_id_in_slices(tree) -> None:
     nodes = [Node(uuid(number), f"n{number}", "10.0.0.1") for number in range(ROWS)]
     node.replica.apply(*[Register(one.name, one) for one in nodes])
     body = json.dumps([{"Node": {"Verb": "get", "Node": {"Node": "x", "ID": uuid(77)}}}]).encode()
-    response = await measure(counted, lambda: node.wire("PUT", "/v1/txn", body))
+    response = await measure(counted, lambda: node.request("PUT", "/v1/txn", body))
     assert response.json["Results"][0]["Node"]["Node"] == "n77"
     assert counted.most <= ROWS_MAX < counted.all

@@ -11,9 +11,10 @@ from kvnode.config import Config
 from kvnode.http.usage import Shares
 from kvnode.replica.watches import Watches
 from tests.http.server.raw_http import request, talk, until_closed
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, signed
-from tests.support.http.wire import read_wire_response
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 
@@ -81,7 +82,7 @@ async def test_largest_user_loses_a_blocking_query_to_another(start: Start) -> N
     secret, _ = await create_token(node)
     leaked = await leak(node, as_user(secret, "GET", WATCH), 3)
     assert (await talk(node, as_user(MANAGEMENT, "GET", WATCH + "&wait=1ms")))[0].status == 404
-    assert "the most blocking queries" in (await read_wire_response(leaked[-1][0])).text
+    assert "the most blocking queries" in (await read_response(leaked[-1][0])).text
     for _, writer in leaked:
         writer.transport.abort()
 

@@ -30,7 +30,7 @@ from tests.http.generated_bodies import (
     places,
     replaced,
 )
-from tests.support.http.wire import WireResponse
+from tests.support.http.wire import Response
 from tests.support.server import Start
 
 CALLS_MAX = 1_000_000
@@ -142,15 +142,15 @@ class Target:
             self.path += "/" + (created.get("AccessorID") or created.get("ID") or created["Name"])
         return self
 
-    async def _create(self, method: str, path: str, body: Any) -> WireResponse:
+    async def _create(self, method: str, path: str, body: Any) -> Response:
         response = await self._request(method, path, json.dumps(body).encode())
         assert response.status == 200, response.text
         return response
 
-    async def _request(self, method: str, path: str, body: bytes) -> WireResponse:
-        return await self.node.wire(method, path, body, headers={"X-Consul-Token": MANAGEMENT})
+    async def _request(self, method: str, path: str, body: bytes) -> Response:
+        return await self.node.request(method, path, body, headers={"X-Consul-Token": MANAGEMENT})
 
-    async def send(self, body: bytes) -> WireResponse:
+    async def send(self, body: bytes) -> Response:
         return await self._request(self.operation.method, self.path, body)
 
     def stored_bytes(self) -> int:

@@ -75,17 +75,17 @@ async def test_condition_reaches_every_channel(start, severity, is_public) -> No
     condition = Condition("hot", severity, "", "", is_public, urgency=0)
     node.replica.conditions.watch(condition, lambda: messages[-1])
     gauge = f'kvnode_condition{{code="hot",severity="{severity}"}}'
-    assert f"{gauge} 0" in (await node.wire("GET", "/metrics")).text
+    assert f"{gauge} 0" in (await node.request("GET", "/metrics")).text
 
     messages.append("rack 7 is hot")
-    metrics = (await node.wire("GET", "/metrics")).text
+    metrics = (await node.request("GET", "/metrics")).text
     assert f"{gauge} 1" in metrics
     assert "rack 7" not in metrics
-    ready = await node.wire("GET", "/health/ready")
+    ready = await node.request("GET", "/health/ready")
     assert (ready.status, "rack 7" in ready.text) == (200, is_public)
-    (pod,) = (await node.wire("GET", "/pods?format=json")).json
+    (pod,) = (await node.request("GET", "/pods?format=json")).json
     assert pod[severity] == pod["conditions"][0]["message"] == "rack 7 is hot"
-    overview = (await node.wire("GET", "/ui/api/cluster")).json
+    overview = (await node.request("GET", "/ui/api/cluster")).json
     assert [kind for kind in ("problem", "warning") if overview[f"{kind}s"]] == [severity]
 
 

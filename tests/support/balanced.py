@@ -14,10 +14,11 @@ from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks
 from kvnode.catalog.ownership import Ownership
 from kvnode.diagnosis import analyze
 from kvnode.feature_levels import LEVEL
-from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.http import HttpSettings
 from kvnode.replica.futures import wait_for
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 from tests.support.waiting import until
 
 MANAGEMENT = "11111111-2222-4333-8444-555555555555"
@@ -115,22 +116,16 @@ class Balanced:
 
     async def serve(self, number):
         machine, stack = self.machines[number], self._stacks[number]
-        replica, settings = machine.replica, HttpSettings(node_name=machine.name, **self._settings)
+        replica, settings = machine.replica, {"node_name": machine.name, **self._settings}
         # The real clock lags behind virtual time, which the nodes would report as skew.
         replica.wall_clock.local = lambda: self._epoch + self.cluster.world.now
-        self.ownerships[number] = ownership = Ownership(settings)
+        self.ownerships[number] = ownership = Ownership(HttpSettings(**settings))
         runner = CheckRunner(replica, machine.name, 8)
         runner.start()
         stack.push_async_callback(runner.close)
-        server = HttpServer(
-            HttpContext(
-                replica=replica, settings=settings, ownership=ownership, local_health=runner.local
-            )
-        )
-        await server.start("127.0.0.1", 0)
-        stack.push_async_callback(server.close)
-        self._wires[number] = wire = Wire("127.0.0.1", server.port)
-        stack.push_async_callback(wire.close)
+        context = {"ownership": ownership, "local_health": runner.local}
+        node = await stack.enter_async_context(Node(replica, context, **settings))
+        self._wires[number] = node.wire
         handover = Handover(replica, machine.name, ownership, lambda: self.configured)
         await stack.enter_async_context(background(handover.run(), "handover"))
         locks = report_endless_locks(replica, ownership.findings)

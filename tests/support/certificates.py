@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ssl
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -38,6 +39,18 @@ class Files:
     @property
     def ca(self) -> str:
         return str(self.directory / "ca.crt")
+
+    @property
+    def flags(self) -> list[str]:
+        """The flags that make a node use these files."""
+        return [f"--tls-{name}-file={getattr(self, name)}" for name in ("cert", "key", "ca")]
+
+    def client_context(self, certificate: Files | None = None) -> ssl.SSLContext:
+        """Return a context that trusts the CA file, and presents ``certificate`` if it is given."""
+        context = ssl.create_default_context(cafile=self.ca)
+        if certificate is not None:
+            context.load_cert_chain(certificate.cert, certificate.key)
+        return context
 
     def issue(
         self,

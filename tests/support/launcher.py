@@ -122,6 +122,16 @@ def launch(
     return Launched(int(pid), ours.detach())
 
 
+def spawn(
+    command: Sequence[str], log: int, environment: Mapping[str, str], **options: Any
+) -> subprocess.Popen[bytes]:
+    """Start a plain subprocess in its own session, with its output in the file descriptor ``log``."""
+    return subprocess.Popen(
+        command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=dict(environment),
+        start_new_session=True, **options,
+    )  # fmt: skip
+
+
 _launchers: dict[tuple[str, ...], socket.socket] = {}
 
 

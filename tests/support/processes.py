@@ -17,19 +17,28 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Self
 
 import aiohttp
 
-from tests.support.launcher import Launched, launch
+from tests.support.http.endpoint import MANAGEMENT, Endpoint
+from tests.support.launcher import Launched, end_with_parent, launch, spawn
 from tests.support.ports import free_ports
-from tests.support.waiting import HANG_S, PROBE_S, until
+from tests.support.waiting import HANG_S, PROBE_S, block_until, fetch, until
+
+if TYPE_CHECKING:
+    from tests.support.certificates import Files
 
 PACE_S = 0.04
 _PROBE_TIMEOUT = aiohttp.ClientTimeout(total=PROBE_S)
 """Keeps a paused or partitioned node from using up the deadline of a wait."""
 LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=5000"]
 """Flags for a cluster that suffers no faults, so that a busy machine causes no timeout or election."""
+_ACL_FLAGS = [
+    "--acl-enabled",
+    "--acl-default-policy=deny",
+    f"--acl-initial-management={MANAGEMENT}",
+]
 _ENVIRONMENT = {
     **{name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")},
     "PYTHONFAULTHANDLER": "1",  # after a crash in C code the log shows where each thread was
@@ -37,68 +46,12 @@ _ENVIRONMENT = {
 """Omits the ``KVNODE_`` variables that configure tests, because a node would read them as settings."""
 
 
-@dataclass
-class Node:
-    """A node process that can be stopped and restarted."""
+class NodeProcess(Endpoint):
+    """The signals, the log and the HTTP API of a node that runs as a process."""
 
     name: str
-    directory: Path
-    http_port: int
-    peer_port: int
-    flags: list[str]
-    host: str = "127.0.0.1"
-    environment: dict[str, str] = field(default_factory=dict)
-    wrapper: list[str] = field(default_factory=list)
-    """Command prefix before the interpreter, such as nsenter or strace."""
-    module: tuple[str, ...] = ("kvnode",)
-    """The module to run, and its arguments. ``tests.suites.chaos.planted_bugs`` is an alternative to
-    ``kvnode``.
-    """
-    process: subprocess.Popen[bytes] | Launched | None = None
-    scheme: str = "http"
-    machine_pid: int | None = None
-    """ID of a process whose network and mount namespaces the node joins."""
-
-    @property
-    def url(self) -> str:
-        return f"{self.scheme}://{self.host}:{self.http_port}"
-
-    @property
-    def data(self) -> Path:
-        return self.directory / "data"
-
-    @property
-    def log(self) -> Path:
-        return self.directory / "log"
-
-    def start(self) -> None:
-        """Start the process without waiting for it to become ready."""
-        assert not self.is_running
-        self.directory.mkdir(parents=True, exist_ok=True)
-        words = [
-            "agent",
-            "--node-name", self.name,
-            "--data-dir", str(self.data),
-            "--bind", self.host,
-            "--client", self.host,
-            "--http-port", str(self.http_port),
-            "--peer-port", str(self.peer_port),
-            "--log-format", "json",
-            *self.flags,
-        ]  # fmt: skip
-        environment = {**_ENVIRONMENT, **self.environment}
-        with self.log.open("ab") as log:
-            if self.module == ("kvnode",) and not self.wrapper:
-                self.process = launch(words, log.fileno(), environment, self.machine_pid)
-                return
-            self.process = subprocess.Popen(
-                [*self.wrapper, sys.executable, "-m", *self.module, *words],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=environment,
-                start_new_session=True,
-            )
+    log: Path
+    process: subprocess.Popen[bytes] | Launched | None
 
     @property
     def is_running(self) -> bool:
@@ -140,23 +93,6 @@ class Node:
         return "\n".join([f"--- {self.name}", *(line[:300] for line in lines[-15:])])
 
     @property
-    def node_id(self) -> str:
-        return str(json.loads((self.data / "identity.json").read_text())["identity"]["node_id"])
-
-    def snapshot_volume(self, target: Path) -> Path:
-        """Copy the data directory while the process is paused, like an atomic snapshot of its volume."""
-        self.signal(signal.SIGSTOP)
-        try:
-            return shutil.copytree(self.data, target)
-        finally:
-            self.signal(signal.SIGCONT)
-
-    def wipe(self) -> None:
-        """Delete the data directory, as if the volume were lost."""
-        assert not self.is_running
-        shutil.rmtree(self.data)
-
-    @property
     def log_end(self) -> int:
         """The current size of the log file, for use as ``since`` in ``events``."""
         return self.log.stat().st_size if self.log.exists() else 0
@@ -175,6 +111,133 @@ class Node:
             if isinstance(event, dict) and (not names or event.get("event") in names):
                 found.append(event)
         return found
+
+
+class Agent(NodeProcess):
+    """A ``kvnode agent`` with only the given flags, for tests of the command line.
+
+    It starts immediately. As a context manager, it is killed on exit.
+    """
+
+    def __init__(self, *flags: str, cwd: Path, python: tuple[str, ...] | None = None) -> None:
+        """If ``python`` is given, start a new interpreter with these options instead of forking."""
+        self.name = cwd.name
+        self.log = cwd / "stderr.log"
+        # Settings of the machine that runs the tests must not reach the node.
+        environ = {k: v for k, v in os.environ.items() if not k.startswith(("KVNODE_", "CONSUL_"))}
+        with self.log.open("wb") as log:
+            if python is None:
+                environ["PYTHONFAULTHANDLER"] = "1"  # lets it share a launcher with cluster nodes
+                self.process = launch(["agent", *flags], log.fileno(), environ, directory=cwd)
+            else:
+                command = [sys.executable, *python, "-m", "kvnode", "agent", *flags]
+                self.process = spawn(
+                    command, log.fileno(), environ, cwd=cwd, preexec_fn=end_with_parent
+                )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
+
+    @property
+    def url(self) -> str:
+        return f"http://{self.event('node_started')['http_address']}"
+
+    def event(self, name: str) -> dict[str, Any]:
+        """Wait for a log event. Fail if the node exits without logging it."""
+
+        def logged() -> list[dict[str, Any]]:
+            code = self.process.poll()
+            events = self.events(name)
+            assert events or code is None, f"no {name}; exit code {code}\n{self.tail()}"
+            return events
+
+        return block_until(logged, lambda: f"{name}\n{self.tail()}")[0]
+
+    def ready(self) -> str:
+        """Wait until the node is ready, and return its URL."""
+        self.event("leader_known")
+        block_until(lambda: fetch(f"{self.url}/health/ready"), lambda: f"readiness\n{self.tail()}")
+        return self.url
+
+
+@dataclass
+class Node(NodeProcess):
+    """A member of a cluster that can be stopped and restarted."""
+
+    name: str
+    directory: Path
+    http_port: int
+    peer_port: int
+    flags: list[str]
+    host: str = "127.0.0.1"
+    environment: dict[str, str] = field(default_factory=dict)
+    wrapper: list[str] = field(default_factory=list)
+    """Command prefix before the interpreter, such as nsenter or strace."""
+    module: tuple[str, ...] = ("kvnode",)
+    """The module to run, and its arguments. ``tests.suites.chaos.planted_bugs`` is an alternative to
+    ``kvnode``.
+    """
+    process: subprocess.Popen[bytes] | Launched | None = None
+    scheme: str = "http"
+    machine_pid: int | None = None
+    """ID of a process whose network and mount namespaces the node joins."""
+    token: str = ""
+    tls: Files | None = None
+
+    @property
+    def url(self) -> str:
+        return f"{self.scheme}://{self.host}:{self.http_port}"
+
+    @property
+    def data(self) -> Path:
+        return self.directory / "data"
+
+    @property
+    def log(self) -> Path:
+        return self.directory / "log"
+
+    def start(self) -> None:
+        """Start the process without waiting for it to become ready."""
+        assert not self.is_running
+        self.directory.mkdir(parents=True, exist_ok=True)
+        words = [
+            "agent",
+            "--node-name", self.name,
+            "--data-dir", str(self.data),
+            "--bind", self.host,
+            "--client", self.host,
+            "--http-port", str(self.http_port),
+            "--peer-port", str(self.peer_port),
+            "--log-format", "json",
+            *self.flags,
+        ]  # fmt: skip
+        environment = {**_ENVIRONMENT, **self.environment}
+        with self.log.open("ab") as log:
+            if self.module == ("kvnode",) and not self.wrapper:
+                self.process = launch(words, log.fileno(), environment, self.machine_pid)
+                return
+            command = [*self.wrapper, sys.executable, "-m", *self.module, *words]
+            self.process = spawn(command, log.fileno(), environment)
+
+    @property
+    def node_id(self) -> str:
+        return str(json.loads((self.data / "identity.json").read_text())["identity"]["node_id"])
+
+    def snapshot_volume(self, target: Path) -> Path:
+        """Copy the data directory while the process is paused, like an atomic snapshot of its volume."""
+        self.signal(signal.SIGSTOP)
+        try:
+            return shutil.copytree(self.data, target)
+        finally:
+            self.signal(signal.SIGCONT)
+
+    def wipe(self) -> None:
+        """Delete the data directory, as if the volume were lost."""
+        assert not self.is_running
+        shutil.rmtree(self.data)
 
 
 class Cluster:
@@ -351,8 +414,15 @@ def cluster_nodes(
     *,
     flags: Sequence[str] | None = None,
     environment: Mapping[str, str] | None = None,
+    tls: Files | None = None,
+    acls: bool = False,
 ) -> list[Node]:
-    """Return ``count`` nodes that join each other by address once they are started."""
+    """Return ``count`` nodes that join each other by address once they are started.
+
+    With ``tls``, they use these files for HTTPS and for their peers. With ``acls``, they deny by default,
+    and requests have the management token.
+    """
+    security = [*(tls.flags if tls else []), *(_ACL_FLAGS if acls else [])]
     ports = free_ports(2 * count)
     joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[count:]]
     return [
@@ -361,8 +431,11 @@ def cluster_nodes(
             directory / f"kvnode-{number}",
             ports[number],
             ports[count + number],
-            ["--bootstrap-expect", str(count), *joins, *(flags or [])],
+            ["--bootstrap-expect", str(count), *joins, *security, *(flags or [])],
             environment=dict(environment or {}),
+            scheme="https" if tls else "http",
+            token=MANAGEMENT if acls else "",
+            tls=tls,
         )
         for number in range(count)
     ]
@@ -377,10 +450,14 @@ def running_cluster(
 
 @asynccontextmanager
 async def running(nodes: list[Node], tls: ssl.SSLContext | None = None) -> AsyncIterator[Cluster]:
-    """Start the given nodes and kill them on exit. Pass ``tls`` if they serve HTTPS."""
+    """Start the given nodes and kill them on exit. ``tls`` replaces the session's TLS context."""
+    tls = tls or next((node.tls.client_context() for node in nodes if node.tls), None)
+    headers = next(({"X-Consul-Token": node.token} for node in nodes if node.token), None)
     timeout = aiohttp.ClientTimeout(total=HANG_S)
     connector = aiohttp.TCPConnector(ssl=tls if tls is not None else True)
-    async with aiohttp.ClientSession(timeout=timeout, connector=connector) as session:
+    async with aiohttp.ClientSession(
+        timeout=timeout, connector=connector, headers=headers
+    ) as session:
         try:
             for node in nodes:
                 node.start()

@@ -113,7 +113,7 @@ def nodes_on(place: Path, record: Record, environment: dict[str, str]) -> list[N
     ]
 
 
-async def send_request(cluster: Cluster, exchange: Exchange) -> Exchange:
+async def send_exchange(cluster: Cluster, exchange: Exchange) -> Exchange:
     """Send the request of an exchange, and return a copy with the new response."""
     node = next(node for node in cluster.nodes if node.name == exchange.node)
     headers = {"Idempotency-Key": exchange.idempotency_key} if exchange.idempotency_key else {}
@@ -158,7 +158,7 @@ class Author:
         question = Exchange(
             method, target, sent=text, idempotency_key=key, node=self._node.name, token=token
         )
-        responded = await send_request(self._cluster, question)
+        responded = await send_exchange(self._cluster, question)
         assert responded.status == 200, responded
         if key:
             self.exchanges.append(responded)
@@ -293,6 +293,6 @@ class Author:
     ) -> None:
         """Send a GET request and keep its response."""
         request = Exchange("GET", target, node=self._node.name, token=token)
-        exchange = await send_request(self._cluster, request)
+        exchange = await send_exchange(self._cluster, request)
         assert exchange.status in statuses, exchange
         self.exchanges.append(exchange)

@@ -3,28 +3,94 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from typing import Any, Self
 from urllib.request import Request, urlopen
 
 import pytest
 
 from kvnode.feature_levels import LEVEL
 from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.tls.contexts import TlsFiles, build
+from tests.support.certificates import Files
+from tests.support.http.endpoint import MANAGEMENT, Endpoint
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S
 
+_ACLS = {"acl_enabled": True, "acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
 
-class Node:
-    """A server, its replica, and raw connections to it."""
 
-    def __init__(self, server: HttpServer, replica: ObservedReplica) -> None:
-        self.server = server
-        self.replica = replica
-        self.wire = Wire("127.0.0.1", server.port)
+class Node(Endpoint):
+    """An HTTP server and its replica. Use it with ``async with``, or through the ``start`` fixture.
+
+    Without TLS, requests share the connection ``wire``, so a concurrent one needs a ``Wire`` of its own.
+    """
+
+    def __init__(
+        self,
+        replica: ObservedReplica | None = None,
+        context: dict[str, Any] | None = None,
+        *,
+        tls: Files | None = None,
+        acls: bool = False,
+        **settings: Any,
+    ) -> None:
+        """Build the server without starting it.
+
+        Args:
+            replica: By default, the leader of a new single-node cluster.
+            context: Further fields of ``HttpContext``.
+            tls: The files with which it serves HTTPS.
+            acls: Whether ACLs deny by default. Requests then have the management token.
+            **settings: Fields of ``HttpSettings``.
+        """
+        self.replica = replica or ObservedReplica()
+        self.tls = tls
+        self.token = MANAGEMENT if acls else ""
+        self._settings = HttpSettings(
+            **{"node_name": "kvnode-0", **(_ACLS if acls else {}), **settings}
+        )
+        context = dict(context or {})
+        if tls is not None:
+            self.load_certificate()
+            context["tls"] = lambda: self._tls_contexts.http
+        self.server = HttpServer(
+            HttpContext(replica=self.replica, settings=self._settings, **context)
+        )
+
+    async def __aenter__(self) -> Self:
+        return await self.start()
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    @property
+    def address(self) -> str:
+        return f"127.0.0.1:{self.wire.port}"
+
+    @property
+    def url(self) -> str:
+        return f"{'https' if self.tls else 'http'}://{self.address}"
+
+    def load_certificate(self) -> None:
+        """Use the current contents of the TLS files for new connections."""
+        files, verify = self.tls, self._settings.tls_verify_clients
+        self._tls_contexts = build(
+            TlsFiles(cert=files.cert, key=files.key, ca=files.ca, verify_clients=verify)
+        )
+
+    async def start(self, port: int = 0, bound: Sequence[socket.socket] = ()) -> Self:
+        """Listen on loopback, by default on a free port."""
+        await self.server.start("127.0.0.1", port, bound)
+        self.wire = Wire("127.0.0.1", self.server.port, self.tls and self.tls.client_context())
         self.connect = self.wire.connect
+        return self
+
+    def _keep_alive_wire(self) -> Wire | None:
+        return None if self.tls else self.wire  # a client certificate belongs to a connection
 
     async def close(self) -> None:
         await self.wire.close()
@@ -45,7 +111,7 @@ def short_linger(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def start(request: pytest.FixtureRequest, virtual_time: None) -> AsyncIterator[Start]:
-    """Return a function that starts a node. It takes ``HttpContext`` fields and settings by name."""
+    """Return a function that starts a node. It takes the options of ``Node``."""
     nodes: list[Node] = []
     marker = request.node.get_closest_marker("feature_level")
 
@@ -55,10 +121,7 @@ async def start(request: pytest.FixtureRequest, virtual_time: None) -> AsyncIter
         **settings: Any,
     ) -> Node:
         replica = replica or ObservedReplica(level=marker.args[0] if marker else LEVEL)
-        chosen = HttpSettings(**{"node_name": "kvnode-0", "shutdown_s": 2.0, **settings})
-        server = HttpServer(HttpContext(replica=replica, settings=chosen, **(context or {})))
-        await server.start("127.0.0.1", 0)
-        nodes.append(Node(server, replica))
+        nodes.append(await Node(replica, context, **{"shutdown_s": 2.0, **settings}).start())
         return nodes[-1]
 
     yield make
@@ -71,12 +134,9 @@ async def node(start: Start) -> Node:
     return await start()
 
 
-async def serve() -> HttpServer:
-    """Start an HTTP server on a new single-node cluster."""
-    settings = HttpSettings(node_name="kvnode-0", session_ttl_min_s=0.1)
-    server = HttpServer(HttpContext(replica=ObservedReplica(), settings=settings))
-    await server.start("127.0.0.1", 0)
-    return server
+async def serve() -> Node:
+    """Start a node for tests of clients, which need sessions with a short TTL."""
+    return await Node(session_ttl_min_s=0.1).start()
 
 
 @pytest.fixture(scope="session")
@@ -86,7 +146,7 @@ def shared_server() -> Iterator[str]:
     thread = threading.Thread(target=loop.run_forever, daemon=True)
     thread.start()
     server = asyncio.run_coroutine_threadsafe(serve(), loop).result()
-    yield f"127.0.0.1:{server.port}"
+    yield server.address
     asyncio.run_coroutine_threadsafe(server.close(), loop).result()
     loop.call_soon_threadsafe(loop.stop)
     thread.join()

@@ -144,7 +144,7 @@ def make_hello(node_id: str = "a", cluster_id: str = "c", **fields: Any) -> Hell
     return Hello(**{**values, **fields})
 
 
-def send_request(
+def request_peer(
     transport: Any, to: str, method: str = "m", payload: Any = None, timeout_s: float = 5.0
 ):
     """Call ``request`` and return a future of ``(value, error)``."""
@@ -171,7 +171,7 @@ class Net:
     quick = QUICK
     hello = staticmethod(make_hello)
     until = staticmethod(until)
-    request = staticmethod(send_request)
+    request = staticmethod(request_peer)
     request_address = staticmethod(request_address)
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.transports import PATIENT, Net, Recorder, make_hello, send_request
+from tests.support.transports import PATIENT, Net, Recorder, make_hello, request_peer
 from tests.support.waiting import HANG_S, until
 
 
@@ -26,7 +26,7 @@ def net_tools() -> Any:
     return SimpleNamespace(
         hello=make_hello,
         until=until,
-        request=partial(send_request, timeout_s=HANG_S),
+        request=partial(request_peer, timeout_s=HANG_S),
         settings=PATIENT,
         Recorder=Recorder,
     )

@@ -13,7 +13,7 @@ from kvnode.transport import framing
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame, parse_hello
 from kvnode.transport.settings import MIB, TransportSettings
-from tests.support.transports import send_request
+from tests.support.transports import request_peer
 from tests.support.waiting import HANG_S
 
 
@@ -235,7 +235,7 @@ async def test_deadlines_do_not_wait_for_the_next_ping(net):
     await asyncio.sleep(10)  # the deadlines of the handshakes have passed
     b.recorder.hold = True
     async with asyncio.timeout(60):
-        for request in [send_request(a, "b", timeout_s=timeout_s) for timeout_s in (2, 1, 3)]:
+        for request in [request_peer(a, "b", timeout_s=timeout_s) for timeout_s in (2, 1, 3)]:
             assert isinstance((await request)[1], Timeout)
         reader, writer = await asyncio.open_connection("127.0.0.1", a.port)
         assert await reader.read() == b"", "a connection without a handshake is closed"

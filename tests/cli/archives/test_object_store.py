@@ -19,9 +19,9 @@ from kvnode.cli.app import app
 from kvnode.tls import authority
 from tests.cli.s3_proxy import S3Proxy
 from tests.support.age import key_file
-from tests.support.agents import Node
 from tests.support.deployment.charts import ROOT
 from tests.support.ports import free_ports
+from tests.support.processes import Agent
 from tests.support.waiting import block_until
 
 RCLONE = shutil.which("rclone", path=str(Path(sys.executable).parent))
@@ -358,7 +358,7 @@ def test_private_ca_is_named_in_the_error_and_can_be_trusted(
 
 
 def test_backup_and_restore_jobs_of_the_chart(
-    private_ca: bytes, storage: tuple[str, Path], start: Callable[..., Node], tmp_path: Path
+    private_ca: bytes, storage: tuple[str, Path], start: Callable[..., Agent], tmp_path: Path
 ) -> None:
     """The backup Job verifies and encrypts its archive, and the restore Job restores it exactly once.
 

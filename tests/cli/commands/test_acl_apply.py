@@ -20,9 +20,9 @@ from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
 from kvnode.tls import authority
 from tests.support.acl.logins import CONFIG, signed
-from tests.support.agents import Node
-from tests.support.deployment.charts import HERE, render, the
+from tests.support.deployment.charts import SUITE, render, the
 from tests.support.ports import free_ports
+from tests.support.processes import Agent
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
@@ -37,13 +37,12 @@ TOKENS = {name: str(uuid.uuid4()) for name in ("metrics", "jobs")}
 @pytest.fixture(scope="module")
 def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """A node with ACLs that deny by default."""
-    node = Node(
+    node = Agent(
         "--dev", "--http-port=0", "--peer-port=0", "--acl-enabled", "--acl-default-policy=deny",
         f"--acl-initial-management={MANAGEMENT}", cwd=tmp_path_factory.mktemp("node"),
     )  # fmt: skip
-    yield node.ready()
-    node.process.kill()
-    node.process.wait()
+    with node:
+        yield node.ready()
 
 
 def run(url: str, token: str, *words: str) -> Result:
@@ -61,7 +60,7 @@ def document(folder: Path, values: str = "") -> dict[str, Any]:
     (folder / "reviewer" / "token").write_text("a.b.c")
     (folder / "oidc").mkdir(exist_ok=True)
     (folder / "oidc" / "client-secret").write_text("secret")
-    objects = render("helm-4", values or (HERE / "values" / "acl.yaml").read_text())
+    objects = render("helm-4", values or (SUITE / "values" / "acl.yaml").read_text())
     text = the(objects, "ConfigMap", "kvnode-acl")["data"]["access.json"]
     # The node checks the provider, and must not leave this machine for that.
     text = text.replace("login.example:8443", f"127.0.0.1:{free_ports(1)[0]}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import signal
 import socket
 import urllib.error
@@ -17,7 +18,7 @@ from kvnode.cli.container_probe import probe, settings_of
 from kvnode.process import signals
 from tests.support.certificates import Files
 from tests.support.ports import free_ports
-from tests.support.waiting import HANG_S, block_until
+from tests.support.waiting import HANG_S, block_until, fetch
 
 pytestmark = pytest.mark.slow
 
@@ -45,7 +46,8 @@ def test_data_survives_every_kind_of_shutdown(
     flags = (f"--data-dir={tmp_path / 'd'}", "--bootstrap", "--node-name=n1", *PORTS)
     node = start(*flags)
     put(node.ready(), "k", b"kept")
-    assert node.end(number) == (-9 if number is signal.SIGKILL else 0)
+    node.signal(number)
+    assert node.process.wait(HANG_S) == (-9 if number is signal.SIGKILL else 0)
     again = start(*flags)
     assert get(again.ready(), "k") == b"kept"
     assert again.event("node_started")["boot"] == 2
@@ -66,7 +68,9 @@ def hold_a_write(node: Any) -> socket.socket:
     host, _, port = address.partition(":")
     connection = socket.create_connection((host, int(port)), timeout=HANG_S)
     connection.sendall(b"PUT /v1/kv/k HTTP/1.1\r\nHost: n\r\nContent-Length: 4\r\n\r\nhalf")
-    node.busy(address)
+    # The request for the metrics is in progress too.
+    several = re.compile(r"^kvnode_http_requests_in_progress (?![01]\b)", re.MULTILINE)
+    block_until(lambda: several.search(fetch(f"http://{address}/metrics")), "a pending request")
     return connection
 
 
@@ -76,7 +80,7 @@ def test_second_signal_exits_immediately(leaderless: Any) -> None:
     with hold_a_write(node):
         node.process.send_signal(signal.SIGTERM)
         node.event("node_stopping")
-        assert node.end(signal.SIGTERM) == 1
+        assert node.stop() == 1
     assert node.event("stopped_at_once")["signal"] == "SIGTERM"
 
 
@@ -194,7 +198,7 @@ def test_container_probe_follows_the_settings_of_the_node(
     config = settings_of(Path(f"/proc/{node.process.pid}"))
     assert config is not None
     block_until(lambda: probe(config, "live") == probe(config, "ready") == "")
-    assert node.end(signal.SIGTERM) == 0
+    assert node.stop() == 0
     assert "refused" in probe(config, "live")
 
 
@@ -213,7 +217,7 @@ def test_data_directory_of_another_node_is_rejected(start: Start, tmp_path: Path
     flags = (f"--data-dir={tmp_path / 'd'}", "--bootstrap", *PORTS)
     first = start(*flags, "--node-name=n1")
     first.ready()
-    assert first.end() == 0
+    assert first.stop() == 0
     second = start(*flags, "--node-name=n2")
     assert second.process.wait(HANG_S) == 1
 
@@ -233,14 +237,14 @@ def test_sighup_reloads_the_log_level(start: Start, tmp_path: Path) -> None:
     pid = tmp_path / "pid"
     block_until(lambda: pid.exists() and pid.read_text().strip() == str(node.process.pid))
     wait_for_signal_handler(node.process.pid)
-    assert node.lines() == []
+    assert node.events() == []
     file.write_text('{"log_level": "info"}')
     node.process.send_signal(signal.SIGHUP)
     assert node.event("settings_reloaded")["log_level"] == "info"
     file.write_text('{"log_level": "loud"}')
     node.process.send_signal(signal.SIGHUP)
     assert "loud" in node.event("reload_refused")["error"]
-    assert node.end() == 0
+    assert node.stop() == 0
     assert not (tmp_path / "pid").exists()
 
 
@@ -289,7 +293,7 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
     listed = block_until(lambda: get_json(f"{url}/v1/catalog/nodes?node-meta=zone:a"))
     assert listed[0]["ID"] == document["node_id"]
     assert listed[0]["Meta"] == {"consul-network-segment": "", "zone": "a"}
-    notices = [line for line in node.lines() if "detail" in line and "term" not in line]
+    notices = [line for line in node.events() if "detail" in line and "term" not in line]
     logged = [(line["event"], line["detail"].split()[0]) for line in notices]
     assert logged == [("member_ignored", "unheard_of.x"), ("peer_port_unprotected", "ACLs")]
 

@@ -12,11 +12,11 @@ import pytest
 
 from kvnode.cli.keys.deletion import undo_warning
 from kvnode.client import KvnodeClient, SyncKvnodeClient
-from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.store.commands.kv import KvSet
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 
 
 def test_recursive_delete_is_previewed_confirmed_and_counted(
@@ -91,13 +91,8 @@ async def test_warning_follows_the_limits_of_the_history(
 ) -> None:
     replica = ObservedReplica(history_entries_max=40, history_bytes_max=8000)
     replica.apply(*[KvSet(f"a/{name}{number}".encode(), value.encode()) for number in range(count)])
-    server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(history_entries_max=40)))
-    await server.start("127.0.0.1", 0)
-    try:
-        async with KvnodeClient(f"127.0.0.1:{server.port}") as kv:
-            assert await undo_warning(kv, "a/", count) == warning
-    finally:
-        await server.close()
+    async with Node(replica, history_entries_max=40) as node, KvnodeClient(node.address) as kv:
+        assert await undo_warning(kv, "a/", count) == warning
 
 
 def test_warning_precedes_the_question(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:

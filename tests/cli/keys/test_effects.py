@@ -12,7 +12,7 @@ from kvnode.cli.app import app
 from kvnode.cli.consul import main as consul
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
-from tests.support.agents import Node
+from tests.support.processes import Agent
 from tests.support.waiting import block_until, fetch
 
 
@@ -41,7 +41,7 @@ def test_copy_and_transaction_report_their_effect(run: Run) -> None:
 
 
 @pytest.mark.slow
-def test_effect_is_not_guessed_without_the_history(start: Callable[..., Node]) -> None:
+def test_effect_is_not_guessed_without_the_history(start: Callable[..., Agent]) -> None:
     node = start("-dev", "--http-port=0", "--peer-port=0", "--history-entries-max=0")
     env = {"KVNODE_HTTP_ADDR": node.ready()}
     block_until(lambda: '"Keys":0,"Bytes":0' in fetch(f"{node.url}/log/?limit=0"), "no history")

@@ -17,7 +17,7 @@ from kvnode.cli.fast_start import commands
 from kvnode.cli.watching import key_watcher
 from kvnode.cli.watching.key_watcher import KeyWatcher, WatchTarget
 from kvnode.client import KvnodeClient
-from tests.support.agents import Node
+from tests.support.processes import Agent
 from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.slow
@@ -27,15 +27,12 @@ RULES = 'key_prefix "app/" { policy = "read" }'
 
 @pytest.fixture(scope="module")
 def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    node = Node(
+    node = Agent(
         "--dev", "--http-port=0", "--peer-port=0", "--acl-enabled", "--acl-default-policy=deny",
         f"--acl-initial-management={MANAGEMENT}", cwd=tmp_path_factory.mktemp("node"),
     )  # fmt: skip
-    try:
+    with node:
         yield node.ready()
-    finally:
-        node.process.kill()
-        node.process.wait()
 
 
 def put(address: str, path: str, document: object) -> dict:

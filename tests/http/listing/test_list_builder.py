@@ -193,14 +193,14 @@ async def test_list_above_the_size_limit_is_rejected_with_400(start: Start) -> N
     """RC-67: listing everything must not exhaust the node's memory."""
     node = await start(list_bytes_max=1000)
     for i in range(30):
-        await node.wire("PUT", f"/v1/kv/p/{i}", b"x" * 20)
-    response = await node.wire("GET", "/v1/kv/p/?recurse")
+        await node.request("PUT", f"/v1/kv/p/{i}", b"x" * 20)
+    response = await node.request("GET", "/v1/kv/p/?recurse")
     assert response.status == 400
     assert response.text == (
         "The list is larger than 1000 bytes; ask for a longer prefix, or for pages with ?limit. "
         "The setting is list_bytes_max."
     )
-    assert (await node.wire("GET", "/v1/kv/p/?keys")).status == 200
+    assert (await node.request("GET", "/v1/kv/p/?keys")).status == 200
 
 
 async def test_short_lists_share_one_time_budget() -> None:

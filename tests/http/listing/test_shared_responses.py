@@ -19,8 +19,9 @@ from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
 from tests.support import server
-from tests.support.acl.client import MANAGEMENT, AclClient
-from tests.support.http.wire import read_wire_response
+from tests.support.acl.client import AclClient
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.http.wire import read_response
 from tests.support.server import Start
 from tests.support.waiting import until
 
@@ -80,7 +81,7 @@ async def test_response_is_built_once_per_change_for_all_watchers(
         built.clear()
         before = node.replica.store.applied_index
         index = await write(node, change(number))
-        responses = [await read_wire_response(reader) for reader, _ in streams]
+        responses = [await read_response(reader) for reader, _ in streams]
         assert {response.index for response in responses} == {index}
         assert len({response.body for response in responses}) == 1
         assert json.loads(responses[0].body)

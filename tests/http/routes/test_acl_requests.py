@@ -12,8 +12,9 @@ from kvnode.acl.lookup import find
 from kvnode.acl.models import BindingRule, Token, hashed, put, token_rows
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
-from tests.support.acl.client import MANAGEMENT, AclClient, acl_client
+from tests.support.acl.client import AclClient, acl_client
 from tests.support.acl.logins import CONFIG, login, prepare, signed
+from tests.support.http.endpoint import MANAGEMENT
 
 __all__ = ["acl_client"]
 

@@ -15,7 +15,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Node as RegisteredNode
 from kvnode.store.encoding.catalog import Service
 from tests.store import memory
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
@@ -24,14 +24,14 @@ LIST = "/v1/event/list"
 
 
 async def fire(node: Node, name: str, payload: bytes = b"", query: str = "") -> dict[str, Any]:
-    response = await node.wire("PUT", f"/v1/event/fire/{name}{query}", payload)
+    response = await node.request("PUT", f"/v1/event/fire/{name}{query}", payload)
     assert response.status == 200, response.text
     found: dict[str, Any] = response.json
     return found
 
 
 async def names(node: Node, query: str = "") -> list[str]:
-    return [event["Name"] for event in (await node.wire("GET", LIST + query)).json]
+    return [event["Name"] for event in (await node.request("GET", LIST + query)).json]
 
 
 async def test_fired_event_is_listed(node: Node) -> None:
@@ -42,7 +42,7 @@ async def test_fired_event_is_listed(node: Node) -> None:
     assert uuid.UUID(fired["ID"])
     assert (fired["Name"], fired["Version"], fired["LTime"]) == ("deploy", 1, 0)
     assert b64decode(fired["Payload"]) == b"\xffhello"
-    response = await node.wire("GET", LIST)
+    response = await node.request("GET", LIST)
     assert response.json == [fired | {"LTime": response.json[0]["LTime"]}]
     assert response.json[0]["LTime"] > 0
 
@@ -61,10 +61,10 @@ async def test_list_is_filtered_by_name(node: Node) -> None:
 
 async def test_index_is_derived_from_the_last_event_id(node: Node) -> None:
     """Consul's watchers use this number to find the last event that they saw."""
-    empty = await node.wire("GET", LIST)
+    empty = await node.request("GET", LIST)
     assert (empty.status, empty.body, empty.index) == (200, b"[]", 1)
     digits = (await fire(node, "deploy"))["ID"].replace("-", "")
-    response = await node.wire("GET", LIST)
+    response = await node.request("GET", LIST)
     assert response.index == int(digits[:16], 16) ^ int(digits[16:], 16)
     assert response.headers["x-consul-knownleader"] == "true"
 
@@ -118,7 +118,7 @@ async def test_filters_of_a_list_are_ignored_as_in_consul(node: Node) -> None:
     ],
 )  # fmt: skip
 async def test_invalid_event_is_not_fired(node: Node, path: str, status: int, text: str) -> None:
-    response = await node.wire("PUT", path)
+    response = await node.request("PUT", path)
     assert response.status == status
     assert response.text.startswith(text)
     assert node.replica.commands == []
@@ -126,8 +126,8 @@ async def test_invalid_event_is_not_fired(node: Node, path: str, status: int, te
 
 async def test_size_limit_error_names_its_setting(start: Start) -> None:
     node = await start(event_bytes_max=20)
-    assert (await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 15)).status == 200
-    response = await node.wire("PUT", "/v1/event/fire/abcde", b"x" * 16)
+    assert (await node.request("PUT", "/v1/event/fire/abcde", b"x" * 15)).status == 200
+    response = await node.request("PUT", "/v1/event/fire/abcde", b"x" * 16)
     assert response.status == 500
     assert "exceeds configured limit of 20 bytes" in response.text
     assert "event_bytes_max" in response.text
@@ -142,17 +142,17 @@ async def test_pathological_pattern_is_matched_quickly(node: Node) -> None:
 
 async def test_only_stale_list_works_without_a_leader(node: Node) -> None:
     node.replica.write_error = node.replica.read_error = NoLeader("No cluster leader")
-    response = await node.wire("PUT", "/v1/event/fire/d")
+    response = await node.request("PUT", "/v1/event/fire/d")
     assert (response.status, response.text) == (500, "No cluster leader")
-    assert (await node.wire("GET", LIST)).status == 500
-    assert (await node.wire("GET", f"{LIST}?stale")).status == 200
+    assert (await node.request("GET", LIST)).status == 500
+    assert (await node.request("GET", f"{LIST}?stale")).status == 200
 
 
 async def test_list_honors_max_stale(node: Node) -> None:
     node.replica.stale_view = ReadView(True, 6000)
-    response = await node.wire("GET", f"{LIST}?max_stale=10s")
+    response = await node.request("GET", f"{LIST}?max_stale=10s")
     assert response.headers["x-consul-lastcontact"] == "6000"
-    response = await node.wire("GET", f"{LIST}?max_stale=5s")
+    response = await node.request("GET", f"{LIST}?max_stale=5s")
     assert response.headers["x-consul-effective-consistency"] == "leader"
     assert node.replica.reads[-2:] == [Consistency.STALE, Consistency.DEFAULT]
 
@@ -160,7 +160,7 @@ async def test_list_honors_max_stale(node: Node) -> None:
 # -- blocking
 
 
-async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[WireResponse]]:
+async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[Response]]:
     """Start a blocking query on a second connection and wait until it blocks."""
     wire = Wire(node.wire.host, node.wire.port)
     task = asyncio.create_task(wire("GET", f"{LIST}?{query}"))
@@ -170,9 +170,9 @@ async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[WireRespons
 
 async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:
     await fire(node, "a")
-    index = (await node.wire("GET", LIST)).index
+    index = (await node.request("GET", LIST)).index
     wire, waiting = await parked(node, f"index={index}&wait=10s")
-    await node.wire("PUT", "/v1/kv/unrelated", b"1")
+    await node.request("PUT", "/v1/kv/unrelated", b"1")
     await asyncio.sleep(0.05)
     assert not waiting.done()
     await fire(node, "b")
@@ -185,7 +185,7 @@ async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:
 
 async def test_blocking_list_ignores_events_for_other_names_or_nodes(node: Node) -> None:
     await fire(node, "a")
-    index = (await node.wire("GET", f"{LIST}?name=a")).index
+    index = (await node.request("GET", f"{LIST}?name=a")).index
     wire, waiting = await parked(node, f"name=a&index={index}&wait=10s")
     await fire(node, "b")
     await fire(node, "a", b"", "?node=other")
@@ -202,12 +202,12 @@ async def test_blocking_list_with_a_different_index_returns_immediately(node: No
     """The client's index need not be smaller, because event indexes are not monotonic."""
     await fire(node, "a")
     async with asyncio.timeout(2):
-        response = await node.wire("GET", f"{LIST}?index={2**64 - 1}&wait=10s")
+        response = await node.request("GET", f"{LIST}?index={2**64 - 1}&wait=10s")
     assert [event["Name"] for event in response.json] == ["a"]
 
 
 async def test_blocking_list_returns_the_current_events_on_timeout(node: Node) -> None:
-    response = await node.wire("GET", f"{LIST}?index=1&wait=20ms")
+    response = await node.request("GET", f"{LIST}?index=1&wait=20ms")
     assert (response.status, response.body, response.index) == (200, b"[]", 1)
 
 
@@ -245,7 +245,7 @@ async def test_service_filters_are_evaluated_over_several_loop_iterations(
     counted = Counted()
     for kind in (memory.MemoryEngine, memory.MemorySnapshot):
         counted.watch(kind, monkeypatch)
-    response = await measure(counted, lambda: node.wire("GET", f"{LIST}?index=1&wait=10s"))
+    response = await measure(counted, lambda: node.request("GET", f"{LIST}?index=1&wait=10s"))
     assert [event["Name"] for event in response.json] == ["a"]
     assert counted.most <= ROWS_MAX < counted.all
     wire, waiting = await parked(node, f"index={response.index}&wait=10s")

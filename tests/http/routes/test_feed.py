@@ -29,7 +29,7 @@ from kvnode.store.encoding.records import RELEASE
 from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine, MemorySnapshot
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 from tests.support.work import Counted, measure
@@ -499,7 +499,7 @@ async def test_only_a_stale_feed_starts_without_a_leader(node: Node) -> None:
 async def test_other_methods_are_rejected(node: Node) -> None:
     _, writer = streams = await node.connect()
     writer.write(b"PUT /v1/watch/a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
-    assert (await read_wire_response(streams[0])).status == 405
+    assert (await read_response(streams[0])).status == 405
 
 
 def test_event_ids_are_parsed() -> None:

@@ -34,7 +34,7 @@ async def node(start: Start) -> Node:
 
 @pytest.mark.parametrize("query", [f"id={OTHER}", "address=10.0.0.2:8300", "name=kvnode-1"])
 async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -> None:
-    response = await node.wire("DELETE", f"/v1/operator/raft/peer?{query}")
+    response = await node.request("DELETE", f"/v1/operator/raft/peer?{query}")
     assert (response.status, response.body) == (200, b"")
     assert node.replica.member_ids() == [ME, THIRD]
 
@@ -52,7 +52,7 @@ async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -
 async def test_removing_an_unknown_peer_fails(
     node: Node, query: str, status: int, text: str
 ) -> None:
-    response = await node.wire("DELETE", f"/v1/operator/raft/peer{query}")
+    response = await node.request("DELETE", f"/v1/operator/raft/peer{query}")
     assert (response.status, response.text) == (status, text)
     assert node.replica.member_ids() == [ME, OTHER, THIRD]
 
@@ -61,7 +61,7 @@ async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
     """An old and a new incarnation of a node can share a name."""
     members = node.replica.status().members
     node.replica.report(members=(members[0], members[1]._replace(name="kvnode-0")))
-    response = await node.wire("DELETE", "/v1/operator/raft/peer?name=kvnode-0")
+    response = await node.request("DELETE", "/v1/operator/raft/peer?name=kvnode-0")
     assert response.status == 500
     assert ME in response.text
     assert OTHER in response.text
@@ -72,7 +72,7 @@ async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
 
 
 async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
-    response = await node.wire("GET", CONFIGURATION)
+    response = await node.request("GET", CONFIGURATION)
     assert response.text == (
         '{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,"MinQuorum":0,'
         '"ServerStabilizationTime":"1s","RedundancyZoneTag":"","DisableUpgradeMigration":false,'
@@ -81,9 +81,9 @@ async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
 
 
 async def test_autopilot_update_is_read_back(node: Node) -> None:
-    response = await node.wire("PUT", CONFIGURATION, json.dumps(FULL))
+    response = await node.request("PUT", CONFIGURATION, json.dumps(FULL))
     assert (response.status, response.text) == (200, "true")
-    found = (await node.wire("GET", CONFIGURATION)).json
+    found = (await node.request("GET", CONFIGURATION)).json
     assert {name: found[name] for name in FULL} == FULL
     assert found["CreateIndex"] == found["ModifyIndex"] > 0
 
@@ -91,20 +91,20 @@ async def test_autopilot_update_is_read_back(node: Node) -> None:
 async def test_missing_autopilot_fields_become_zero_and_names_ignore_case(node: Node) -> None:
     """As in Consul, a duration may also be a number of nanoseconds."""
     body = '{"lastcontactthreshold": 5000000, "ModifyIndex": 7}'
-    assert (await node.wire("PUT", CONFIGURATION, body)).text == "true"
-    found = (await node.wire("GET", CONFIGURATION)).json
+    assert (await node.request("PUT", CONFIGURATION, body)).text == "true"
+    found = (await node.request("GET", CONFIGURATION)).json
     assert found["LastContactThreshold"] == "5ms"
     assert (found["CleanupDeadServers"], found["ServerStabilizationTime"]) == (False, "0s")
 
 
 async def test_autopilot_update_supports_cas(node: Node) -> None:
     async def put(cas: int) -> str:
-        return (await node.wire("PUT", f"{CONFIGURATION}?cas={cas}", "{}")).text
+        return (await node.request("PUT", f"{CONFIGURATION}?cas={cas}", "{}")).text
 
     assert await put(7) == "false"
     assert await put(0) == "true"
     assert await put(0) == "false"
-    index = (await node.wire("GET", CONFIGURATION)).json["ModifyIndex"]
+    index = (await node.request("GET", CONFIGURATION)).json["ModifyIndex"]
     assert await put(index) == "true"
 
 
@@ -130,7 +130,7 @@ async def test_autopilot_update_supports_cas(node: Node) -> None:
 async def test_invalid_autopilot_update_is_not_proposed(
     node: Node, query: str, body: str, reason: str
 ) -> None:
-    response = await node.wire("PUT", CONFIGURATION + query, body)
+    response = await node.request("PUT", CONFIGURATION + query, body)
     assert response.status == 400
     assert response.text.startswith(reason)
     assert node.replica.commands == []
@@ -144,16 +144,16 @@ async def test_missing_leader_gives_consuls_error(node: Node) -> None:
         ("GET", "/v1/operator/autopilot/health"),
         ("GET", "/v1/operator/usage"),
     ):
-        response = await node.wire(method, path, "{}" if method == "PUT" else "")
+        response = await node.request(method, path, "{}" if method == "PUT" else "")
         assert (response.status, response.text) == (500, "No cluster leader"), path
-    assert (await node.wire("GET", f"{CONFIGURATION}?stale")).status == 200
+    assert (await node.request("GET", f"{CONFIGURATION}?stale")).status == 200
 
 
 # -- health, state, usage, keyring
 
 
 async def test_health_has_consuls_fields(node: Node) -> None:
-    response = await node.wire("GET", "/v1/operator/autopilot/health")
+    response = await node.request("GET", "/v1/operator/autopilot/health")
     assert response.status == 200
     assert list(response.json) == ["Healthy", "FailureTolerance", "Servers"]
     second = response.json["Servers"][1]
@@ -169,12 +169,12 @@ async def test_health_has_consuls_fields(node: Node) -> None:
 
 async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
     node.replica.stop_member(1)
-    response = await node.wire("GET", "/v1/operator/autopilot/health")
+    response = await node.request("GET", "/v1/operator/autopilot/health")
     assert response.status == 429
     assert response.json["Healthy"] is False
     assert response.headers["x-kvnode-error"] == "unhealthy"
     assert response.json["Servers"][1]["SerfStatus"] == "failed"
-    state = await node.wire("GET", "/v1/operator/autopilot/state")
+    state = await node.request("GET", "/v1/operator/autopilot/state")
     assert state.status == 200
     assert state.json["Servers"][OTHER]["NodeStatus"] == "failed"
     assert (state.json["Leader"], state.json["Voters"]) == (ME, [ME, OTHER, THIRD])
@@ -182,14 +182,14 @@ async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
 
 
 async def test_usage_counts_nodes_and_their_service(node: Node) -> None:
-    response = await node.wire("GET", "/v1/operator/usage")
+    response = await node.request("GET", "/v1/operator/usage")
     counts = response.json["Usage"]["dc1"]
     assert (counts["Nodes"], counts["Services"], counts["ServiceInstances"]) == (3, 1, 3)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])
 async def test_keyring_routes_return_an_error(node: Node, method: str) -> None:
-    response = await node.wire(method, "/v1/operator/keyring")
+    response = await node.request(method, "/v1/operator/keyring")
     assert response.status == 500
     assert "encryption not enabled" in response.text
 
@@ -198,17 +198,17 @@ async def test_keyring_routes_return_an_error(node: Node, method: str) -> None:
     "path", [CONFIGURATION, "/v1/operator/autopilot/health", "/v1/operator/usage"]
 )
 async def test_another_datacenter_is_unknown(node: Node, path: str) -> None:
-    response = await node.wire("GET", f"{path}?dc=elsewhere")
+    response = await node.request("GET", f"{path}?dc=elsewhere")
     assert (response.status, response.text) == (500, "No path to datacenter")
 
 
 @pytest.mark.parametrize("name", ["home-lab", "Home-Lab"])
 async def test_datacenter_matches_in_any_case(start: Start, name: str) -> None:
     node = await start(datacenter="Home-Lab")
-    assert (await node.wire("GET", f"{CONFIGURATION}?dc={name}")).status == 200
-    assert (await node.wire("PUT", f"/v1/kv/a?dc={name}", b"1")).status == 200
+    assert (await node.request("GET", f"{CONFIGURATION}?dc={name}")).status == 200
+    assert (await node.request("PUT", f"/v1/kv/a?dc={name}", b"1")).status == 200
     registration = json.dumps({"Datacenter": name, "Node": "db", "Address": "10.0.0.1"}).encode()
-    assert (await node.wire("PUT", "/v1/catalog/register", registration)).status == 200
+    assert (await node.request("PUT", "/v1/catalog/register", registration)).status == 200
 
 
 # -- force-leave and join
@@ -217,16 +217,16 @@ async def test_datacenter_matches_in_any_case(start: Start, name: str) -> None:
 @pytest.mark.parametrize("name", ["kvnode-1", "kvnode-1.dc1?prune"])
 async def test_force_leave_removes_a_member_by_name(node: Node, name: str) -> None:
     node.replica.stop_member(1)
-    response = await node.wire("PUT", f"/v1/agent/force-leave/{name}")
+    response = await node.request("PUT", f"/v1/agent/force-leave/{name}")
     assert (response.status, response.body) == (200, b"")
     assert node.replica.member_ids() == [ME, THIRD]
-    response = await node.wire("PUT", "/v1/agent/force-leave/nobody")
+    response = await node.request("PUT", "/v1/agent/force-leave/nobody")
     assert (response.status, response.text) == (500, "agent: No node found with name 'nobody'")
 
 
 async def test_join_passes_the_address_and_reports_failure(node: Node) -> None:
-    response = await node.wire("PUT", "/v1/agent/join/10.0.0.2:8300")
+    response = await node.request("PUT", "/v1/agent/join/10.0.0.2:8300")
     assert (response.status, response.body) == (200, b"")
-    response = await node.wire("PUT", "/v1/agent/join/10.0.0.9")
+    response = await node.request("PUT", "/v1/agent/join/10.0.0.9")
     assert response.status == 500
     assert re.search(r"Failed to join 10\.0\.0\.9: \w", response.text)

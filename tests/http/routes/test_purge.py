@@ -9,14 +9,14 @@ from tests.support.server import Start
 async def test_purged_value_is_marked_in_the_history_and_gone_from_reads(start: Start) -> None:
     node = await start()
     last = node.replica.apply(KvSet(b"a/1", b"secret"), KvSet(b"a/1", b"rotated"))
-    assert (await node.wire("DELETE", "/history/")).status == 400
-    assert (await node.wire("DELETE", "/history/a/")).json == {"Purged": 0}
-    assert (await node.wire("DELETE", "/history/a/?recurse")).json == {"Purged": 1}
+    assert (await node.request("DELETE", "/history/")).status == 400
+    assert (await node.request("DELETE", "/history/a/")).json == {"Purged": 0}
+    assert (await node.request("DELETE", "/history/a/?recurse")).json == {"Purged": 1}
 
-    current, purged = (await node.wire("GET", "/v1/kv/a/1?history")).json
+    current, purged = (await node.request("GET", "/v1/kv/a/1?history")).json
     assert (current["Entry"]["Value"], "Purged" in current) == ("cm90YXRlZA==", False)
     assert (purged["Entry"]["Value"], purged["Purged"]) == (None, True)
-    response = await node.wire("GET", f"/v1/kv/a/1?as_of={last - 1}")
+    response = await node.request("GET", f"/v1/kv/a/1?as_of={last - 1}")
     assert response.status == 410
     assert b"purged" in response.body
 
@@ -33,6 +33,6 @@ async def test_purge_never_erases_more_than_the_request_selects(start: Start) ->
         "a/1?dc=other": 400,
         "blocked": 403,
     }.items():
-        assert (await node.wire("DELETE", "/history/" + target)).status == status, target
-    assert (await node.wire("DELETE", "/history/a/?recurse=false")).json == {"Purged": 0}
-    assert (await node.wire("DELETE", "/history/?recurse&dc=dc1")).json == {"Purged": 2}
+        assert (await node.request("DELETE", "/history/" + target)).status == status, target
+    assert (await node.request("DELETE", "/history/a/?recurse=false")).json == {"Purged": 0}
+    assert (await node.request("DELETE", "/history/?recurse&dc=dc1")).json == {"Purged": 2}

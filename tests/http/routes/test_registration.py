@@ -12,7 +12,7 @@ from kvnode.store.encoding.catalog import Service
 
 
 async def put(node, path, **fields):
-    response = await node.wire("PUT", f"/v1/{path}", json.dumps(fields).encode())
+    response = await node.request("PUT", f"/v1/{path}", json.dumps(fields).encode())
     assert response.status == 200, response.text
 
 
@@ -21,14 +21,14 @@ async def test_id_is_not_normalized_like_a_path(node, name):
     await put(node, "agent/service/register", Name=name, Check={"TTL": "1m"})
     await put(node, f"agent/check/pass/service:{name}")
     escaped = name.replace("/", "%2F")
-    assert (await node.wire("GET", f"/v1/agent/service/{escaped}")).json["ID"] == name
-    assert len((await node.wire("GET", f"/v1/health/service/{escaped}?passing")).json) == 1
+    assert (await node.request("GET", f"/v1/agent/service/{escaped}")).json["ID"] == name
+    assert len((await node.request("GET", f"/v1/health/service/{escaped}?passing")).json) == 1
     await put(node, f"agent/service/deregister/{name}")
-    assert (await node.wire("GET", "/v1/agent/services")).json == {}
+    assert (await node.request("GET", "/v1/agent/services")).json == {}
 
 
 async def test_read_with_a_doubled_separator_is_redirected(node):
-    assert (await node.wire("GET", "/v1/health/service//web")).status == 301
+    assert (await node.request("GET", "/v1/health/service//web")).status == 301
 
 
 @pytest.mark.parametrize(
@@ -53,12 +53,12 @@ async def test_invalid_weights_become_the_defaults(node, given, stored):
 async def test_blocking_query_wakes_when_its_node_changes(node, path, change):
     db = {"Node": "db", "Address": "10.0.0.1"}
     await put(node, "catalog/register", **db, NodeMeta={"a": "b"}, Check={"Name": "c"})
-    before = await node.wire("GET", f"/v1/{path}")
+    before = await node.request("GET", f"/v1/{path}")
     reader, writer = await node.connect()
     writer.write(f"GET /v1/{path}&index={before.index} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
     await put(node, f"catalog/{change}", **db)
     async with asyncio.timeout(10):
         assert b" 200 " in await reader.readline()
-    after = await node.wire("GET", f"/v1/{path}")
+    after = await node.request("GET", f"/v1/{path}")
     assert after.index > before.index
     assert after.body != before.body

@@ -7,7 +7,7 @@ from tests.support.server import Node, Start
 
 
 async def request_root(node: Node, method: str = "GET", body: bytes = b"") -> tuple[int, str]:
-    response = await node.wire(method, "/", body)
+    response = await node.request(method, "/", body)
     return response.status, response.text
 
 
@@ -49,8 +49,8 @@ async def test_root_key_is_disabled_by_default(node: Node) -> None:
 
 async def test_conflicting_consistency_modes_are_rejected(start: Start) -> None:
     node = await start(root_key="note")
-    assert (await node.wire("GET", "/?stale")).status == 200
-    assert (await node.wire("GET", "/?stale&consistent")).status == 400
+    assert (await node.request("GET", "/?stale")).status == 200
+    assert (await node.request("GET", "/?stale&consistent")).status == 400
 
 
 async def test_value_size_limit_applies(start: Start) -> None:

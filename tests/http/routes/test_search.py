@@ -10,14 +10,15 @@ from kvnode.gocompat.regexp import LinePattern
 from kvnode.http.listing import key_search
 from kvnode.limits import MATCH_COST
 from kvnode.store.commands.kv import KvSet
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
+from tests.support.http.endpoint import MANAGEMENT
 
 
 async def pages(node, pattern, query=""):
     found, after = [], ""
     while after is not None:
         path = f"/search/shop/?pattern={quote(pattern)}&{query}{after and '&after=' + after}"
-        response = await node.wire("GET", path)
+        response = await node.request("GET", path)
         assert response.status == 200, response.text
         found.append(response.json)
         after = response.headers.get("x-kvnode-next-after")
@@ -55,7 +56,7 @@ async def test_names_and_lines_are_found(start):
     ["", "pattern=", "pattern=(", "pattern=%ff", "pattern=a&only=x", "pattern=a&limit=0", "pattern=.{999}"],
 )  # fmt: skip
 async def test_invalid_request_is_rejected(start, query):
-    response = await (await start()).wire("GET", f"/search/?{query}")
+    response = await (await start()).request("GET", f"/search/?{query}")
     assert response.status == 400, response.text
 
 

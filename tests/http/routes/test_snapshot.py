@@ -39,9 +39,9 @@ def check(data: bytes) -> int:
 
 
 async def test_save_responds_with_consuls_headers(node: Node) -> None:
-    await node.wire("PUT", "/v1/kv/a", b"1")
+    await node.request("PUT", "/v1/kv/a", b"1")
     index = node.replica.store.data_index
-    response = await node.wire("GET", PATH)
+    response = await node.request("GET", PATH)
     assert response.status == 200
     assert response.headers["content-type"] == "application/x-gzip"
     assert response.headers["transfer-encoding"] == "chunked"
@@ -52,13 +52,13 @@ async def test_save_responds_with_consuls_headers(node: Node) -> None:
 
 
 async def test_restore_replaces_the_state_and_returns_an_empty_body(node: Node) -> None:
-    await node.wire("PUT", "/v1/kv/old", b"1")
-    response = await node.wire("PUT", PATH, archive())
+    await node.request("PUT", "/v1/kv/old", b"1")
+    response = await node.request("PUT", PATH, archive())
     assert (response.status, response.body) == (200, b"")
     assert not any(name.startswith("x-consul-index") for name in response.headers)
     assert int(response.headers["x-kvnode-index"]) == node.replica.store.data_index
-    assert (await node.wire("GET", "/v1/kv/old")).status == 404
-    lock = await node.wire("GET", "/v1/kv/lock")
+    assert (await node.request("GET", "/v1/kv/old")).status == 404
+    lock = await node.request("GET", "/v1/kv/lock")
     assert (lock.json[0]["Session"], lock.json[0]["LockIndex"]) == (ID, 1)
 
 
@@ -71,12 +71,12 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(
 
     async def register(**more: Any) -> None:
         body = {"Node": "db-1", "Address": "10.0.0.7", "NodeMeta": {"a": "b"}} | more
-        response = await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
+        response = await node.request("PUT", "/v1/catalog/register", json.dumps(body))
         assert response.json is True
 
     async def registered() -> Any:
-        checks = (await node.wire("GET", "/v1/health/node/db-1")).json
-        found = (await node.wire("GET", "/v1/catalog/node/db-1")).json
+        checks = (await node.request("GET", "/v1/health/node/db-1")).json
+        found = (await node.request("GET", "/v1/catalog/node/db-1")).json
         for item in (found["Node"], *found["Services"].values(), *checks):
             del item["CreateIndex"], item["ModifyIndex"]
         return found, checks
@@ -92,29 +92,29 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(
     await register(Service=service | {"TaggedAddresses": address}, Check=check)
     await register(Check={"CheckID": "n", "Name": "n", "Status": "passing"})
     before = await registered()
-    archive = (await node.wire("GET", PATH)).body
-    await node.wire("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
-    assert (await node.wire("PUT", PATH, archive)).status == 200
+    archive = (await node.request("GET", PATH)).body
+    await node.request("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
+    assert (await node.request("PUT", PATH, archive)).status == 200
     assert await registered() == before
-    assert list((await node.wire("GET", "/v1/catalog/services")).json) == ["consul", "pg"]
+    assert list((await node.request("GET", "/v1/catalog/services")).json) == ["consul", "pg"]
     await register(Service=service | {"Port": 1}, Check={"CheckID": "n", "Name": "new"})
     changed = await registered()
-    assert (await node.wire("PUT", PATH, archive)).status == 200
+    assert (await node.request("PUT", PATH, archive)).status == 200
     assert await registered() == (changed if level < 2 else before)
 
 
 async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
     """The key is written at the index of the restore, so a client that lost the response can check it."""
-    done = await node.wire("PUT", PATH + "?once=night.snap", archive())
+    done = await node.request("PUT", PATH + "?once=night.snap", archive())
     assert done.status == 200
-    mark = (await node.wire("GET", "/v1/kv/kvnode/restored?raw")).body
+    mark = (await node.request("GET", "/v1/kv/kvnode/restored?raw")).body
     assert mark == b"night.snap"
-    rejected = await node.wire("PUT", PATH + "?once=other.snap", archive())
+    rejected = await node.request("PUT", PATH + "?once=other.snap", archive())
     assert (rejected.status, rejected.text.partition(";")[0]) == (
         409,
         "the cluster holds 5 keys already",
     )
-    assert (await node.wire("GET", "/v1/kv/lock")).status == 200
+    assert (await node.request("GET", "/v1/kv/lock")).status == 200
     assert node.replica.store.staging() is None
 
 
@@ -128,16 +128,16 @@ async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: Node)
         write(command, done)
 
     node.replica.write = intrude  # type: ignore[method-assign]
-    assert (await node.wire("PUT", PATH + "?once=a", archive())).status == 409
-    assert (await node.wire("GET", "/v1/kv/new")).status == 200
+    assert (await node.request("PUT", PATH + "?once=a", archive())).status == 409
+    assert (await node.request("GET", "/v1/kv/new")).status == 200
 
 
 @pytest.mark.feature_level(1)
 async def test_registration_during_a_restore_is_kept(node: Node) -> None:
     body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
-    await node.wire("PUT", "/v1/catalog/register", json.dumps(body))
-    archive = (await node.wire("GET", PATH)).body
-    await node.wire("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
+    await node.request("PUT", "/v1/catalog/register", json.dumps(body))
+    archive = (await node.request("GET", PATH)).body
+    await node.request("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
     write = node.replica.write
 
     def register_first(command: Any, done: Any) -> None:
@@ -146,8 +146,8 @@ async def test_registration_during_a_restore_is_kept(node: Node) -> None:
         write(command, done)
 
     node.replica.write = register_first  # type: ignore[method-assign]
-    assert (await node.wire("PUT", PATH, archive)).status == 200
-    found = (await node.wire("GET", "/v1/catalog/service/pg")).json
+    assert (await node.request("PUT", PATH, archive)).status == 200
+    found = (await node.request("GET", "/v1/catalog/service/pg")).json
     assert [instance["ServicePort"] for instance in found] == [2]
 
 
@@ -157,22 +157,22 @@ async def test_missing_prepared_queries_are_restored(node: Node) -> None:
 
     async def create(name: str, service: str) -> str:
         body = json.dumps({"Name": name, "Service": {"Service": service}, "DNS": {"TTL": "9s"}})
-        created: str = (await node.wire("POST", "/v1/query", body)).json["ID"]
+        created: str = (await node.request("POST", "/v1/query", body)).json["ID"]
         return created
 
     async def listed() -> Any:
-        found = (await node.wire("GET", "/v1/query")).json
+        found = (await node.request("GET", "/v1/query")).json
         for query in found:
             del query["CreateIndex"], query["ModifyIndex"]
         return sorted(found, key=lambda query: query["Name"])
 
     one, _, three = [await create(name, "old") for name in ("One", "two", "three")]
     before = await listed()
-    archive = (await node.wire("GET", PATH)).body
+    archive = (await node.request("GET", PATH)).body
     for query_id in (one, three):
-        await node.wire("DELETE", f"/v1/query/{query_id}")
+        await node.request("DELETE", f"/v1/query/{query_id}")
     await create("THREE", "new")
-    assert (await node.wire("PUT", PATH, archive)).status == 200
+    assert (await node.request("PUT", PATH, archive)).status == 200
     found = await listed()
     assert [query["Name"] for query in found] == ["One", "THREE", "two"]
     assert [query for query in found if query["Name"] != "THREE"] == [
@@ -192,27 +192,27 @@ async def test_unsupported_consul_query_is_skipped(node: Node) -> None:
     service = {b"Service": b"web", b"Tags": None, b"Failover": {b"Datacenters": [b"dc2"]}}
     sound = query(1, Service=service, Session=b"")
     content = state([sound, query(2, Service={b"Service": b""}), query(3, Service=b"?")])
-    assert (await node.wire("PUT", PATH, archive(content))).status == 200
-    (found,) = (await node.wire("GET", "/v1/query")).json
+    assert (await node.request("PUT", PATH, archive(content))).status == 200
+    (found,) = (await node.request("GET", "/v1/query")).json
     assert (found["Name"], found["Token"]) == ("q1", "")
 
 
 async def test_every_read_index_is_at_least_the_restore_index(node: Node) -> None:
-    await node.wire("PUT", PATH, archive())
+    await node.request("PUT", PATH, archive())
     index = node.replica.store.data_index
     for path in ("lock", "nothing", "?recurse", "?keys", "a/?recurse", "a/?keys", "lock?raw"):
-        assert (await node.wire("GET", f"/v1/kv/{path}")).index == index, path
-    assert (await node.wire("GET", "/v1/session/list")).index == index
+        assert (await node.request("GET", f"/v1/kv/{path}")).index == index, path
+    assert (await node.request("GET", "/v1/session/list")).index == index
 
 
 @pytest.mark.feature_level(1)
 async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None:
     """So no ``?cas`` with an index from before the restore can match."""
-    await node.wire("PUT", "/v1/kv/a", b"1")
+    await node.request("PUT", "/v1/kv/a", b"1")
     before = node.replica.store.data_index
     foreign = key(b"a", CreateIndex=10**8, ModifyIndex=10**9)
-    response = await node.wire("PUT", PATH, archive(state([foreign])))
-    found = (await node.wire("GET", "/v1/kv/a")).json[0]
+    response = await node.request("PUT", PATH, archive(state([foreign])))
+    found = (await node.request("GET", "/v1/kv/a")).json[0]
     assert (
         before
         < found["CreateIndex"]
@@ -223,7 +223,7 @@ async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None
 
 async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
     for name in ("a/b", "lock", "x"):
-        await node.wire("PUT", f"/v1/kv/{name}", b"before")
+        await node.request("PUT", f"/v1/kv/{name}", b"before")
     index = node.replica.store.kv_index()
     paths = ["a/b", "x", "nothing", "a/?recurse", "?keys"]
     parked = []
@@ -234,7 +234,7 @@ async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
         writer.write(f"GET {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         parked.append(reader)
     await until(lambda: node.server.admission_control.parked == len(paths))
-    await node.wire("PUT", PATH, archive())
+    await node.request("PUT", PATH, archive())
     for reader in parked:
         head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
         found = int(head.lower().split(b"x-consul-index: ")[1].split(b"\r\n")[0])
@@ -246,9 +246,9 @@ async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
     node.replica.report(leader_id=None)
     node.replica.stale_view = ReadView(False, 11_385)
     for method, query in (("GET", ""), ("GET", "?consistent"), ("PUT", ""), ("PUT", "?stale")):
-        response = await node.wire(method, PATH + query, archive() if method == "PUT" else b"")
+        response = await node.request(method, PATH + query, archive() if method == "PUT" else b"")
         assert (response.status, response.text) == (500, "No cluster leader")
-    response = await node.wire("GET", PATH + "?stale")
+    response = await node.request("GET", PATH + "?stale")
     assert (response.status, response.headers["x-consul-knownleader"]) == (200, "false")
     assert response.headers["x-consul-lastcontact"] == "11385"
     check(response.body)
@@ -256,15 +256,15 @@ async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
 
 
 async def test_invalid_parameters_are_rejected(node: Node) -> None:
-    assert (await node.wire("GET", PATH + "?dc=elsewhere")).text == "No path to datacenter"
-    assert (await node.wire("PUT", PATH + "?stale&consistent", archive())).status == 400
-    response = await node.wire("POST", PATH, archive())
+    assert (await node.request("GET", PATH + "?dc=elsewhere")).text == "No path to datacenter"
+    assert (await node.request("PUT", PATH + "?stale&consistent", archive())).status == 400
+    response = await node.request("POST", PATH, archive())
     assert (response.status, response.headers["allow"]) == (405, "OPTIONS,GET,PUT")
     assert node.replica.commands == []
 
 
 async def test_invalid_archive_changes_nothing(node: Node) -> None:
-    await node.wire("PUT", "/v1/kv/kept", b"1")
+    await node.request("PUT", "/v1/kv/kept", b"1")
     count = len(node.replica.commands)
     for body, reason in (
         (b"", "failed to decompress snapshot: EOF"),
@@ -272,17 +272,17 @@ async def test_invalid_archive_changes_nothing(node: Node) -> None:
         (archive()[:8], "failed to decompress snapshot: unexpected EOF"),
         (archive(state([key(b"a"), key(b"a")])), "the key b'a' occurs twice"),
     ):
-        response = await node.wire("PUT", PATH, body)
+        response = await node.request("PUT", PATH, body)
         assert (response.status, response.text) == (500, reason)
     assert len(node.replica.commands) == count
-    assert (await node.wire("GET", "/v1/kv/kept")).status == 200
+    assert (await node.request("GET", "/v1/kv/kept")).status == 200
 
 
 async def test_archive_above_the_unpacked_limit_is_rejected(start: Start) -> None:
     node = await start(upload_bytes_max=100_000)
     zeros = archive(state([key(b"a", bytes(2_000_000))]))
     assert len(zeros) < 100_000
-    response = await node.wire("PUT", PATH, zeros)
+    response = await node.request("PUT", PATH, zeros)
     assert response.status == 500
     assert "at most 1600000 are unpacked" in response.text
     assert node.replica.commands == []
@@ -292,14 +292,14 @@ async def test_lack_of_space_is_reported_before_anything_is_staged(
     start: Start, tmp_path: Any
 ) -> None:
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
-    assert "not enough free space" in (await node.wire("PUT", PATH, archive())).text
+    assert "not enough free space" in (await node.request("PUT", PATH, archive())).text
     assert node.replica.commands == []
 
 
 async def test_save_needs_no_free_space(start: Start, tmp_path: Any) -> None:
     node = await start(spool_dir=str(tmp_path / "spool"), spool_reserve_bytes=1 << 60)
-    await node.wire("PUT", "/v1/kv/a", b"1")
-    check((await node.wire("GET", PATH)).body)
+    await node.request("PUT", "/v1/kv/a", b"1")
+    check((await node.request("GET", PATH)).body)
     assert not (tmp_path / "spool").exists()
 
 
@@ -317,19 +317,19 @@ async def test_only_a_large_state_is_encoded_twice(
     monkeypatch.setattr(snapshot, "RETAINED_BYTES_MAX", retained_max)
     value = Random(0).randbytes(400_000)
     for number in range(3):
-        await node.wire("PUT", f"/v1/kv/{number}", value)
-    saved = (await node.wire("GET", PATH)).body
+        await node.request("PUT", f"/v1/kv/{number}", value)
+    saved = (await node.request("GET", PATH)).body
     assert len(started) == passes
-    await node.wire("DELETE", "/v1/kv/?recurse")
-    assert (await node.wire("PUT", PATH, saved)).status == 200
+    await node.request("DELETE", "/v1/kv/?recurse")
+    assert (await node.request("PUT", PATH, saved)).status == 200
     for number in range(3):
-        assert (await node.wire("GET", f"/v1/kv/{number}?raw")).body == value
+        assert (await node.request("GET", f"/v1/kv/{number}?raw")).body == value
 
 
 async def stalled_save(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Start to save more than the sockets can buffer, and read only the response headers."""
     for number in range(40):
-        await node.wire("PUT", f"/v1/kv/{number}", Random(number).randbytes(400_000))
+        await node.request("PUT", f"/v1/kv/{number}", Random(number).randbytes(400_000))
     reader, writer = await node.connect()
     writer.write(f"GET {PATH} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
     assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
@@ -338,7 +338,7 @@ async def stalled_save(node: Node) -> tuple[asyncio.StreamReader, asyncio.Stream
 
 async def test_restore_during_the_transfer_of_a_save_closes_the_connection(node: Node) -> None:
     reader, _ = await stalled_save(node)
-    assert (await node.wire("PUT", PATH, archive())).status == 200
+    assert (await node.request("PUT", PATH, archive())).status == 200
     with suppress(ConnectionError):
         assert not (await reader.read()).endswith(b"\r\n0\r\n\r\n")
 
@@ -346,12 +346,12 @@ async def test_restore_during_the_transfer_of_a_save_closes_the_connection(node:
 async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) -> None:
     node = await start(uploads_max=1)
     _, writer = await stalled_save(node)
-    assert "1 snapshots are being saved" in (await node.wire("GET", PATH)).text
+    assert "1 snapshots are being saved" in (await node.request("GET", PATH)).text
     writer.transport.abort()
     await until(lambda: node.server.admission_control.requests == 0)
     assert not any(isinstance(command, RecordBackup) for command in node.replica.commands)
-    await node.wire("DELETE", "/v1/kv/?recurse")
-    check((await node.wire("GET", PATH)).body)
+    await node.request("DELETE", "/v1/kv/?recurse")
+    check((await node.request("GET", PATH)).body)
 
 
 class Flaky:
@@ -381,7 +381,7 @@ async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
     """Every step is idempotent, so none takes effect twice."""
     flaky = Flaky(node, 2)
     content = state([key(b"%03d" % number, bytes(30_000)) for number in range(100)])
-    response = await node.wire("PUT", PATH, archive(content))
+    response = await node.request("PUT", PATH, archive(content))
     assert response.status == 200
     assert flaky.count > 8
     assert node.replica.store.count() == 100
@@ -406,15 +406,15 @@ async def test_check_is_registered_after_its_service(node: Node) -> None:
     service = {b"ID": b"pg-1", b"Service": b"pg"}
     check = {b"CheckID": b"c", b"ServiceID": b"pg-1"}
     content = state([(0, head), (0, head | {b"Service": service}), (0, head | {b"Check": check})])
-    assert (await node.wire("PUT", PATH, archive(content))).status == 200
+    assert (await node.request("PUT", PATH, archive(content))).status == 200
     assert rejected
-    assert len((await node.wire("GET", "/v1/health/checks/pg")).json) == 1
+    assert len((await node.request("GET", "/v1/health/checks/pg")).json) == 1
 
 
 @pytest.mark.feature_level(1)
 async def test_restore_is_dropped_after_a_permanent_error(node: Node) -> None:
     node.replica.write_error = DiskNearlyFull("the volume is nearly full")
-    response = await node.wire("PUT", PATH, archive())
+    response = await node.request("PUT", PATH, archive())
     assert response.status == 500
     assert "nearly full" in response.text
     kinds = [type(command) for command in node.replica.commands]
@@ -431,11 +431,11 @@ async def test_older_restore_fails_when_a_newer_one_begins(node: Node) -> None:
             write(command, done)
 
     node.replica.write = intrude  # type: ignore[method-assign]
-    await node.wire("PUT", "/v1/kv/kept", b"1")
-    response = await node.wire("PUT", PATH, archive())
+    await node.request("PUT", "/v1/kv/kept", b"1")
+    response = await node.request("PUT", PATH, archive())
     assert response.status == 500
     assert "another restore" in response.text
-    assert (await node.wire("GET", "/v1/kv/kept")).status == 200
+    assert (await node.request("GET", "/v1/kv/kept")).status == 200
 
 
 def hold_from_first_write(node: Node) -> None:
@@ -470,11 +470,11 @@ async def test_second_concurrent_restore_is_rejected(node: Node) -> None:
     hold_from_first_write(node)
     first = asyncio.create_task(put(node))
     await until(lambda: node.replica.commands)
-    rejected = await node.wire("PUT", PATH, archive())
+    rejected = await node.request("PUT", PATH, archive())
     assert (rejected.status, rejected.headers["retry-after"]) == (500, "1")
     node.replica.release()
     assert (await first).status == 200
-    assert (await node.wire("PUT", PATH, archive())).status == 200
+    assert (await node.request("PUT", PATH, archive())).status == 200
 
 
 async def test_concurrent_saves_are_limited(start: Start) -> None:
@@ -482,10 +482,10 @@ async def test_concurrent_saves_are_limited(start: Start) -> None:
     node.replica.held = []
     saves = [asyncio.create_task(get(node)) for _ in range(2)]
     await until(lambda: len(node.replica.reads) == 2)
-    assert (await node.wire("GET", PATH)).headers["retry-after"] == "1"
+    assert (await node.request("GET", PATH)).headers["retry-after"] == "1"
     node.replica.release()
     assert [(await save).status for save in saves] == [200, 200]
-    assert (await node.wire("GET", PATH)).status == 200
+    assert (await node.request("GET", PATH)).status == 200
 
 
 async def test_save_fails_if_a_restore_replaces_its_data(
@@ -503,7 +503,7 @@ async def test_save_fails_if_a_restore_replaces_its_data(
     monkeypatch.setattr(snapshot, "state_chunks", slow)
     saving = asyncio.create_task(get(node))
     await asyncio.to_thread(begun.wait, 10)
-    assert (await node.wire("PUT", PATH, archive())).status == 200
+    assert (await node.request("PUT", PATH, archive())).status == 200
     go_on.set()
     response = await saving
     assert (response.status, response.headers["retry-after"]) == (500, "1")
@@ -548,7 +548,7 @@ async def get(node: Node) -> Any:
 
 async def test_save_returns_the_error_of_its_read(node: Node) -> None:
     node.replica.read_error = NoLeader("No cluster leader")
-    response = await node.wire("GET", PATH)
+    response = await node.request("GET", PATH)
     assert (response.status, response.text) == (500, "No cluster leader")
 
 
@@ -564,7 +564,7 @@ async def test_spools_are_closed_outside_the_loop(start: Start, monkeypatch) -> 
 
     monkeypatch.setattr("tempfile.TemporaryFile", lambda **_: Spool())
     node = await start()
-    saved = await node.wire("GET", PATH)
-    assert (await node.wire("PUT", PATH, saved.body)).status == 200
+    saved = await node.request("GET", PATH)
+    assert (await node.request("PUT", PATH, saved.body)).status == 200
     assert len(closed_in) == 2
     assert threading.current_thread() not in closed_in

@@ -9,9 +9,10 @@ import pytest
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.backup.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
 from tests.support.acl.teams import define, link, status_of, token_of
 from tests.support.archives import archive, state
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import Start
 
 PATH = "/v1/snapshot"

@@ -21,7 +21,7 @@ async def nothing(request: Request) -> Response:
 
 
 async def test_openapi_describes_every_route_and_no_other(node: Node) -> None:
-    document = (await node.wire("GET", "/openapi.json")).json
+    document = (await node.request("GET", "/openapi.json")).json
     described = {
         (re.sub(r"\{\w+\}", "", path), method.upper())
         for path, item in document["paths"].items()
@@ -48,11 +48,11 @@ async def test_the_manual_names_every_own_route(node: Node) -> None:
 @pytest.mark.parametrize("ui", [True, False])
 async def test_web_ui_can_be_disabled(start: Start, ui: bool) -> None:
     node = await start(ui=ui)
-    root = await node.wire("GET", "/")
+    root = await node.request("GET", "/")
     assert (root.status, root.text) == (
         (301, '<a href="/ui/">Moved Permanently</a>.\n\n') if ui else (200, "Consul Agent")
     )
-    assert (await node.wire("GET", "/ui/")).status == (200 if ui else 404)
+    assert (await node.request("GET", "/ui/")).status == (200 if ui else 404)
 
 
 def test_the_longest_prefix_wins() -> None:
@@ -72,7 +72,7 @@ async def test_pods_route_survives_failing_or_hanging_discovery(start: Start) ->
         raise OSError("no resolver")
 
     node = await start({"pod_addresses": fails})
-    assert "discovery failed" in (await node.wire("GET", "/pods")).text
+    assert "discovery failed" in (await node.request("GET", "/pods")).text
 
     async def hangs() -> list[str]:
         import asyncio
@@ -81,13 +81,13 @@ async def test_pods_route_survives_failing_or_hanging_discovery(start: Start) ->
         return []
 
     node = await start({"pod_addresses": hangs}, pods_timeout_s=0.05)
-    assert "discovery timed out" in (await node.wire("GET", "/pods")).text
+    assert "discovery timed out" in (await node.request("GET", "/pods")).text
 
     async def finds() -> list[str]:
         return ["a:8300", "b:8300", "a:8300"]
 
     node = await start({"pod_addresses": finds})
-    rows = (await node.wire("GET", "/pods", headers={"Accept": "application/json"})).json
+    rows = (await node.request("GET", "/pods", headers={"Accept": "application/json"})).json
     assert [row["address"] for row in rows] == ["10.0.0.1:8300", "a:8300", "b:8300"]
 
 
@@ -101,17 +101,17 @@ async def test_reload_and_leave_call_the_agents_hooks(start: Start) -> None:
         called.append("leave")
 
     node = await start({"reload": reload, "leave": leave})
-    assert (await node.wire("PUT", "/v1/agent/reload")).status == 200
-    assert (await node.wire("PUT", "/v1/agent/leave")).status == 200
+    assert (await node.request("PUT", "/v1/agent/reload")).status == 200
+    assert (await node.request("PUT", "/v1/agent/leave")).status == 200
     assert called == ["reload", "leave"]
     node = await start()
-    assert (await node.wire("PUT", "/v1/agent/leave")).status == 500
+    assert (await node.request("PUT", "/v1/agent/leave")).status == 500
 
 
 async def test_metrics_have_bounded_labels(node: Node) -> None:
     """A client's path, key or invented method must never become a label (RC-67)."""
     for i in range(20):
-        await node.wire("GET", f"/x{i}")
-        await node.wire("GET", f"/v1/kv/k{i}")
-        await node.wire("PROPFIND", f"/v1/kv/k{i}")
+        await node.request("GET", f"/x{i}")
+        await node.request("GET", f"/v1/kv/k{i}")
+        await node.request("PROPFIND", f"/v1/kv/k{i}")
     assert len(node.server.recorder.counts) == 3

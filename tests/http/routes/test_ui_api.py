@@ -76,10 +76,10 @@ async def test_permissions_are_checked_for_a_name_or_a_prefix(acl_client):
 async def test_invalid_bodies_are_rejected(start: Start):
     node = await start()
     for body in (b"", b"{}", b"[1]", b'["\\ud800"]', json.dumps(["a"] * 201).encode()):
-        assert (await node.wire("POST", "/ui/api/previews", body)).status == 400
+        assert (await node.request("POST", "/ui/api/previews", body)).status == 400
     for body in (b'["key"]', b'["door:read:one:"]', b'["key:read:some:"]'):
-        assert (await node.wire("POST", "/ui/api/permissions", body)).status == 400
-    response = await node.wire("POST", "/ui/api/permissions", b'["acl:write:one:"]')
+        assert (await node.request("POST", "/ui/api/permissions", body)).status == 400
+    response = await node.request("POST", "/ui/api/permissions", b'["acl:write:one:"]')
     assert response.json == {"ACLs": False, "Allowed": [True]}
 
 
@@ -95,6 +95,6 @@ async def test_other_work_runs_between_permission_checks(start: Start, monkeypat
 
     monkeypatch.setitem(ui_api._SCOPES, "any", check)
     body = json.dumps(["key:write:any:"] * 20).encode()
-    response = await node.wire("POST", "/ui/api/permissions", body)
+    response = await node.request("POST", "/ui/api/permissions", body)
     assert response.json == {"ACLs": True, "Allowed": [True] * 20}
     assert len(set(seen)) > 1

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-from typing import Any
 
 import pytest
 
@@ -21,14 +19,9 @@ async def node(start: Start) -> Node:
     return await start(replica=ObservedReplica(3, level=0, finalize_after_s=90))
 
 
-async def send_request(node: Node, method: str, path: str) -> tuple[int, Any]:
-    response = await node.wire(method, path)
-    return response.status, json.loads(response.body)
-
-
 async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
     await asyncio.sleep(10)
-    assert (await send_request(node, "GET", "/upgrade"))[1]["remaining_s"] == 80
+    assert (await node.request_json("GET", "/upgrade"))["remaining_s"] == 80
     node.replica.stop_member(1)
     node.replica.report(
         members=tuple(
@@ -38,8 +31,7 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
             )
         )
     )
-    status, found = await send_request(node, "GET", "/upgrade")
-    assert status == 200
+    found = await node.request_json("GET", "/upgrade")
     members = found.pop("members")
     assert found == {
         "level": 0,
@@ -54,16 +46,16 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
 
 
 async def test_finalize_returns_the_level(node: Node) -> None:
-    assert await send_request(node, "POST", "/upgrade/finalize") == (200, {"level": LEVEL})
+    assert await node.request_json("POST", "/upgrade/finalize") == {"level": LEVEL}
 
 
 async def test_finalize_needs_all_members_and_a_leader(node: Node) -> None:
     node.replica.stop_member(1)
-    response = await node.wire("POST", "/upgrade/finalize")
+    response = await node.request("POST", "/upgrade/finalize")
     assert response.status == 409
     assert "kvnode-1 is unreachable" in response.text
     node.replica.stop_member(2)
-    assert (await node.wire("POST", "/upgrade/finalize")).status == 503
+    assert (await node.request("POST", "/upgrade/finalize")).status == 503
 
 
 @pytest.mark.parametrize(("path", "status"), [("/kv/a", 409), ("/v1/kv/a", 400)])
@@ -72,7 +64,7 @@ async def test_write_that_needs_a_higher_feature_level_is_4xx(
 ) -> None:
     """It must not be 500, because Consul's clients would retry it."""
     node.replica.write_error = LevelTooLow(TOO_OLD)
-    response = await node.wire("PUT", path, b"v")
+    response = await node.request("PUT", path, b"v")
     assert response.status == status
     assert TOO_OLD in response.body.decode()
 
@@ -82,10 +74,10 @@ async def test_members_and_metrics_report_versions(node: Node) -> None:
     node.replica.report(
         members=(first._replace(version="0.2.0", level=1), second._replace(version=""))
     )
-    _, members = await send_request(node, "GET", "/v1/agent/members")
+    members = await node.request_json("GET", "/v1/agent/members")
     assert members[0]["Tags"]["kvnode_version"] == "0.2.0"
     assert members[0]["Tags"]["build"] == "1.22.0:", "Consul's clients read this tag"
     assert "kvnode_version" not in members[1]["Tags"]
-    metrics = (await node.wire("GET", "/metrics")).body.decode()
+    metrics = (await node.request("GET", "/metrics")).body.decode()
     assert 'kvnode_member_feature_level{member="kvnode-0",version="0.2.0"} 1.0' in metrics
     assert "kvnode_feature_level 0.0" in metrics

@@ -7,7 +7,8 @@ from uuid import uuid4
 
 import pytest
 
-from tests.support.acl.client import MANAGEMENT, AclClient
+from tests.support.acl.client import AclClient
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.waiting import until
 
 RULES = 'key_prefix "shop/" { policy = "write" } key "shop/m" { policy = "deny" }'

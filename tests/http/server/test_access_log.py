@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 
 from kvnode.http.server.access_log import PATH_CHARACTERS_MAX
 from tests.http.server.raw_http import request, talk
-from tests.support.acl.client import MANAGEMENT
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import Start
 from tests.support.waiting import until
 
@@ -33,8 +33,8 @@ def logged() -> Iterator[Logged]:
 async def test_line_identifies_the_request_without_secrets(serve: Start, logged: Logged) -> None:
     node = await serve(access_log="all", acl_enabled=True, acl_initial_management=MANAGEMENT)
     headers = {"X-Consul-Token": MANAGEMENT, "traceparent": TRACE.upper()}
-    accessor = (await node.wire("GET", "/v1/acl/token/self", "", headers)).json["AccessorID"]
-    response = await node.wire("PUT", "/v1/kv/db/password", "hunter2", headers)
+    accessor = (await node.request("GET", "/v1/acl/token/self", "", headers)).json["AccessorID"]
+    response = await node.request("PUT", "/v1/kv/db/password", "hunter2", headers)
     line = logged()[-1]
     assert line.pop("seconds") >= 0
     assert line == {
@@ -42,10 +42,10 @@ async def test_line_identifies_the_request_without_secrets(serve: Start, logged:
         "route": "/v1/kv/", "path": "/v1/kv/db/password", "status": 200, "bytes": 4,
         "accessor": accessor, "request_id": response.headers["x-request-id"], "traceparent": TRACE,
     }  # fmt: skip
-    await node.wire("GET", f"/v1/kv/db/password?raw&token={MANAGEMENT}")
+    await node.request("GET", f"/v1/kv/db/password?raw&token={MANAGEMENT}")
     assert logged()[-1]["accessor"] == accessor
     for path in ("/v1/acl/info/", "/v1/acl/token/", "/v1/session/info/", "/"):
-        await node.wire("GET", path + MANAGEMENT, "", {"Authorization": "Bearer mistyped"})
+        await node.request("GET", path + MANAGEMENT, "", {"Authorization": "Bearer mistyped"})
     assert len(logged()) == 7
     for secret in (MANAGEMENT, "hunter2", "mistyped"):
         assert secret not in repr(logged())
@@ -55,8 +55,8 @@ async def test_accessor_that_is_also_the_secret_is_not_logged(serve: Start, logg
     node = await serve(access_log="all", acl_enabled=True, acl_initial_management=MANAGEMENT)
     secret = "44444444-4444-4444-8444-444444444444"
     body = f'{{"AccessorID": "{secret}", "SecretID": "{secret}"}}'
-    await node.wire("PUT", "/v1/acl/token", body, {"X-Consul-Token": MANAGEMENT})
-    await node.wire("GET", "/v1/acl/token/self", "", {"X-Consul-Token": secret})
+    await node.request("PUT", "/v1/acl/token", body, {"X-Consul-Token": MANAGEMENT})
+    await node.request("GET", "/v1/acl/token/self", "", {"X-Consul-Token": secret})
     assert [line["status"] for line in logged()] == [200, 200]
     assert secret not in repr(logged())
 
@@ -65,7 +65,7 @@ async def test_fields_from_the_client_are_limited(serve: Start, logged: Logged) 
     node = await serve(access_log="all")
     for bad in ("x" * 129, "é", "a\tb"):
         headers = {"X-Request-Id": bad, "traceparent": TRACE + "0"}
-        response = await node.wire("GET", "/v1/kv/é" + "k" * 300, "", headers)
+        response = await node.request("GET", "/v1/kv/é" + "k" * 300, "", headers)
         line = logged()[-1]
         assert line["request_id"] == response.headers["x-request-id"] != bad
         assert line["path"] == ("/v1/kv/é" + "k" * 300)[:PATH_CHARACTERS_MAX]
@@ -75,16 +75,16 @@ async def test_fields_from_the_client_are_limited(serve: Start, logged: Logged) 
 async def test_request_id_is_returned_with_the_log_off(serve: Start, logged: Logged) -> None:
     node = await serve()
     for path in ("/v1/kv/a", "/v1/snapshot", "/missing"):
-        response = await node.wire("GET", path, "", {"x-request-id": "job-7"})
+        response = await node.request("GET", path, "", {"x-request-id": "job-7"})
         assert response.headers["x-request-id"] == "job-7"
-        assert "x-request-id" not in (await node.wire("GET", path)).headers
+        assert "x-request-id" not in (await node.request("GET", path)).headers
     assert logged() == []
 
 
 async def test_errors_mode_skips_successes_and_missing_keys(serve: Start, logged: Logged) -> None:
     node = await serve(access_log="errors")
     for path in ("/v1/status/leader", "/v1/kv/a", "/v1/kv/a?wait=soon"):
-        await node.wire("GET", path)
+        await node.request("GET", path)
     await talk(node, b"GET /v1/kv/a HTTP/1.1\r\n\r\n")
     assert [(line["route"], line["status"], line.get("error")) for line in logged()] == [
         ("/v1/kv/", 400, "invalid_request"),

@@ -57,8 +57,8 @@ def test_header_does_not_accept_gzip(header: str) -> None:
 @pytest.mark.parametrize("fast_path", [True, False])
 async def test_large_response_is_compressed(start: Start, fast_path: bool, size: int) -> None:
     node = await start(fast_path=fast_path)
-    await node.wire("PUT", "/v1/kv/a", b"v" * size)
-    plain, packed = await node.wire("GET", LIST), await node.wire("GET", LIST, headers=GZIP)
+    await node.request("PUT", "/v1/kv/a", b"v" * size)
+    plain, packed = await node.request("GET", LIST), await node.request("GET", LIST, headers=GZIP)
     assert "content-encoding" not in plain.headers
     assert (packed.headers["content-encoding"], packed.index) == ("gzip", plain.index)
     assert gzip.decompress(packed.body) == plain.body
@@ -67,9 +67,9 @@ async def test_large_response_is_compressed(start: Start, fast_path: bool, size:
 
 @pytest.mark.parametrize("target", ["/v1/kv/small", "/v1/kv/a?raw", "/v1/kv/a?pretty", "/metrics"])
 async def test_other_responses_are_not_compressed(node: Node, target: str) -> None:
-    await node.wire("PUT", "/v1/kv/a", b"v" * SIZES[0])
-    await node.wire("PUT", "/v1/kv/small", b"v" * 1000)
-    response = await node.wire("GET", target, headers=GZIP)
+    await node.request("PUT", "/v1/kv/a", b"v" * SIZES[0])
+    await node.request("PUT", "/v1/kv/small", b"v" * 1000)
+    response = await node.request("GET", target, headers=GZIP)
     assert response.status == 200
     assert "content-encoding" not in response.headers
 
@@ -79,12 +79,12 @@ async def test_list_is_compressed_once_per_change(
     node: Node, compressions: Compressions, size: int
 ) -> None:
     for number in (1, 2):
-        await node.wire("PUT", "/v1/kv/a", b"%d" % number * size)
+        await node.request("PUT", "/v1/kv/a", b"%d" % number * size)
         wires = [Wire("127.0.0.1", node.server.port) for _ in range(3)]
         responses = await asyncio.gather(*[wire("GET", LIST, headers=GZIP) for wire in wires])
-        responses.append(await node.wire("GET", LIST, headers=GZIP))
+        responses.append(await node.request("GET", LIST, headers=GZIP))
         await asyncio.gather(*[wire.close() for wire in wires])
-        expected = (await node.wire("GET", LIST)).body
+        expected = (await node.request("GET", LIST)).body
         assert {gzip.decompress(response.body) for response in responses} == {expected}
         assert compressions.count == number
 
@@ -95,14 +95,14 @@ async def test_watcher_may_disconnect_during_the_compression(
 ) -> None:
     node = await start(fast_path=fast_path)
     admission = node.server.admission_control
-    await node.wire("PUT", "/v1/kv/a", b"v")
-    index = (await node.wire("GET", LIST)).index
+    await node.request("PUT", "/v1/kv/a", b"v")
+    index = (await node.request("GET", LIST)).index
     _, writer = await node.connect()
     writer.write(f"GET {LIST}&index={index} HTTP/1.1\r\nHost: a\r\n".encode())
     writer.write(b"Accept-Encoding: gzip\r\n\r\n")
     await until(lambda: admission.parked)
     compressions.may_run.clear()
-    await node.wire("PUT", "/v1/kv/a", b"v" * INLINE_BYTES_MAX)
+    await node.request("PUT", "/v1/kv/a", b"v" * INLINE_BYTES_MAX)
     await until(lambda: compressions.count)
     writer.get_extra_info("socket").setsockopt(SOL_SOCKET, SO_LINGER, struct.pack("ii", 1, 0))
     writer.transport.abort()

@@ -6,7 +6,7 @@ import asyncio
 
 from kvnode.http.server.delegation import _ChunkedBody
 from tests.http.server.raw_http import request, talk, until_closed
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node
 from tests.support.waiting import until
 
@@ -28,7 +28,7 @@ async def test_body_that_turns_out_malformed_is_rejected_immediately(node: Node)
     writer.write(HEAD + b"1\r\nv\r\n")
     await until(lambda: node.server.admission_control.body_bytes)
     writer.write(b"zz\r\n")
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert (response.status, "malformed" in response.text) == (400, True)
     assert await until_closed(reader) == b""
     await until(lambda: not node.server.admission_control.requests)

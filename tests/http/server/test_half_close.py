@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Start
 
 QUICK = [
@@ -30,9 +30,9 @@ async def test_response_is_sent_whenever_the_half_close_arrives(
 ) -> None:
     node = await start(fast_path=fast_path)
     for address in ("10.0.0.1", "10.0.0.2"):
-        await node.wire("PUT", "/v1/kv/a", address)
+        await node.request("PUT", "/v1/kv/a", address)
         registration = json.dumps({"Node": "n", "Address": address})
-        await node.wire("PUT", "/v1/catalog/register", registration)
+        await node.request("PUT", "/v1/catalog/register", registration)
     head = f"{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"
     for iterations in range(25):
         reader, writer = await node.connect()
@@ -42,7 +42,7 @@ async def test_response_is_sent_whenever_the_half_close_arrives(
         writer.write_eof()
         async with asyncio.timeout(10):
             for _ in range(requests):
-                assert (await read_wire_response(reader)).status in (200, 404), iterations
+                assert (await read_response(reader)).status in (200, 404), iterations
             assert await reader.read() == b"", iterations
         writer.close()
 

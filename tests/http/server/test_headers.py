@@ -8,7 +8,7 @@ from kvnode.http.messages import Response
 from kvnode.http.router import Router
 from kvnode.http.server.headers import HeadParser, RequestHead
 from tests.http.server.raw_http import request, talk
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node
 
 LINE = b"PUT /v1/kv/a HTTP/1.1"
@@ -170,6 +170,6 @@ async def test_head_that_can_never_end_is_rejected_immediately(
 ) -> None:
     reader, writer = await node.connect()
     writer.write(data)
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert response.status == 400
     assert cause in response.text

@@ -3,30 +3,21 @@
 import asyncio
 import contextlib
 import os
-import shutil
-import ssl
-from pathlib import Path
 
 import aiohttp
 import pytest
 
 from kvnode.client import ClientTls, KvnodeClient
 from kvnode.errors import BadRequest, PeerUnreachable
-from kvnode.http import HttpContext, HttpServer, HttpSettings
-from kvnode.tls.contexts import TlsFiles, build
-from tests.support.certificates import Files
+from tests.support.certificates import Files, files
+from tests.support.consul import find_consul
 from tests.support.http.half_open import CLOSINGS, HalfOpen
-from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 from tests.support.waiting import HANG_S, until
 
+__all__ = ["files"]
+
 pytestmark = pytest.mark.usefixtures("virtual_time")
-
-
-@pytest.fixture
-def files(tmp_path):
-    found = Files(tmp_path / "tls")
-    found.issue()
-    return found
 
 
 @pytest.fixture
@@ -36,61 +27,24 @@ def alice(tmp_path):
     return found
 
 
-def plan(files, **changes):
-    return TlsFiles(cert=files.cert, key=files.key, ca=files.ca, **changes)
-
-
-def client_context(files, own=None):
-    context = ssl.create_default_context(cafile=files.ca)
-    if own is not None:
-        context.load_cert_chain(own.cert, own.key)
-    return context
-
-
-class Secure:
-    """An HTTPS server whose ``contexts`` can be replaced while it runs."""
+class Secure(Node):
+    """An HTTPS server that records its failed handshakes."""
 
     def __init__(self, files, **settings):
-        self.files = files
         self.refused = []
-        verified = settings.get("tls_verify_clients", False)
-        self.contexts = build(plan(files, verify_clients=verified))
-        self.server = HttpServer(
-            HttpContext(
-                replica=ObservedReplica(),
-                settings=HttpSettings(node_name="kvnode-0", shutdown_s=2.0, **settings),
-                tls=lambda: self.contexts.http,
-                tls_refused=self.refused.append,
-            )
+        super().__init__(
+            context={"tls_refused": self.refused.append}, tls=files, shutdown_s=2.0, **settings
         )
-
-    async def __aenter__(self):
-        await self.server.start("127.0.0.1", 0)
-        self.url = f"https://127.0.0.1:{self.server.port}"
-        return self
-
-    async def __aexit__(self, *_):
-        await self.server.close()
 
     async def serial(self):
         """Return the serial number of the certificate that the server presents."""
-        context = client_context(self.files)
+        context = self.tls.client_context()
         _, writer = await asyncio.open_connection("127.0.0.1", self.server.port, ssl=context)
         shown = writer.get_extra_info("peercert")["serialNumber"]
         writer.close()
         with contextlib.suppress(OSError):
             await writer.wait_closed()
         return shown
-
-
-async def send_request(secure, method, path, own=None, **more):
-    async with (
-        aiohttp.ClientSession() as session,
-        session.request(
-            method, secure.url + path, ssl=client_context(secure.files, own), **more
-        ) as response,
-    ):
-        return response.status, await response.read()
 
 
 @pytest.mark.parametrize("fast_path", [True, False])
@@ -104,7 +58,7 @@ async def test_keys_and_other_routes_over_tls(files, fast_path):
                     ("GET", "/v1/status/leader", None),
                 ):
                     async with session.request(
-                        method, secure.url + path, data=body, ssl=client_context(files)
+                        method, secure.url + path, data=body, ssl=files.client_context()
                     ) as response:
                         assert response.status == 200
                         reply = await response.read()
@@ -173,27 +127,32 @@ async def test_only_probes_work_without_a_client_certificate(files, alice, fast_
     """The kubelet presents no certificate, and its probes must not fail."""
     async with Secure(files, tls_verify_clients=True, fast_path=fast_path) as secure:
         for path in ("/health/live", "/health"):
-            assert (await send_request(secure, "GET", path))[0] == 200
+            assert (await secure.request("GET", path)).status == 200
         for method, path in (
             ("PUT", "/v1/kv/a"), ("GET", "/v1/kv/a"), ("GET", "/kv/a"), ("POST", "/kv/a"),
             ("GET", "/metrics"), ("GET", "/v1/status/leader"), ("GET", "/ui/"), ("GET", "/"),
             ("GET", "/health/../v1/kv/a"), ("GET", "//health/live"),
         ):  # fmt: skip
-            body = b"x" if method in ("PUT", "POST") else None
-            status, text = await send_request(secure, method, path, data=body)
-            assert status == 403, path
-            assert b"--tls-ca-file" in text
+            body = b"x" if method in ("PUT", "POST") else b""
+            response = await secure.request(method, path, body)
+            if ".." in path:
+                response = await secure.request(method, response.headers["location"])
+            assert response.status == 403, path
+            assert b"--tls-ca-file" in response.body
         assert secure.server.recorder.counts[("no_certificate", "PUT", 403)] == 1
-        assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
-        assert await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x") == (200, b"true")
-        assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x")
+        response = await secure.request("GET", "/v1/kv/a?raw", certificate=alice)
+        assert response.outcome == (404, b"")
+        response = await secure.request("PUT", "/v1/kv/a", b"x", certificate=alice)
+        assert response.outcome == (200, b"true")
+        response = await secure.request("GET", "/v1/kv/a?raw", certificate=alice)
+        assert response.outcome == (200, b"x")
 
 
 async def test_client_certificate_check_cannot_be_bypassed(files, alice):
     """Neither a path with a probe's prefix nor an earlier probe on the connection bypasses the check."""
     async with Secure(files, tls_verify_clients=True) as secure:
         reader, writer = await asyncio.open_connection(
-            "127.0.0.1", secure.server.port, ssl=client_context(files)
+            "127.0.0.1", secure.server.port, ssl=files.client_context()
         )
         put = b"PUT %b HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\nx"
         writer.write(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -202,7 +161,8 @@ async def test_client_certificate_check_cannot_be_bypassed(files, alice):
         writer.write(put % b"/v1/kv/a" + put % b"/v1/kv/a")
         responses = (await reader.read()).split(b"HTTP/1.1 ")[1:]
         assert [response[:3] for response in responses] == [b"200", b"307", b"307", b"307", b"403"]
-        assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (404, b"")
+        response = await secure.request("GET", "/v1/kv/a?raw", certificate=alice)
+        assert response.outcome == (404, b"")
         writer.close()
 
 
@@ -210,19 +170,19 @@ async def test_certificate_of_another_ca_is_rejected(files, tmp_path):
     mallory = Files(tmp_path / "mallory")
     mallory.issue("second", hosts=(), server=False)
     async with Secure(files, tls_verify_clients=True) as secure:
-        with pytest.raises((aiohttp.ClientError, OSError)):
-            await send_request(secure, "GET", "/health/live", mallory)
+        with pytest.raises((EOFError, OSError)):
+            await secure.request("GET", "/health/live", certificate=mallory)
         assert "certificate was rejected" in secure.refused[0].reason
 
 
 async def test_renewed_certificate_is_used_immediately(files):
     async with Secure(files) as secure, aiohttp.ClientSession() as session:
-        url, context = secure.url + "/v1/status/leader", client_context(files)
+        url, context = secure.url + "/v1/status/leader", files.client_context()
         async with session.get(url, ssl=context) as response:
             assert response.status == 200
         before = await secure.serial()
         files.issue()
-        secure.contexts = build(plan(files))
+        secure.load_certificate()
         assert await secure.serial() != before
         async with session.get(url, ssl=context) as response:
             assert response.status == 200, "existing connections keep working"
@@ -232,7 +192,7 @@ async def test_shutdown_ends_handshakes_and_requests(files):
     async with Secure(files) as secure:
         idle = await asyncio.open_connection("127.0.0.1", secure.server.port)
         await asyncio.sleep(0)
-        context = client_context(files)
+        context = files.client_context()
         quiet = await asyncio.open_connection("127.0.0.1", secure.server.port, ssl=context)
     for reader, writer in (idle, quiet):
         with contextlib.suppress(OSError):
@@ -246,7 +206,7 @@ async def disconnect_early(files, fast_path):
     async with Secure(files, fast_path=fast_path) as secure:
         for path in ("/v1/kv/a", "/v1/catalog/nodes"):
             _, writer = await asyncio.open_connection(
-                "127.0.0.1", secure.server.port, ssl=client_context(files)
+                "127.0.0.1", secure.server.port, ssl=files.client_context()
             )
             writer.write(f"GET {path}?index=1000 HTTP/1.1\r\nHost: x\r\n\r\n".encode())
             writer.close()
@@ -291,7 +251,7 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
     monkeypatch.setattr("kvnode.http.server.fast_path.connection.LINGER_S", 0.1)
 
     async def send(secure, text):
-        async with HalfOpen(secure.server.port, client_context(files, alice)) as client:
+        async with HalfOpen(secure.server.port, files.client_context(alice)) as client:
             client.send(text.encode(), close=closing)
             return await client.read()
 
@@ -300,7 +260,7 @@ def test_half_closed_client_gets_its_responses(files, alice, fast_path, loop, cl
             Secure(files, tls_verify_clients=True, fast_path=fast_path) as secure,
             asyncio.timeout(HANG_S),
         ):
-            assert (await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x"))[0] == 200
+            assert (await secure.request("PUT", "/v1/kv/a", b"x", certificate=alice)).status == 200
             for text in (*ASKED, "".join(ASKED)):
                 response = await send(secure, text)
                 assert response.count(b"HTTP/1.1 200 OK") == text.count("HTTP/1.1"), text
@@ -322,11 +282,11 @@ async def never_reads(files, fast_path, deadline_s):
     disconnected.
     """
     async with Secure(files, write_timeout_s=0.4, fast_path=fast_path) as secure:
-        assert (await send_request(secure, "PUT", "/v1/kv/a", data=b"x" * 500_000))[0] == 200
+        assert (await secure.request("PUT", "/v1/kv/a", b"x" * 500_000)).status == 200
         admission_control = secure.server.admission_control
         most = 0
         _, writer = await asyncio.open_connection(
-            "127.0.0.1", secure.server.port, ssl=client_context(files), limit=1024
+            "127.0.0.1", secure.server.port, ssl=files.client_context(), limit=1024
         )
         writer.write(b"GET /v1/kv/a?raw HTTP/1.1\r\nHost: x\r\n\r\n" * 400)
         async with asyncio.timeout(deadline_s):
@@ -362,31 +322,23 @@ def test_client_certificates_work_on_uvloop(files, alice):
 
     async def scenario():
         async with Secure(files, tls_verify_clients=True) as secure:
-            assert await send_request(secure, "PUT", "/v1/kv/a", alice, data=b"x" * 300_000) == (
-                200,
-                b"true",
-            )
-            assert await send_request(secure, "GET", "/v1/kv/a?raw", alice) == (200, b"x" * 300_000)
-            assert (await send_request(secure, "GET", "/v1/status/leader", alice))[0] == 200
-            assert (await send_request(secure, "GET", "/v1/kv/a"))[0] == 403
-            assert (await send_request(secure, "GET", "/health/live"))[0] == 200
+            response = await secure.request("PUT", "/v1/kv/a", b"x" * 300_000, certificate=alice)
+            assert response.outcome == (200, b"true")
+            response = await secure.request("GET", "/v1/kv/a?raw", certificate=alice)
+            assert response.outcome == (200, b"x" * 300_000)
+            assert (
+                await secure.request("GET", "/v1/status/leader", certificate=alice)
+            ).status == 200
+            assert (await secure.request("GET", "/v1/kv/a")).status == 403
+            assert (await secure.request("GET", "/health/live")).status == 200
 
     uvloop.run(scenario())
-
-
-def consul_binary() -> str:
-    """Return the path of the Consul CLI, which ``benchmarks/download.sh consul`` downloads."""
-    cached = Path(__file__).parents[3] / ".cache/consul/root/usr/bin/consul"
-    found = os.environ.get("CONSUL_BIN") or shutil.which("consul")
-    if not found and not cached.exists():
-        pytest.skip("there is no consul here: set CONSUL_BIN")
-    return found or str(cached)
 
 
 @pytest.mark.integration
 @pytest.mark.real_time
 async def test_consul_cli_works_over_tls(files, alice):
-    binary = consul_binary()
+    binary = find_consul()
 
     async def consul(secure, *words, **environment):
         process = await asyncio.create_subprocess_exec(
@@ -422,7 +374,7 @@ async def test_consul_cli_works_over_tls(files, alice):
 
 async def test_burst_above_the_handshake_limit_is_served(files, monkeypatch):
     monkeypatch.setattr("kvnode.http.server.server._HANDSHAKE_GRACE_S", 60.0)
-    context = client_context(files)
+    context = files.client_context()
 
     async def get(port):
         reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
@@ -456,7 +408,7 @@ async def test_stalled_handshakes_delay_others_by_one_grace_period(files, monkey
             await asyncio.sleep(0)
         listener._grace_s = 600.0  # the test would time out if another grace period began
         await stall(20)
-        assert (await send_request(secure, "GET", "/health/live"))[0] == 200
+        assert (await secure.request("GET", "/health/live")).status == 200
         assert listener.waiting <= 4
         for _, writer in stalled:
             writer.close()

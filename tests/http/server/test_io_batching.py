@@ -13,7 +13,7 @@ import pytest
 from kvnode.http.messages import Response
 from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
-from tests.support.http.wire import Wire, read_wire_response
+from tests.support.http.wire import Wire, read_response
 from tests.support.loops import Loop
 from tests.support.server import Node, Start
 from tests.support.waiting import until
@@ -119,7 +119,7 @@ async def test_data_arriving_while_a_request_waits_for_its_batch_is_not_lost(sta
     connection.data_received(b"PUT /v1/txn HTTP/1.1\r\nHost: h\r\nContent-Length: 2\r\n\r\n")
     connection.data_received(b"[]")
     async with asyncio.timeout(10):
-        assert (await read_wire_response(reader)).status == 200
+        assert (await read_response(reader)).status == 200
 
 
 @pytest.mark.usefixtures("io_batching_modes")
@@ -130,7 +130,7 @@ async def test_request_is_delegated_only_after_its_client_reads_the_responses(
     node = await start()
     failed: list[object] = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: failed.append(context))
-    await node.wire("PUT", "/v1/kv/a", "x" * 2000)
+    await node.request("PUT", "/v1/kv/a", "x" * 2000)
     reader, writer, connection = await _connect(node)
     transport, recorder = connection._transport, node.server.recorder
     writer.transport.pause_reading()
@@ -147,7 +147,7 @@ async def test_request_is_delegated_only_after_its_client_reads_the_responses(
     writer.transport.resume_reading()
     async with asyncio.timeout(10):
         for _ in range(request_count + 2):
-            assert (await read_wire_response(reader)).status == 200
+            assert (await read_response(reader)).status == 200
     writer.close()
     await until(lambda: node.server.admission_control.connections == 1)
     assert not failed
@@ -172,8 +172,8 @@ async def test_later_response_never_replaces_one_that_failed_to_send(
 ) -> None:
     """A pipelining client matches responses to requests only by their order."""
     node = await start()
-    await node.wire("PUT", "/kv/a", "first")
-    await node.wire("PUT", "/kv/b", "second")
+    await node.request("PUT", "/kv/a", "first")
+    await node.request("PUT", "/kv/b", "second")
     asyncio.get_running_loop().set_exception_handler(lambda _loop, _context: None)
     reader, writer, _ = await _connect(node)
     context = node.server._fast_server.context
@@ -255,7 +255,7 @@ async def test_delegated_requests_are_canceled_a_batch_at_a_time(
 async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tuple[Node, bytes]:
     """A node, and a request that succeeds on it: immediately, after a read, with a close, or in aiohttp."""
     node = await start()
-    await node.wire("PUT", "/v1/kv/a", "v")
+    await node.request("PUT", "/v1/kv/a", "v")
     line = request.param if " " in request.param else request.param + " HTTP/1.1"
     return node, f"GET {line}\r\nHost: h\r\n\r\n".encode()
 
@@ -272,7 +272,7 @@ async def test_request_burst_is_served_across_iterations_and_probes_go_first(
         writer.write(get)
     clients[-1][1].write(b"GET /health/live HTTP/1.1\r\nHost: h\r\n\r\n")
     async with asyncio.timeout(30), asyncio.TaskGroup() as group:
-        responses = [group.create_task(read_wire_response(reader)) for reader, _ in clients]
+        responses = [group.create_task(read_response(reader)) for reader, _ in clients]
         while not all(response.done() for response in responses):
             await asyncio.sleep(0)
             observed.append((sum(response.done() for response in responses), responses[-1].done()))
@@ -291,7 +291,7 @@ async def test_waiting_request_is_served_after_its_client_half_closes(
         context.starts.add(0.0, ignore, ignore)  # so that the request must queue
         connection.data_received(get)
         assert connection.eof_received()
-        assert (await read_wire_response(reader)).status == 200
+        assert (await read_response(reader)).status == 200
         assert await reader.read() == b""
 
 
@@ -303,7 +303,7 @@ async def test_long_pipeline_is_served_across_iterations(node: Node, path: bytes
     assert node.server.recorder.fast <= STEPS_MAX
     async with asyncio.timeout(30):
         for _ in range(count):
-            assert (await read_wire_response(reader)).status == 200
+            assert (await read_response(reader)).status == 200
 
 
 async def test_request_is_rejected_instead_of_queued_if_the_buffers_are_full(node: Node) -> None:
@@ -315,4 +315,4 @@ async def test_request_is_rejected_instead_of_queued_if_the_buffers_are_full(nod
     )  # so that the request would queue
     connection.data_received(b"PUT /kv/a HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nv")
     assert admission.body_bytes == admission.bytes_max
-    assert (await read_wire_response(reader)).status == 429
+    assert (await read_response(reader)).status == 429

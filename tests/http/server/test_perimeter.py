@@ -107,7 +107,7 @@ async def test_only_listed_networks_may_write(start: Start, fast_path: bool) -> 
         response = await wire("PUT", target)
         assert (response.status, response.text) == (403, "Access is restricted")
     node = await start(fast_path=fast_path, http_allow_write_from=("127.0.0.0/8",))
-    assert (await node.wire("PUT", "/v1/kv/a")).status == 200
+    assert (await node.request("PUT", "/v1/kv/a")).status == 200
     assert node.server.recorder.fast == fast_path
     dual_stack = Perimeter(Config(http_allow_write_from=("10.0.0.0/8",)))
     dual_stack.check("PUT", node.server.router.find("PUT", b"/v1/kv/a", b""), {}, "::ffff:10.0.0.1")
@@ -118,8 +118,8 @@ async def test_dns_uses_its_own_token(start: Start, fast_path: bool) -> None:
     node = await start(
         fast_path=fast_path, acl_default_token="root", acl_dns_token="anonymous", **acl
     )
-    await node.wire("PUT", "/v1/catalog/register", '{"Node": "db", "Address": "10.0.0.1"}')
-    assert (await node.wire("GET", "/v1/catalog/node/db")).json
+    await node.request("PUT", "/v1/catalog/register", '{"Node": "db", "Address": "10.0.0.1"}')
+    assert (await node.request("GET", "/v1/catalog/node/db")).json
     assert node.server.access.dns_store().catalog().node("db") is None
 
 

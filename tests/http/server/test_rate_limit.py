@@ -7,8 +7,9 @@ import asyncio
 import pytest
 
 from tests.http.server.raw_http import request, talk, until_closed
-from tests.support.acl.client import MANAGEMENT, AclClient
-from tests.support.http.wire import read_wire_response
+from tests.support.acl.client import AclClient
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.http.wire import read_response
 from tests.support.server import Start
 from tests.support.waiting import until
 
@@ -25,11 +26,11 @@ async def test_client_with_too_many_connections_gets_429(start: Start, fast_path
     for _, writer in kept:
         writer.write(request("GET", "/v1/kv/a") + request("GET", "/v1/status/leader"))
     for reader, _ in kept:
-        assert [(await read_wire_response(reader)).status for _ in range(2)] == [404, 200]
+        assert [(await read_response(reader)).status for _ in range(2)] == [404, 200]
     for path in ("/v1/kv/a", "/pods"):
         reader, writer = await node.connect()
         writer.write(request("GET", path))
-        response = await read_wire_response(reader)
+        response = await read_response(reader)
         assert response.status == 429
         assert "Your IP is issuing too many concurrent connections" in response.text
         assert await until_closed(reader) == b""
@@ -52,7 +53,7 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
     )
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") * 4 + request("GET", "/kv/a") * 2)
-    responses = [await read_wire_response(reader) for _ in range(4)]
+    responses = [await read_response(reader) for _ in range(4)]
     assert [response.status for response in responses] == [200, 200, 200, 429]
     assert (
         responses[-1].text == "rate limit exceeded, try again later or against a different server"
@@ -61,11 +62,11 @@ async def test_client_above_its_request_rate_gets_429(start: Start, fast_path: b
     if not fast_path:  # the body was not read, so the connection was closed
         reader, writer = await node.connect()
         writer.write(request("GET", "/kv/a") * 2)
-    assert [(await read_wire_response(reader)).status for _ in range(2)] == [200, 429]
+    assert [(await read_response(reader)).status for _ in range(2)] == [200, 429]
     assert len(node.replica.commands) == 3, "a rejected write has no effect"
     for path in ("/health/live", "/health", "/metrics", "/v1/status/leader"):
         writer.write(request("GET", path))
-        assert (await read_wire_response(reader)).status == 200, "probes have no limit"
+        assert (await read_response(reader)).status == 200, "probes have no limit"
     assert node.server.recorder.exceeded == {"connections": 0, "read": 1, "write": 1}
     writer.close()
 

@@ -14,7 +14,7 @@ from kvnode.http.bodies import Stream
 from kvnode.http.messages import Response, text
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 
@@ -59,7 +59,7 @@ def stream_route(source: Source, *, endless: bool) -> Route:
 GET = b"GET /flow HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-async def send_request(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def open_stream(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     reader, writer = await node.connect()
     writer.write(GET)
     return reader, writer
@@ -68,23 +68,23 @@ async def send_request(node: Node) -> tuple[asyncio.StreamReader, asyncio.Stream
 async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=False))
-    reader, writer = await send_request(node)
+    reader, writer = await open_stream(node)
     for event in (b"a" * 70_000, b"", b"b", None):
         source.events.put_nowait(event)
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert response.body == b"a" * 70_000 + b"b"
     assert response.headers["transfer-encoding"] == "chunked"
     assert response.headers["x-kvnode-node"] == "kvnode-0"
     assert source.ended == "finished"
     writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert (await read_wire_response(reader)).status == 200
+    assert (await read_response(reader)).status == 200
     assert node.server.recorder.counts["/flow", "GET", 200] == 1
 
 
 async def test_stream_headers_are_sent_before_the_first_chunk(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
-    reader, _ = await send_request(node)
+    reader, _ = await open_stream(node)
     head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), 5)
     assert head.startswith(b"HTTP/1.1 200 ")
     source.events.put_nowait(b"data: 1\n\n")
@@ -95,7 +95,7 @@ async def test_stream_headers_are_sent_before_the_first_chunk(node: Node) -> Non
 async def test_disconnect_ends_the_stream(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
-    _, writer = await send_request(node)
+    _, writer = await open_stream(node)
     admission_control = node.server.admission_control
     await until(lambda: admission_control.streams == 1)
     assert admission_control.requests == 0, "an endless stream does not count as a request"
@@ -109,7 +109,7 @@ async def test_failing_stream_aborts_the_connection(node: Node) -> None:
     """The client must not mistake a truncated response for a complete one."""
     source = Source()
     serve(node, stream_route(source, endless=False))
-    reader, _ = await send_request(node)
+    reader, _ = await open_stream(node)
     source.events.put_nowait(b"half")
     await reader.readuntil(b"half")
     source.events.put_nowait(RuntimeError("broken"))
@@ -157,10 +157,10 @@ async def test_number_of_endless_streams_is_limited(start: Start) -> None:
     node = await start(streams_max=1)
     source, second = Source(), Source()
     serve(node, stream_route(source, endless=True))
-    await send_request(node)
+    await open_stream(node)
     await until(lambda: node.server.admission_control.streams == 1)
     serve(node, stream_route(second, endless=True))
-    rejected = await node.wire("GET", "/flow")
+    rejected = await node.request("GET", "/flow")
     assert (rejected.status, rejected.headers["retry-after"]) == (429, "1")
     assert second.made == 0
 
@@ -169,12 +169,12 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
     node = await start(shutdown_s=60.0)
     source = Source()
     serve(node, stream_route(source, endless=True))
-    reader, _ = await send_request(node)
+    reader, _ = await open_stream(node)
     source.events.put_nowait(b"data: 1\n\n")
     await until(lambda: source.made == 1)
     began = asyncio.get_running_loop().time()
     closing = asyncio.create_task(node.server.close())
-    response = await asyncio.wait_for(read_wire_response(reader), 5)
+    response = await asyncio.wait_for(read_response(reader), 5)
     assert response.body == b"data: 1\n\n"
     await closing
     assert asyncio.get_running_loop().time() - began < 15.0, "shutdown waited for the grace period"
@@ -184,7 +184,7 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
 async def test_head_request_for_a_stream_gets_no_body(node: Node) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
-    response = await node.wire("HEAD", "/flow")
+    response = await node.request("HEAD", "/flow")
     assert (response.status, response.body, source.made) == (200, b"", 0)
 
 
@@ -229,7 +229,7 @@ async def put_chunked(node: Node, chunks: list[bytes], *, end: bool = True) -> A
         writer.write(b"%x\r\n%b\r\n" % (len(chunk), chunk))
     if end:
         writer.write(b"0\r\n\r\n")
-    return await asyncio.wait_for(read_wire_response(reader), 10)
+    return await asyncio.wait_for(read_response(reader), 10)
 
 
 @pytest.mark.parametrize("size", [0, 1, 3_000_000])
@@ -238,7 +238,7 @@ async def test_an_upload_arrives_whole(start: Start, size: int, tmp_path: Any) -
     sink = Sink()
     serve(node, sink.route())
     body = os.urandom(size)
-    assert (await node.wire("PUT", "/v1/sink", body)).text == "stored"
+    assert (await node.request("PUT", "/v1/sink", body)).text == "stored"
     pieces = [body[at : at + 50_000] for at in range(0, size, 50_000)]
     assert (await put_chunked(node, pieces)).text == "stored"
     assert sink.bodies == [body, body]
@@ -250,7 +250,7 @@ async def test_oversized_upload_is_rejected_with_or_without_content_length(start
     node = await start(upload_bytes_max=2_000_000)
     sink = Sink()
     serve(node, sink.route())
-    announced = await node.wire("PUT", "/v1/sink", b"x" * 2_000_001)
+    announced = await node.request("PUT", "/v1/sink", b"x" * 2_000_001)
     assert announced.status == 413
     assert "upload_bytes_max" in announced.text
     assert (await put_chunked(node, [b"x" * 500_000] * 5, end=False)).status == 413
@@ -266,7 +266,7 @@ async def test_concurrent_uploads_are_limited(start: Start) -> None:
     first = asyncio.create_task(put_chunked(node, [b"1"]))
     await until(lambda: node.server.admission_control.requests == 1)
     await asyncio.sleep(0.05)
-    rejected = await node.wire("PUT", "/v1/sink", b"2")
+    rejected = await node.request("PUT", "/v1/sink", b"2")
     assert (rejected.status, rejected.headers["retry-after"]) == (500, "1")
     sink.hold.set()
     assert (await first).status == 200
@@ -282,7 +282,7 @@ async def test_slow_upload_continues_but_a_stalled_one_times_out(start: Start) -
     for _ in range(6):
         writer.write(b"1\r\nx\r\n")
         await asyncio.sleep(0.1)  # the total exceeds the timeout
-    assert (await asyncio.wait_for(read_wire_response(reader), 5)).status == 408
+    assert (await asyncio.wait_for(read_response(reader), 5)).status == 408
     assert sink.bodies == []
 
 
@@ -291,7 +291,7 @@ async def test_upload_does_not_use_the_reserved_free_space(start: Start, tmp_pat
     node = await start(spool_dir=str(tmp_path), spool_reserve_bytes=1 << 60)
     sink = Sink()
     serve(node, sink.route())
-    rejected = await node.wire("PUT", "/v1/sink", b"x")
+    rejected = await node.request("PUT", "/v1/sink", b"x")
     assert rejected.status == 500
     assert "not enough free space" in rejected.text
     assert sink.bodies == []
@@ -311,5 +311,5 @@ async def test_disconnect_during_an_upload_releases_its_slot(start: Start) -> No
             and node.server.admission_control.requests == 0
         )
     )
-    assert (await node.wire("PUT", "/v1/sink", b"next")).text == "stored"
+    assert (await node.request("PUT", "/v1/sink", b"next")).text == "stored"
     assert sink.bodies == [b"next"]

@@ -45,7 +45,7 @@ async def test_only_a_failed_request_closes_the_connection(start, cluster, fast_
     assert until_closed.startswith(b"HTTP/1.1 500")
     assert b"Connection: close" in until_closed
     for path, status in (("/v1/kv/k?stale", 404), ("/health/ready", 503)):
-        response = await node.wire("GET", path)
+        response = await node.request("GET", path)
         assert (response.status, is_closed(response)) == (status, False)
 
 
@@ -55,9 +55,9 @@ async def test_error_during_an_election_keeps_the_connection(start, cluster) -> 
     cluster.machines[0].kill()
     term = replica.raft.term
     while replica.raft.term == term or replica.raft.leader_id is None:
-        response = await node.wire("GET", "/v1/kv/k?dc=other")
+        response = await node.request("GET", "/v1/kv/k?dc=other")
         assert (response.status, is_closed(response)) == (500, False)
-        assert (await node.wire("GET", "/health/ready")).status == 200
+        assert (await node.request("GET", "/health/ready")).status == 200
         await asyncio.sleep(0.1)
 
 
@@ -70,7 +70,7 @@ async def test_readiness_outlasts_an_election_of_any_length(
 ) -> None:
     node = await start(election_timeout_ms=timeout_ms)
     node.replica.report(leader_id=None, leader_lost_ms=lost_ms)
-    assert (await node.wire("GET", "/health/ready")).status == status
+    assert (await node.request("GET", "/health/ready")).status == status
 
 
 @pytest.mark.slow
@@ -84,18 +84,18 @@ async def test_unlucky_client_is_served_again_in_time(start, cluster, fault, sic
         await start(replica=each.replica, node_name=machine.name)
         for each in (machine, machine, cluster.machines[2])
     ]
-    await node.wire("PUT", "/v1/agent/check/register", json.dumps({"Name": "c", "TTL": "30s"}))
-    session = (await node.wire("PUT", "/v1/session/create", '{"TTL": "15s"}')).json["ID"]
+    await node.request("PUT", "/v1/agent/check/register", json.dumps({"Name": "c", "TTL": "30s"}))
+    session = (await node.request("PUT", "/v1/session/create", '{"TTL": "15s"}')).json["ID"]
     request = {
         "read": ("GET", "/v1/catalog/nodes"),
         "heartbeat": ("PUT", "/v1/agent/check/pass/c"),
         "renewal": ("PUT", f"/v1/session/renew/{session}"),
     }[kind]
-    assert (await node.wire(*request)).status == 200
+    assert (await node.request(*request)).status == 200
     await asyncio.sleep(1)
 
     async def remove_when_unready() -> None:
-        while (await probed.wire("GET", "/health/ready")).status == 200:
+        while (await probed.request("GET", "/health/ready")).status == 200:
             cluster.machines[2].write(b"traffic")
             await asyncio.sleep(0.25)
         await asyncio.sleep(BALANCER_S)
@@ -105,7 +105,7 @@ async def test_unlucky_client_is_served_again_in_time(start, cluster, fault, sic
     removal = asyncio.create_task(remove_when_unready())
     served_at = began = loop.time()
     while served_at < began + PAUSE_MAX_S:
-        response = await node.wire(*request)
+        response = await node.request(*request)
         assert loop.time() - served_at < PAUSE_MAX_S
         await asyncio.sleep(1)
         if response.status == 200:

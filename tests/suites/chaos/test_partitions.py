@@ -16,7 +16,8 @@ from tests.support.chaos.sandbox_cluster import (
     SandboxNode,
     sandbox_cluster,
 )
-from tests.support.http.plain_http import Connection, NoResponse, Response
+from tests.support.http.plain_http import Connection, NoResponse
+from tests.support.http.wire import Response
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 from tests.support.waiting import HANG_S
 
@@ -26,7 +27,7 @@ pytestmark = [
 ]
 
 
-async def send_request(
+async def try_request(
     cluster: SandboxCluster,
     node: SandboxNode,
     method: str,
@@ -66,16 +67,16 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
         cluster.network.cut([old.machine], cluster.machines(others))
         # Send these immediately, while the node still considers itself the leader.
         requests = [
-            send_request(cluster, old, "GET", "/v1/kv/k"),
-            send_request(cluster, old, "GET", "/v1/kv/k?consistent"),
-            send_request(cluster, old, "GET", "/kv/k"),
-            send_request(cluster, old, "GET", "/v1/kv/?recurse"),
-            send_request(cluster, old, "PUT", "/v1/kv/k", b"v1-route"),
-            send_request(cluster, old, "PUT", "/kv/k", b"own-route"),
-            send_request(cluster, old, "DELETE", "/kv/k"),
+            try_request(cluster, old, "GET", "/v1/kv/k"),
+            try_request(cluster, old, "GET", "/v1/kv/k?consistent"),
+            try_request(cluster, old, "GET", "/kv/k"),
+            try_request(cluster, old, "GET", "/v1/kv/?recurse"),
+            try_request(cluster, old, "PUT", "/v1/kv/k", b"v1-route"),
+            try_request(cluster, old, "PUT", "/kv/k", b"own-route"),
+            try_request(cluster, old, "DELETE", "/kv/k"),
         ]
         early = asyncio.gather(*requests)
-        stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
+        stale = await try_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert (stale.status, stale.body) == (200, b"before")
         new = await cluster.leader(besides=old)
@@ -90,16 +91,16 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
             "the old leader has stepped down",
         )
         late = await asyncio.gather(
-            send_request(cluster, old, "GET", "/v1/kv/k"),
-            send_request(cluster, old, "GET", "/kv/k"),
-            send_request(cluster, old, "PUT", "/v1/kv/k", b"late"),
-            send_request(cluster, old, "PUT", "/kv/k", b"late"),
+            try_request(cluster, old, "GET", "/v1/kv/k"),
+            try_request(cluster, old, "GET", "/kv/k"),
+            try_request(cluster, old, "PUT", "/v1/kv/k", b"late"),
+            try_request(cluster, old, "PUT", "/kv/k", b"late"),
         )
         for response, status in zip(late, (500, 503, 500, 503), strict=True):
             assert response is not None
             assert (response.status, response.body.strip()) == (status, b"No cluster leader")
             assert "retry-after" in response.headers
-        stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
+        stale = await try_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert (stale.status, stale.body) == (200, b"before")
         assert stale.headers["x-consul-knownleader"] == "false"
@@ -107,7 +108,7 @@ async def test_partitioned_leader_serves_no_linearizable_read_and_acknowledges_n
         cluster.network.heal()
         await healthy(cluster)
         assert [await cluster.get(node, "k") for node in cluster.nodes] == ["after"] * 3
-        stale = await send_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
+        stale = await try_request(cluster, old, "GET", "/v1/kv/k?stale&raw")
         assert stale is not None
         assert stale.headers["x-consul-knownleader"] == "true"
         await digests_equal(cluster)

@@ -6,7 +6,7 @@ import re
 from dataclasses import replace
 from typing import Any
 
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 
 COMPARED = {
     "allow",
@@ -22,7 +22,7 @@ COMPARED = {
 _NEWER_FIELDS = re.compile(rb'"Interval": ?"[^"]*",\s*"Timeout": ?"[^"]*",\s*"ExposedPort": ?0,\s*')
 
 
-def without_newer_fields(response: WireResponse) -> WireResponse:
+def without_newer_fields(response: Response) -> Response:
     """Remove the fields of checks that are newer than the compared Consul."""
     return replace(response, body=_NEWER_FIELDS.sub(b"", response.body))
 
@@ -30,7 +30,7 @@ def without_newer_fields(response: WireResponse) -> WireResponse:
 class OlderWire(Wire):
     """Applies ``without_newer_fields`` to kvnode's responses."""
 
-    async def __call__(self, *arguments: Any, **options: Any) -> WireResponse:
+    async def __call__(self, *arguments: Any, **options: Any) -> Response:
         return without_newer_fields(await super().__call__(*arguments, **options))
 
 
@@ -53,7 +53,7 @@ class Side:
         for index in [index for index, name in self.names.items() if name > count]:
             del self.names[index]
 
-    async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
+    async def request(self, method: str, target: str, body: bytes) -> tuple[Response, object]:
         # "@key" stands for the index that this system has given to the key.
         concrete = re.sub(r"@(\w+)", lambda match: str(self.current.get(match[1], 1)), target)
         response = await self.wire(method, concrete, body)

@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from kvnode.http import HttpContext, HttpServer, HttpSettings
 from tests.suites.conformance.comparison import OlderWire
 from tests.suites.conformance.targets import TTL_MIN_MS, Target
 from tests.support import processes
 from tests.support.consul import NODE_NAME, consul, consul_settings
 from tests.support.http.wire import Kv, Sessions, Wire
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 
 __all__ = ["consul", "consul_settings"]
 
@@ -89,13 +89,10 @@ async def node(place: Target | str, nodes: int, virtual_time: None) -> AsyncIter
         yield place
         return
     replica = ObservedReplica(3, leader=1) if place == "follower" else ObservedReplica(nodes)
-    settings = HttpSettings(
-        node_name="kvnode-0", fast_path=place != "aiohttp", session_ttl_min_s=TTL_MIN_MS / 1000
-    )
-    server = HttpServer(HttpContext(replica=replica, settings=settings))
-    await server.start("127.0.0.1", 0)
-    yield Target("127.0.0.1", server.port, replica)
-    await server.close()
+    async with Node(
+        replica, fast_path=place != "aiohttp", session_ttl_min_s=TTL_MIN_MS / 1000
+    ) as started:
+        yield Target("127.0.0.1", started.server.port, replica)
 
 
 @pytest.fixture
@@ -127,10 +124,8 @@ def replica(node: Target) -> ObservedReplica:
 async def ours(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
     marker = request.node.get_closest_marker("feature_level")
     replica = ObservedReplica(level=marker.args[0]) if marker else ObservedReplica()
-    server = HttpServer(HttpContext(replica=replica, settings=HttpSettings(node_name=NODE_NAME)))
-    await server.start("127.0.0.1", 0)
-    wire = OlderWire("127.0.0.1", server.port)
-    wire.replica = replica
-    yield wire
-    await wire.close()
-    await server.close()
+    async with Node(replica, node_name=NODE_NAME) as started:
+        wire = OlderWire("127.0.0.1", started.server.port)
+        wire.replica = replica
+        yield wire
+        await wire.close()

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from tests.suites.conformance.comparison import COMPARED, INDEX, Side
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 
 NODES = ["n1", "n2", "n-3"]
 SERVICES = ["web", "Web", "db"]
@@ -22,7 +22,7 @@ ADDRESS = re.compile(rb'"(Address|lan|lan_ipv4|wan|wan_ipv4)":"(127\.0\.0\.1|10\
 class CatalogSide(Side):
     """One of the compared systems, without the data that identifies its server."""
 
-    async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
+    async def request(self, method: str, target: str, body: bytes) -> tuple[Response, object]:
         response = await self.wire(method, target, body)
         headers = {n: v for n, v in response.headers.items() if n in COMPARED}
         text = response.body
@@ -80,7 +80,7 @@ def is_server(item: dict[str, Any]) -> bool:
     return node == "kvnode-0" and not item.get("CheckID", "x").startswith("c")
 
 
-def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireResponse) -> bool:
+def wanted_difference(target: str, body: str, theirs: Response, mine: Response) -> bool:
     """Whether a difference is intentional.
 
     The generators avoid these cases, which also differ:

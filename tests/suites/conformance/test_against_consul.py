@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.suites.conformance.comparison import Side
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
@@ -23,7 +23,7 @@ VALUES = [b"", b"1", b"2", b"<html>&", bytes(range(256)), "ç".encode()]
 
 
 def wanted_difference(
-    method: str, target: str, theirs: WireResponse, mine: WireResponse, trees: list[str]
+    method: str, target: str, theirs: Response, mine: Response, trees: list[str]
 ) -> bool:
     """Whether a difference is intentional. ``trees`` are the paths that were deleted with ``recurse``."""
     path = target.partition("?")[0]

@@ -8,7 +8,7 @@ import random
 
 import pytest
 
-from tests.support.http.wire import Kv, Wire, read_wire_response
+from tests.support.http.wire import Kv, Wire, read_response
 from tests.support.replicas import ObservedReplica
 
 KIB = 1024
@@ -43,7 +43,7 @@ async def test_chunks_count_against_the_limit(kv: Kv) -> None:
     writer.write(head.encode())
     for _ in range(10):
         writer.write(chunk)
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert response.status == 413
     assert response.text.startswith("Request body too large, max size: 524288 bytes. See ")
     writer.close()
@@ -71,7 +71,7 @@ async def test_keys_up_to_4_kib(kv: Kv) -> None:
 async def test_overlong_url_is_rejected(wire: Wire) -> None:
     reader, writer = await wire.connect()
     writer.write(b"GET /v1/kv/" + b"a" * 70_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n")
-    assert (await read_wire_response(reader)).status in {400, 414}
+    assert (await read_response(reader)).status in {400, 414}
     writer.close()
 
 
@@ -125,7 +125,7 @@ async def test_every_combination_of_parameters_gets_a_response(kv: Kv) -> None:
 async def test_unusual_request_targets_get_a_response(wire: Wire, target: bytes) -> None:
     reader, writer = await wire.connect()
     writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-    response = await asyncio.wait_for(read_wire_response(reader), 5)
+    response = await asyncio.wait_for(read_response(reader), 5)
     assert response.status in {200, 301, 400, 404}, response
     writer.close()
 
@@ -156,7 +156,7 @@ async def test_a_missing_host_is_400(wire: Wire) -> None:
     """RFC 9112 §3.2 requires this, and Go's server does the same."""
     reader, writer = await wire.connect()
     writer.write(b"GET /v1/kv/a HTTP/1.1\r\n\r\n")
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert (response.status, response.headers["connection"]) == (400, "close")
     writer.close()
 

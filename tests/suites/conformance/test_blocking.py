@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.suites.conformance.targets import Target
-from tests.support.http.wire import Kv, Wire, WireResponse
+from tests.support.http.wire import Kv, Response, Wire
 
 LONG = "wait=30s"
 """A wait time that is far longer than any passing test needs."""
@@ -28,7 +28,7 @@ class PendingQuery:
             await kv.get("settle")
         return not self._task.done()
 
-    async def response(self) -> WireResponse:
+    async def response(self) -> Response:
         return await asyncio.wait_for(self._task, 10)
 
 

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.suites.conformance.targets import Target
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 
 LONG = "1h"
 
@@ -23,12 +23,12 @@ class Agent:
         self._wire = wire
         self._services: list[str] = []
 
-    async def register(self, name: str, **members: Any) -> WireResponse:
+    async def register(self, name: str, **members: Any) -> Response:
         self._services.append(str(members.get("ID", name)))
         body = json.dumps({"Name": name, **members})
         return await self._wire("PUT", "/v1/agent/service/register", body)
 
-    async def put(self, path: str, body: str = "") -> WireResponse:
+    async def put(self, path: str, body: str = "") -> Response:
         return await self._wire("PUT", path, body)
 
     async def get(self, path: str) -> Any:

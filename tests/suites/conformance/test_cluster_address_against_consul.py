@@ -25,7 +25,7 @@ import pytest
 from tests.suites.conformance.comparison import without_newer_fields
 from tests.suites.conformance.random_catalog import agent_requests, compare
 from tests.support.balanced import Balanced
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
@@ -40,7 +40,7 @@ class LoadBalancer:
         self._clients = [servers.lb(number, token="") for number in range(3)]
         self._rng = random.Random(seed)
 
-    async def __call__(self, method: str, target: str, body: bytes) -> WireResponse:
+    async def __call__(self, method: str, target: str, body: bytes) -> Response:
         client = self._rng.choice(self._clients)
         response = await client.request(method, target.removeprefix("/v1/"), body)
         renamed = response.body.replace(b'"Node":"_cluster"', b'"Node":"kvnode-0"')

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.support.http.wire import Kv, Wire, read_wire_response
+from tests.support.http.wire import Kv, Wire, read_response
 
 QUERY_HEADERS = {
     "x-consul-index",
@@ -183,10 +183,10 @@ async def test_half_closed_client_gets_its_response(
     reader, writer = await wire.connect()
     if kept:
         writer.write(b"GET /v1/status/peers HTTP/1.1\r\nHost: h\r\n\r\n")
-        await read_wire_response(reader)
+        await read_response(reader)
     head = f"{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"
     writer.write(head.encode() + body)
     writer.write_eof()
-    response = await asyncio.wait_for(read_wire_response(reader), 10)
+    response = await asyncio.wait_for(read_response(reader), 10)
     assert response.status in (200, 404)
     assert await asyncio.wait_for(reader.read(), 10) == b""

@@ -112,7 +112,7 @@ def question(chance: random.Random) -> tuple[bytes, bool]:
     return bytes(record.pack()), chance.random() < 0.2
 
 
-def send_request(port: int, message: bytes, *, is_tcp: bool) -> bytes:
+def query_dns(port: int, message: bytes, *, is_tcp: bool) -> bytes:
     kind = socket.SOCK_STREAM if is_tcp else socket.SOCK_DGRAM
     with socket.socket(type=kind) as client:
         client.settimeout(HANG_S)
@@ -233,7 +233,7 @@ async def test_random_queries_get_the_same_answers(
     differing = []
     for _ in range(COUNT):
         message, is_tcp = question(chance)
-        theirs = seen(send_request(consul.dns_port, message, is_tcp=is_tcp))
+        theirs = seen(query_dns(consul.dns_port, message, is_tcp=is_tcp))
         answered = server.answer(message, is_tcp=is_tcp)
         if not isinstance(answered, bytes):
             assert answered is not None

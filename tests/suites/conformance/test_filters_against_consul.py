@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 
 pytestmark = pytest.mark.integration
 
@@ -63,7 +63,7 @@ def random_expression(rng: random.Random, path: str) -> str:
     return rng.choice([" and ", " or "]).join(parts)
 
 
-def names(response: WireResponse) -> list[str]:
+def names(response: Response) -> list[str]:
     """Return the names of the items in a response, without the servers' own entries."""
     found = []
     for item in response.json:

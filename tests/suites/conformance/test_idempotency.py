@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.http.wire import Kv, Sessions, Wire, WireResponse
+from tests.support.http.wire import Kv, Response, Sessions, Wire
 
 
 @pytest.fixture
@@ -18,11 +18,11 @@ def key() -> str:
 
 async def send(
     wire: Wire, key: str, method: str, target: str, body: str = "", name: str = "Idempotency-Key"
-) -> WireResponse:
+) -> Response:
     return await wire(method, target, body, {name: key})
 
 
-def essentials(response: WireResponse) -> tuple[Any, ...]:
+def essentials(response: Response) -> tuple[Any, ...]:
     headers = {name: value for name, value in response.headers.items() if name != "date"}
     return response.status, response.body, headers
 

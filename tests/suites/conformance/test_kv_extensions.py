@@ -11,7 +11,7 @@ from urllib.parse import unquote_to_bytes
 
 import pytest
 
-from tests.support.http.wire import Kv, Sessions, WireResponse
+from tests.support.http.wire import Kv, Response, Sessions
 
 # --- pagination
 
@@ -134,7 +134,7 @@ async def test_page_supports_blocking_queries(kv: Kv) -> None:
     await asyncio.sleep(0.1)
     assert not waiting.done()
     await kv.put("b", "1")
-    response: WireResponse = await asyncio.wait_for(waiting, 5)
+    response: Response = await asyncio.wait_for(waiting, 5)
     assert response.json == [kv.prefix + "a", kv.prefix + "b"]
 
 

@@ -7,9 +7,7 @@ import json
 import pytest
 
 from kvnode.config.settings import SETTINGS
-from kvnode.http import HttpContext, HttpServer, HttpSettings
-from tests.support.http.wire import Wire
-from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 
 
 def ops(count: int, value: str = "") -> str:
@@ -35,21 +33,15 @@ CASES = {
 async def test_an_error_names_its_setting(case: str, fast_path: bool) -> None:
     name = case.strip()
     assert name in SETTINGS
-    settings = HttpSettings(
+    node = Node(
         node_name="n", value_bytes_max=100, key_bytes_max=50, url_bytes_max=600,
         txn_bytes_max=600, txn_ops_max=3, list_bytes_max=500, copy_keys_max=5,
         copy_bytes_max=1000, fast_path=fast_path,
     )  # fmt: skip
-    server = HttpServer(HttpContext(replica=ObservedReplica(), settings=settings))
-    await server.start("127.0.0.1", 0)
-    wire = Wire("127.0.0.1", server.port)
-    try:
+    async with node:
         for number in range(10):
-            await wire("PUT", f"/v1/kv/many/{number}", "x" * 90)
+            await node.request("PUT", f"/v1/kv/many/{number}", "x" * 90)
         method, target, body = CASES[case]
-        response = await wire(method, target, body)
+        response = await node.request(method, target, body)
         assert response.status in (400, 413, 414), response
         assert name in response.text
-    finally:
-        await wire.close()
-        await server.close()

@@ -6,16 +6,16 @@ import asyncio
 
 import pytest
 
-from tests.support.http.wire import Kv, Sessions, WireResponse
+from tests.support.http.wire import Kv, Response, Sessions
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
 
 
-async def acquire(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> WireResponse:
+async def acquire(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> Response:
     return await kv.put(key, value, f"acquire={session}{more}")
 
 
-async def release(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> WireResponse:
+async def release(kv: Kv, key: str, session: str, value: str = "v", more: str = "") -> Response:
     return await kv.put(key, value, f"release={session}{more}")
 
 

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from tests.suites.conformance.comparison import COMPARED, INDEX, Side
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
@@ -61,7 +61,7 @@ class LockSide(Side):
     def session(self, number: int) -> str:
         return self.sessions[number] if number < len(self.sessions) else UNKNOWN_SESSION
 
-    async def request(self, method: str, target: str, body: bytes) -> tuple[WireResponse, object]:
+    async def request(self, method: str, target: str, body: bytes) -> tuple[Response, object]:
         response = await self.wire(
             method, self.concrete(target), self.concrete(body.decode()).encode()
         )
@@ -96,7 +96,7 @@ class LockSide(Side):
         self.current = {e["Key"]: e["ModifyIndex"] for e in response.json} if response.body else {}
 
 
-def wanted_difference(target: str, body: str, theirs: WireResponse, mine: WireResponse) -> bool:
+def wanted_difference(target: str, body: str, theirs: Response, mine: Response) -> bool:
     """Whether a difference is intentional."""
     if target == "/v1/txn" and theirs.status == mine.status == 409:
         # The transaction must fail regardless of lock-delays, so kvnode does not consult the leader's

@@ -11,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.suites.conformance.comparison import synchronised
-from tests.support.http.wire import Wire, WireResponse
+from tests.support.http.wire import Response, Wire
 from tests.support.seeds import BASE_SEED
 
 pytestmark = pytest.mark.integration
@@ -78,7 +78,7 @@ class Side:
             self.ids.append(response.json["ID"])
         return response.status, self._seen(response)
 
-    def _seen(self, response: WireResponse) -> object:
+    def _seen(self, response: Response) -> object:
         text = response.text
         for number, known in enumerate(self.ids):
             text = text.replace(known, f"#{number}#")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.suites.conformance.targets import TTL_MIN_MS, Target
-from tests.support.http.wire import Kv, Sessions, Wire, WireResponse
+from tests.support.http.wire import Kv, Response, Sessions, Wire
 from tests.support.replicas import ObservedReplica
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
@@ -37,7 +37,7 @@ async def described(sessions: Sessions, **members: Any) -> dict[str, Any]:
     return dict(found)
 
 
-async def create(wire: Wire, body: str | bytes, query: str = "") -> WireResponse:
+async def create(wire: Wire, body: str | bytes, query: str = "") -> Response:
     return await wire("PUT", f"/v1/session/create{query}", body)
 
 

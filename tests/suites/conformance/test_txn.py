@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvnode.errors import LeadershipLost, NoLeader
-from tests.support.http.wire import Kv, Sessions, Wire, WireResponse, read_wire_response
+from tests.support.http.wire import Kv, Response, Sessions, Wire, read_response
 from tests.support.replicas import ObservedReplica
 
 UNKNOWN_SESSION = "6f1c2c1e-8a2b-4c37-9d55-0f9a6f0f8f11"
@@ -32,7 +32,7 @@ class Txn:
             members["Value"] = base64.b64encode(value.encode()).decode()
         return {"KV": members}
 
-    async def __call__(self, *ops: Any, query: str = "") -> WireResponse:
+    async def __call__(self, *ops: Any, query: str = "") -> Response:
         return await self.kv.wire("PUT", f"/v1/txn{query}", json.dumps(ops))
 
     async def ok(self, *ops: Any) -> list[dict[str, Any]]:
@@ -478,7 +478,7 @@ async def test_oversized_body_is_rejected(wire: Wire, txn: Txn, chunked: bool) -
         reader, writer = await wire.connect()
         writer.write(b"PUT /v1/txn HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
         writer.write(b"%x\r\n%b\r\n0\r\n\r\n" % (length, body))
-        response = await read_wire_response(reader)
+        response = await read_response(reader)
     else:
         response = await wire("PUT", "/v1/txn", body)
     assert response.status == 413

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import json
+import asyncio
 import os
 import subprocess
-import urllib.error
-import urllib.request
 from contextlib import suppress
 from functools import partial
-from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 
+from tests.support.http.wire import Response
 from tests.support.processes import LONG_TIMEOUTS, Node, cluster_nodes
-from tests.support.waiting import HANG_S, block_until
+from tests.support.waiting import block_until
 
 
 class Trio:
@@ -36,27 +34,16 @@ class Trio:
 
     def _is_complete(self, node: Node) -> bool:
         """Return whether a node is ready and its catalog lists all servers as healthy."""
-        with suppress(OSError, HTTPException):
-            if self.request(node, "GET", "/health/ready")[0] == 200:
+        with suppress(OSError, EOFError):
+            if self.request(node, "GET", "/health/ready").status == 200:
                 return len(self.json(node, "/v1/health/service/consul?passing")) == len(self.nodes)
         return False
 
-    def request(
-        self, node: Node, method: str, path: str, body: bytes | None = None
-    ) -> tuple[int, bytes]:
-        """Send a request and return the response's status and body."""
-        request = urllib.request.Request(node.url + path, data=body, method=method)
-        try:
-            with urllib.request.urlopen(request, timeout=HANG_S) as response:
-                return response.status, response.read()
-        except urllib.error.HTTPError as error:
-            with error:
-                return error.code, error.read()
+    def request(self, node: Node, method: str, path: str, body: bytes = b"") -> Response:
+        return asyncio.run(node.request(method, path, body))
 
     def json(self, node: Node, path: str) -> Any:
-        status, body = self.request(node, "GET", path)
-        assert status == 200, body
-        return json.loads(body)
+        return asyncio.run(node.request_json("GET", path))
 
     @property
     def leader(self) -> Node:

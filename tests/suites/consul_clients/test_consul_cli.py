@@ -95,7 +95,7 @@ def test_kv_export_and_import(consul: Program) -> None:
 
 def test_kv_acquire_and_release(consul: Program, trio: Trio) -> None:
     body = b'{"TTL":"60s","LockDelay":"0s"}'
-    session = json.loads(trio.request(consul.node, "PUT", "/v1/session/create", body)[1])["ID"]
+    session = trio.request(consul.node, "PUT", "/v1/session/create", body).json["ID"]
     assert "Success! Lock acquired on: acq/a" in consul(
         "kv", "put", "-acquire", f"-session={session}", "acq/a", "1"
     )
@@ -153,7 +153,9 @@ def test_lock_survives_a_change_of_leader(consul: Program, trio: Trio, tmp_path:
     script = f"touch {started}; while [ -e {started} ]; do sleep 0.1; done; touch {done}"
     with running(consul, "lock", "lock/kept", script, output=tmp_path / "holder") as holder:
         block_until(started.exists, "the child runs")
-        status, body = trio.request(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
+        status, body = trio.request(
+            trio.leader, "POST", "/v1/operator/raft/transfer-leader"
+        ).outcome
         assert status == 200, body
         assert trio.json(consul.node, "/v1/kv/lock/kept/.lock")[0]["Session"]
         started.unlink()

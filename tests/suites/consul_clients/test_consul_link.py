@@ -51,7 +51,7 @@ def run_script(script: str, program: str, cluster: Trio, directory: Path) -> Res
     (node,) = cluster.nodes
     cluster.request(node, "DELETE", "/v1/kv/?recurse")
     for key, value in KEYS.items():
-        assert cluster.request(node, "PUT", f"/v1/kv/{quote(key)}", value)[0] == 200
+        assert cluster.request(node, "PUT", f"/v1/kv/{quote(key)}", value).status == 200
     directory.mkdir()
     environment = {
         "PATH": os.environ["PATH"], "CONSUL_HTTP_ADDR": node.url, "CONSUL": program, "REAL": find_consul(),
@@ -60,7 +60,7 @@ def run_script(script: str, program: str, cluster: Trio, directory: Path) -> Res
         ["bash", "-c", PRELUDE + script], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
         env=environment, cwd=directory, timeout=HANG_S, check=False,
     )  # fmt: skip
-    status, body = cluster.request(node, "GET", "/v1/kv/?recurse")
+    status, body = cluster.request(node, "GET", "/v1/kv/?recurse").outcome
     keys = {
         entry["Key"]: (base64.b64decode(entry["Value"] or ""), entry["Flags"], "Session" in entry)
         for entry in (json.loads(body) if status == 200 else ())

@@ -133,7 +133,7 @@ def test_patroni_keeps_its_lock_across_a_leadership_transfer(trio: Trio, connect
     store.touch_member({"state": "running"})
     assert store.attempt_to_acquire_leader()
     leader = store.get_cluster().leader
-    status, body = trio.request(trio.leader, "POST", "/v1/operator/raft/transfer-leader")
+    status, body = trio.request(trio.leader, "POST", "/v1/operator/raft/transfer-leader").outcome
     assert status == 200, body
     assert store.update_leader(store.get_cluster(), None, None, None) or store._update_leader(
         leader

@@ -21,9 +21,9 @@ from tests.support.deployment.charts import (
     CRDS,
     DUMPER,
     HELMS,
-    HERE,
     KUBERNETES,
     ROOT,
+    SUITE,
     Object,
     environment,
     expanded,
@@ -62,7 +62,7 @@ def test_output_matches_the_golden_file(
     name: str, helm_name: str, request: pytest.FixtureRequest
 ) -> None:
     """The golden files show the effect of a template change on each value set, for both Helms."""
-    path = HERE / "golden" / f"{name}.yaml"
+    path = SUITE / "golden" / f"{name}.yaml"
     text = yaml.dump_all(rendered(helm_name, name), Dumper=DUMPER, width=120, sort_keys=True)
     text = text.replace(__version__, "0.1.0")  # keeps the golden files stable across releases
     if request.config.getoption("--rewrite-golden", default=False):
@@ -71,7 +71,7 @@ def test_output_matches_the_golden_file(
 
 
 def test_every_golden_file_has_a_value_set() -> None:
-    assert sorted(path.stem for path in (HERE / "golden").glob("*.yaml")) == SETS
+    assert sorted(path.stem for path in (SUITE / "golden").glob("*.yaml")) == SETS
 
 
 @pytest.mark.parametrize("version", KUBERNETES)

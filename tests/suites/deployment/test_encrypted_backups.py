@@ -13,9 +13,10 @@ import yaml
 
 from kvnode.client import SyncKvnodeClient
 from tests.support.age import key_file
-from tests.support.agents import Node, start
+from tests.support.agents import start
 from tests.support.deployment.charts import Object, environment, pod_specs, render
 from tests.support.deployment.variants import values_of
+from tests.support.processes import Agent
 
 __all__ = ["start"]
 
@@ -38,7 +39,7 @@ def test_only_the_restore_job_gets_the_private_key() -> None:
 
 
 def test_encrypted_backup_is_restored_into_a_new_cluster(
-    start: Callable[..., Node], tmp_path: Path
+    start: Callable[..., Agent], tmp_path: Path
 ) -> None:
     """The older, unencrypted snapshot expires. A wrong key leaves the new cluster waiting."""
     claim, secret = tmp_path / "claim", tmp_path / "secret"

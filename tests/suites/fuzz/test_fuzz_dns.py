@@ -27,7 +27,7 @@ def server() -> DnsServer:
     return DnsServer(replica, DnsSettings(), lambda: replica.store)
 
 
-async def send_request(message: bytes, *, is_tcp: bool) -> bytes | None:
+async def answer_query(message: bytes, *, is_tcp: bool) -> bytes | None:
     answer = server().answer(message, is_tcp=is_tcp)
     return answer if answer is None or isinstance(answer, bytes) else await answer
 
@@ -39,7 +39,7 @@ def message_case(rng: random.Random) -> None:
     whole = struct.pack("!6H", rng.randrange(65536), 0x100, 1, 0, 0, extra) + question + OPT * extra
     message = mutate(rng, whole) if rng.random() < 0.9 else whole
     is_tcp = rng.random() < 0.2
-    answer = asyncio.run(send_request(message, is_tcp=is_tcp))
+    answer = asyncio.run(answer_query(message, is_tcp=is_tcp))
     if answer is None:
         return
     assert answer[:2] == message[:2]

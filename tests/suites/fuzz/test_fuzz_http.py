@@ -12,13 +12,12 @@ import json
 import random
 import re
 import uuid
-from dataclasses import replace
 from typing import Any, NamedTuple
 
 import pytest
 
 from kvnode.gocompat.go_text import parse_duration_ns, parse_uint, quote
-from kvnode.http import HttpContext, HttpServer, HttpSettings
+from kvnode.http import HttpSettings
 from kvnode.http.messages import Response, header_pairs
 from kvnode.http.operations import Read, Write
 from kvnode.http.paths import resolve
@@ -40,11 +39,18 @@ from tests.suites.fuzz.harness import (
 )
 from tests.support.http.kv_requests import parse_kv
 from tests.support.replicas import ObservedReplica
+from tests.support.server import Node
 
-SETTINGS = HttpSettings(
-    node_name="n", value_bytes_max=300, key_bytes_max=300, txn_bytes_max=300,
-    url_bytes_max=1500, header_bytes_max=3000, pipeline_max=4,
-)  # fmt: skip
+OPTIONS = {
+    "node_name": "n",
+    "value_bytes_max": 300,
+    "key_bytes_max": 300,
+    "txn_bytes_max": 300,
+    "url_bytes_max": 1500,
+    "header_bytes_max": 3000,
+    "pipeline_max": 4,
+}
+SETTINGS = HttpSettings(**OPTIONS)
 KNOWN = {100, 200, 301, 307, 400, 404, 405, 408, 409, 413, 414, 417, 422, 431, 500, 501, 505}
 """Documented statuses. 500 occurs only under /v1, for errors that Consul reports that way."""
 
@@ -273,8 +279,7 @@ class Shell:
 
     def __init__(self, *, fast_path: bool) -> None:
         self.replica = ObservedReplica()
-        settings = replace(SETTINGS, fast_path=fast_path)
-        self.server = HttpServer(HttpContext(replica=self.replica, settings=settings))
+        self.server = Node(self.replica, fast_path=fast_path, **OPTIONS).server
         self.fast_server = self.server._fast_server
         self.fast_server.start()
 

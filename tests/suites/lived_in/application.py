@@ -13,7 +13,8 @@ from typing import Any, ClassVar
 from tests.suites.lived_in.balancer import Balancer
 from tests.suites.lived_in.hosting import CLUSTER_HOST, Hosting, Streams
 from tests.support.clock import derive
-from tests.support.http.plain_http import NeverSent, NoResponse, Response, StreamConnection
+from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
+from tests.support.http.wire import Response
 
 RETRY_S = 0.25
 

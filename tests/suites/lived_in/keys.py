@@ -47,7 +47,7 @@ class Configuration(Application):
         # A key with more than ten quick changes would count as busy, and lose the earlier ones.
         key = f"{self.team}/config/setting-{self.steps // 10}-{self.rng.randrange(3)}"
         value = self._values[key] = b"edit %d" % self.steps
-        index = (await self.client.send("PUT", f"/v1/kv/{key}", value, once=True)).index
+        index = (await self.client.send("PUT", f"/v1/kv/{key}", value, once=True)).kvnode_index
         self._past.append((index, dict(self._values)))
         if index > self._watched_index:
             self._edited_at[index] = now()
@@ -99,7 +99,7 @@ class Heartbeat(Application):
         target = f"/v1/kv/{self.team}/last-run"
         written = await self.client.send("PUT", target, self.steps)
         (entry,) = await self.client.get(target)
-        assert entry["ModifyIndex"] >= written.index, f"{target} is stale"
+        assert entry["ModifyIndex"] >= written.kvnode_index, f"{target} is stale"
         self.client.close()  # returns to its server once that is ready again
 
 

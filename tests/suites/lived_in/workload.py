@@ -74,7 +74,8 @@ class LivedIn:
             await self.archive.fill()
 
             async with asyncio.timeout(RECOVERY_S):  # the leader trims the history periodically
-                while (await operator.get(f"/log/?limit=0&since={first.index}"))["IsComplete"]:  # noqa: ASYNC110
+                target = f"/log/?limit=0&since={first.kvnode_index}"
+                while (await operator.get(target))["IsComplete"]:  # noqa: ASYNC110
                     await asyncio.sleep(0.2)
 
     async def suffer(self, fault: Fault, role: str, seconds: float) -> None:

@@ -7,7 +7,7 @@ import itertools
 from contextlib import closing
 from dataclasses import dataclass, field
 
-from tests.support.http.plain_http import read_response
+from tests.support.http.wire import read_response
 from tests.support.processes import Node
 
 _VALUE = "v" * 100

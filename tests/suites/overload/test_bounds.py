@@ -32,7 +32,7 @@ def get(path: str, extra: str = "") -> bytes:
 
 
 async def store_value(node: Node) -> None:
-    assert (await node.wire("PUT", "/v1/kv/big", body=VALUE)).body == b"true"
+    assert (await node.request("PUT", "/v1/kv/big", body=VALUE)).body == b"true"
 
 
 @pytest.mark.integration
@@ -54,7 +54,7 @@ async def test_unread_responses_are_limited_and_evicted(start: Start, fast_path:
     await until(watched)
     assert most <= bound + 2 * len(VALUE), most
     # A client that reads is eventually served, because the slowest ones are disconnected.
-    response = await node.wire("GET", "/v1/kv/big?raw")
+    response = await node.request("GET", "/v1/kv/big?raw")
     assert response.status == 200
     assert response.body == VALUE
     for client in clients:
@@ -70,14 +70,14 @@ async def test_read_is_rejected_with_retry_after_when_response_buffers_are_full(
     node = await start(fast_path=fast_path, pending_bytes_max=600_000)
     await store_value(node)
     node.server.admission_control.response_bytes = 300_000
-    rejected = await node.wire("GET", "/v1/kv/big?raw")
+    rejected = await node.request("GET", "/v1/kv/big?raw")
     assert (rejected.status, rejected.headers["retry-after"]) == (500, "1")
-    rejected = await node.wire("GET", "/kv/big")
+    rejected = await node.request("GET", "/kv/big")
     assert (rejected.status, rejected.headers["retry-after"]) == (429, "1")
-    assert (await node.wire("PUT", "/v1/kv/small", body=b"1")).body == b"true"
-    assert (await node.wire("GET", "/v1/kv/small?raw")).body == b"1"
+    assert (await node.request("PUT", "/v1/kv/small", body=b"1")).body == b"true"
+    assert (await node.request("GET", "/v1/kv/small?raw")).body == b"1"
     node.server.admission_control.response_bytes = 0
-    assert (await node.wire("GET", "/v1/kv/big?raw")).body == VALUE
+    assert (await node.request("GET", "/v1/kv/big?raw")).body == VALUE
 
 
 @pytest.mark.parametrize("long_linger", [False, True])
@@ -154,7 +154,7 @@ async def test_connection_over_the_rejection_limit_replaces_the_oldest(start: St
     node = await start(http_connections_max=2)
     idle_sockets = [await node.connect() for _ in range(4)]
     await until(lambda: node.server.admission_control.connections == 4)
-    assert (await node.wire("GET", "/v1/status/leader")).status == 200
+    assert (await node.request("GET", "/v1/status/leader")).status == 200
     with suppress(ConnectionError):
         # This is shorter than the timeout for a silent connection that awaits its rejection.
         assert await asyncio.wait_for(idle_sockets[2][0].read(), 2) == b""
@@ -167,7 +167,7 @@ async def test_probes_succeed_at_the_connection_limit(start: Start) -> None:
     node = await start(http_connections_max=3)
     taken = [await node.connect() for _ in range(3)]
     await until(lambda: node.server.admission_control.connections >= 3)
-    rejected = await node.wire("GET", "/v1/kv/a")
+    rejected = await node.request("GET", "/v1/kv/a")
     assert rejected.status == 500
     for path in ("/health", "/health/live", "/health/ready", "/metrics"):
         reader, writer = await node.connect()
@@ -188,7 +188,7 @@ async def test_probes_succeed_at_the_request_limit(start: Start) -> None:
         writer.write(get("/v1/kv/a"))
         held.append(writer)
     await until(lambda: node.server.admission_control.requests >= 2)
-    assert (await node.wire("GET", "/v1/kv/a")).status == 500
-    assert (await node.wire("GET", "/health/live")).status == 200
-    assert (await node.wire("GET", "/metrics")).status == 200
+    assert (await node.request("GET", "/v1/kv/a")).status == 500
+    assert (await node.request("GET", "/health/live")).status == 200
+    assert (await node.request("GET", "/metrics")).status == 200
     node.replica.release()

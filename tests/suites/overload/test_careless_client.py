@@ -17,8 +17,8 @@ import pytest
 from dnslib import DNSRecord
 
 from kvnode.agent.startup.file_limit import raise_file_limit
-from tests.support.acl.client import MANAGEMENT
 from tests.support.acl.logins import CONFIG, signed
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, cluster_nodes, running
 

@@ -6,12 +6,11 @@ import asyncio
 import base64
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tests.suites.overload.monitor import LOADS, watched
-from tests.support.processes import Cluster, Node, running_cluster
+from tests.support.processes import Node, running_cluster
 
 pytestmark = pytest.mark.integration
 
@@ -19,7 +18,7 @@ OPS = 64
 """Maximum number of operations per transaction."""
 
 
-async def fill(cluster: Cluster, node: Node, prefix: str, count: int, **op: str) -> None:
+async def fill(node: Node, prefix: str, count: int, **op: str) -> None:
     """Write keys of 100 bytes, or lock them."""
     value = base64.b64encode(bytes(100)).decode()
 
@@ -29,18 +28,10 @@ async def fill(cluster: Cluster, node: Node, prefix: str, count: int, **op: str)
                 {"KV": {"Verb": "set", "Key": f"{prefix}{number:06}", "Value": value} | op}
                 for number in range(first, min(first + OPS, count))
             ]
-            assert await send_request(cluster, node, "PUT", "/v1/txn", ops)
+            assert await node.request_json("PUT", "/v1/txn", ops)
 
     starts = iter(range(0, count, OPS))
     await asyncio.gather(*[write(starts) for _ in range(8)])
-
-
-async def send_request(
-    cluster: Cluster, node: Node, method: str, path: str, body: Any = None
-) -> Any:
-    async with cluster.session.request(method, node.url + path, json=body) as response:
-        assert response.status == 200, await response.text()
-        return await response.json()
 
 
 @LOADS
@@ -50,9 +41,9 @@ async def test_deleting_many_keys_causes_no_election(
     async with running_cluster(tmp_path, flags=flags) as cluster:
         await cluster.ready()
         leader = await cluster.leader()
-        await fill(cluster, leader, "big/", 10_000 * scale)
+        await fill(leader, "big/", 10_000 * scale)
         async with watched(cluster):
-            assert await send_request(cluster, leader, "DELETE", "/v1/kv/big/?recurse") is True
+            assert await leader.request_json("DELETE", "/v1/kv/big/?recurse") is True
             await cluster.write(leader, "after", "1")
         assert list(await cluster.dump(leader)) == ["after"]
 
@@ -65,12 +56,9 @@ async def test_destroying_a_session_with_thousands_of_locks_causes_no_election(
         await cluster.ready()
         leader = await cluster.leader()
         session = {"Behavior": "delete"}
-        found = await send_request(cluster, leader, "PUT", "/v1/session/create", session)
-        await fill(cluster, leader, "locks/", 2_000 * scale, Verb="lock", Session=found["ID"])
+        found = await leader.request_json("PUT", "/v1/session/create", session)
+        await fill(leader, "locks/", 2_000 * scale, Verb="lock", Session=found["ID"])
         async with watched(cluster):
-            assert (
-                await send_request(cluster, leader, "PUT", f"/v1/session/destroy/{found['ID']}")
-                is True
-            )
+            assert await leader.request_json("PUT", f"/v1/session/destroy/{found['ID']}") is True
             await cluster.write(leader, "after", "1")
         assert list(await cluster.dump(leader)) == ["after"]

@@ -30,7 +30,7 @@ from tests.support.released_volumes import (
     Record,
     names,
     nodes_on,
-    send_request,
+    send_exchange,
     unpack,
 )
 
@@ -113,7 +113,7 @@ async def drop_unstable_headers(name: str, record: Record) -> None:
                     lambda: _has_new_ports(cluster), "the catalog has the new ports"
                 )
             for exchange in record.exchanges:
-                again = await send_request(cluster, exchange)
+                again = await send_exchange(cluster, exchange)
                 for header in list(exchange.headers):
                     if exchange.headers[header] != again.headers.get(header):
                         print(f"{name}: {exchange.target}: {header} is not stable")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support import released
-from tests.support.deployment.charts import CHART, CRDS, HERE, Object, parsed, run, the, voters
+from tests.support.deployment.charts import CHART, CRDS, SUITE, Object, parsed, run, the, voters
 from tests.support.deployment.variants import agent_config
 
 pytestmark = pytest.mark.integration
@@ -31,7 +31,7 @@ IMMUTABLE_FIELDS = {
 @functools.cache
 def rendered(helm: str, chart: Path, name: str) -> list[Object] | str:
     """Render a chart with a values file. Return the objects, or helm's error message."""
-    values = (HERE / "values" / f"{name}.yaml").read_text()
+    values = (SUITE / "values" / f"{name}.yaml").read_text()
     apis = [word for crd in CRDS for word in ("--api-versions", crd)]
     done = run(
         helm, "template", "kvnode", str(chart), "--namespace=default", "--values=-", *apis,
@@ -43,7 +43,7 @@ def rendered(helm: str, chart: Path, name: str) -> list[Object] | str:
 def installations(helm: str, version: str) -> dict[str, list[Object]]:
     """Render a released chart with each values file that it supports."""
     chart = released.tree(version) / "helm/kvnode"
-    names = sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
+    names = sorted(path.stem for path in (SUITE / "values").glob("*.yaml"))
     results = {name: rendered(helm, chart, name) for name in names}
     supported = {name: objects for name, objects in results.items() if isinstance(objects, list)}
     assert len(supported) > len(names) / 2, results["default"]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -20,17 +19,6 @@ def rejection(version: str) -> str:
     if version == released.FIRST:
         return "data format 2; this version of kvnode reads 1"
     return f"data of feature level {LEVEL}, which only kvnode newer than {version} understands"
-
-
-async def send_request(cluster: Cluster, node: Node, method: str, path: str) -> tuple[int, str]:
-    async with cluster.session.request(method, node.url + path) as response:
-        return response.status, await response.text()
-
-
-async def upgrade(cluster: Cluster, node: Node) -> dict[str, Any]:
-    status, text = await send_request(cluster, node, "GET", "/upgrade")
-    assert status == 200, text
-    return dict(json.loads(text))
 
 
 async def replace(cluster: Cluster, node: Node) -> None:
@@ -59,21 +47,23 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
             await cluster.write(node, f"during/{number}", "v")
 
             async def is_seen(node: Node = node) -> bool:
-                found = await upgrade(cluster, node)
+                found = await node.request_json("GET", "/upgrade")
                 return "is unreachable" not in found["waiting_for"]
 
             await cluster.until(is_seen, "all members have reported their version")
-            found = await upgrade(cluster, node)
+            found = await node.request_json("GET", "/upgrade")
             assert (found["level"], found["next_level"]) == (old_level, LEVEL)
             assert too_old in found["waiting_for"]
-            status, text = await send_request(cluster, node, "POST", "/upgrade/finalize")
-            assert status == 409, text
-            assert too_old in text
+            response = await node.request("POST", "/upgrade/finalize")
+            assert response.status == 409, response.text
+            assert too_old in response.text
         await replace(cluster, first)
-        assert (await upgrade(cluster, first))["level"] == old_level, "finalized automatically"
+        assert (await first.request_json("GET", "/upgrade"))["level"] == old_level, (
+            "finalized automatically"
+        )
 
         async def is_final() -> bool:
-            return (await send_request(cluster, first, "POST", "/upgrade/finalize"))[0] == 200
+            return (await first.request("POST", "/upgrade/finalize")).status == 200
 
         await cluster.until(is_final, "the level is raised")
 
@@ -102,16 +92,16 @@ async def test_level_rises_after_the_last_upgrade_and_old_nodes_are_then_rejecte
         first.start()
 
         async def is_rejected() -> bool:
-            _, text = await send_request(cluster, first, "GET", "/health/ready")
+            response = await first.request("GET", "/health/ready")
             wording = (
                 "rejected the join request" if old_level > 1 else "does not let this node in yet"
             )
-            return f"{wording}: {too_old}" in text
+            return f"{wording}: {too_old}" in response.text
 
         async def is_up_and_rejected() -> bool:
             try:
                 return await is_rejected()
-            except OSError:
+            except (OSError, EOFError):
                 return False
 
         await cluster.until(is_up_and_rejected, "the old node reports why it cannot join")

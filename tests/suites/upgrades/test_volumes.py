@@ -15,7 +15,7 @@ from tests.suites.upgrades.compare import differences
 from tests.support import released
 from tests.support.launcher import launch
 from tests.support.processes import Cluster, running
-from tests.support.released_volumes import FOLDER, Record, names, nodes_on, send_request, unpack
+from tests.support.released_volumes import FOLDER, Record, names, nodes_on, send_exchange, unpack
 from tests.support.waiting import HANG_S
 
 VOLUMES = [name for name in names() if not name.endswith(("-snapshot", "-recovering"))]
@@ -37,7 +37,7 @@ async def check_responses(cluster: Cluster, record: Record) -> None:
     await cluster.ready()
     found = []
     for exchange in record.exchanges:
-        found += differences(exchange, await send_request(cluster, exchange))
+        found += differences(exchange, await send_exchange(cluster, exchange))
     assert not found, "\n".join(found)
 
 
@@ -89,7 +89,7 @@ async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Pa
         node.start()
         await cluster.ready()
         (before,) = record.exchanges
-        after = await send_request(cluster, before)
+        after = await send_exchange(cluster, before)
     locked = {pair["Key"] for pair in before.body if pair.get("Session")}
     for exchange in (before, after):
         exchange.body = [pair for pair in exchange.body if pair["Key"] not in locked]

@@ -10,9 +10,8 @@ import pytest
 from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import Node, Start
-
-MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 
 
 class AclClient:
@@ -23,8 +22,7 @@ class AclClient:
         self.count = 0
 
     async def request(self, method, path, body=b"", secret=MANAGEMENT):
-        headers = {"X-Consul-Token": secret} if secret else {}
-        return await self.node.wire(method, path, body, headers=headers)
+        return await self.node.request(method, path, body, token=secret or "")
 
     async def make(self, what, **members):
         response = await self.request("PUT", f"/v1/acl/{what}", json.dumps(members).encode())
@@ -42,24 +40,13 @@ class AclClient:
     params=[True, pytest.param(False, marks=pytest.mark.integration)], ids=["fast", "aiohttp"]
 )
 async def acl_client(start, request):
-    node = await start(
-        acl_enabled=True,
-        acl_default_policy="deny",
-        acl_initial_management=MANAGEMENT,
-        fast_path=request.param,
-    )
-    return AclClient(node)
+    return await start_with_acls(start, fast_path=request.param)
 
 
 async def start_with_acls(start: Start, **settings: object) -> AclClient:
-    return AclClient(
-        await start(
-            acl_enabled=True,
-            acl_default_policy="deny",
-            acl_initial_management=MANAGEMENT,
-            **settings,
-        )
-    )
+    node = await start(acls=True, **settings)
+    node.token = ""  # requests that bypass the client are anonymous
+    return AclClient(node)
 
 
 async def finalize_upgrade(acl_client: AclClient) -> None:

@@ -12,7 +12,8 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.support.http.plain_http import Connection, NeverSent, NoResponse, Response
+from tests.support.http.plain_http import Connection, NeverSent, NoResponse
+from tests.support.http.wire import Response
 from tests.support.processes import Cluster
 
 TTL_S = 5.0
@@ -136,7 +137,7 @@ class Locker:
             if response is None:
                 break  # the acquisition may still be applied, so destroy the session
             if response.body == b"true":
-                hold = Hold(key, session, response.index, time.monotonic(), renewed_at)
+                hold = Hold(key, session, response.kvnode_index, time.monotonic(), renewed_at)
                 self._notes.holds.append(hold)
                 await self._hold(hold)
                 return
@@ -164,7 +165,7 @@ class Locker:
             response = await self._client.try_once("PUT", target, b"free")
             hold.release_requested_at = requested_at if response is None else 0.0
             if response is not None and response.body == b"true":
-                hold.released = response.index
+                hold.released = response.kvnode_index
                 await self._client.retry("PUT", f"/v1/session/destroy/{hold.session}")
                 return
         if way < 0.9:

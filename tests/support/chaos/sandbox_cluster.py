@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import NoReturn
 
 import aiohttp
 
@@ -76,6 +77,9 @@ class SandboxNode(Node):
                 Path(f"/dev/shm/{name}_{self.process.pid}")
                 for name in ("faketime_shm", "sem.faketime_sem")
             ]
+
+    async def request(self, *_: object, **__: object) -> NoReturn:
+        raise TypeError("the node is in another network namespace; use the cluster's session")
 
     async def started(self) -> None:
         """Wait until the process has logged its start, and so has installed its signal handlers."""

@@ -21,7 +21,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from tests.support.http.plain_http import Connection, NeverSent, NoResponse, Response
+from tests.support.http.plain_http import Connection, NeverSent, NoResponse
+from tests.support.http.wire import Response
 from tests.support.linearizability.operations import Operation, Pending, Recorder
 from tests.support.processes import Cluster, Node
 
@@ -222,9 +223,9 @@ class _Client:
             return False
         applied = response.body == b"true" if v1 else response.status == 200
         now = time.monotonic()
-        pending.ok(now, applied=applied, index=response.index)
+        pending.ok(now, applied=applied, index=response.kvnode_index)
         if applied:
-            self._seen[key] = response.index
+            self._seen[key] = response.kvnode_index
             self._load.acknowledged.append((pending.called, now))
         return True
 
@@ -295,7 +296,7 @@ class _Client:
             return False
         now = time.monotonic()
         for pending in pendings:
-            pending.ok(now, applied=True, index=response.index)
+            pending.ok(now, applied=True, index=response.kvnode_index)
         self._load.acknowledged.append((pendings[0].called, now))
         return True
 

@@ -17,7 +17,7 @@ from scripts.fetch_tools import path_of
 
 ROOT = Path(__file__).resolve().parents[3]
 CHART = ROOT / "helm" / "kvnode"
-HERE = ROOT / "tests/suites/deployment"
+SUITE = ROOT / "tests/suites/deployment"
 
 HELMS = ("helm-3.17", "helm-4")
 """The oldest and newest supported Helm versions."""

@@ -6,22 +6,14 @@ from pathlib import Path
 from typing import Any
 
 from kvnode.config.loading import load
-from tests.support.deployment.charts import (
-    CRDS,
-    HERE,
-    Object,
-    environment,
-    expanded,
-    render,
-    the,
-)
+from tests.support.deployment.charts import CRDS, SUITE, Object, environment, expanded, render, the
 
-SETS = sorted(path.stem for path in (HERE / "values").glob("*.yaml"))
+SETS = sorted(path.stem for path in (SUITE / "values").glob("*.yaml"))
 WITHOUT_APIS = {"no-apis"}
 
 
 def values_of(name: str) -> str:
-    return (HERE / "values" / f"{name}.yaml").read_text()
+    return (SUITE / "values" / f"{name}.yaml").read_text()
 
 
 def rendered(helm_name: str, name: str) -> list[Object]:

@@ -11,24 +11,11 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from functools import partial
 
+from tests.support.http.wire import Response, read_response
+
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-
-
-@dataclass(frozen=True)
-class Response:
-    """An HTTP response. Header names are in lower case."""
-
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-    @property
-    def index(self) -> int:
-        """The value of the ``X-Kvnode-Index`` header."""
-        return int(self.headers["x-kvnode-index"])
 
 
 class NeverSent(Exception):
@@ -123,17 +110,3 @@ async def open_streams(
             writer.transport.abort()
             raise
     return reader, writer
-
-
-async def read_response(reader: asyncio.StreamReader) -> Response:
-    head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
-    status_line, *lines = head[:-4].split("\r\n")
-    headers = {}
-    for line in lines:
-        name, _, value = line.partition(":")
-        headers[name.lower()] = value.strip()
-    status = int(status_line.split(" ")[1])
-    body = b""
-    if status != 204:
-        body = await reader.readexactly(int(headers["content-length"]))
-    return Response(status, headers, body)

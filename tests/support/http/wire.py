@@ -7,6 +7,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import ssl
 import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from tests.support.waiting import until
 
 
 @dataclass(frozen=True)
-class WireResponse:
+class Response:
     """A response as it was received."""
 
     status: int
@@ -39,10 +40,18 @@ class WireResponse:
     def index(self) -> int:
         return int(self.headers["x-consul-index"])
 
+    @property
+    def kvnode_index(self) -> int:
+        """The value of ``X-Kvnode-Index``, which responses to writes have."""
+        return int(self.headers["x-kvnode-index"])
 
-async def read_wire_response(
-    reader: asyncio.StreamReader, *, head_only: bool = False
-) -> WireResponse:
+    @property
+    def outcome(self) -> tuple[int, bytes]:
+        """The status and the body."""
+        return self.status, self.body
+
+
+async def read_response(reader: asyncio.StreamReader, *, head_only: bool = False) -> Response:
     """Read one response, skipping any 100 Continue."""
     while True:
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
@@ -62,15 +71,16 @@ async def read_wire_response(
             await reader.readline()
         else:
             body = await reader.readexactly(int(headers["content-length"]))
-    return WireResponse(status, headers, body, tuple(name for name, _ in pairs))
+    return Response(status, headers, body, tuple(name for name, _ in pairs))
 
 
 class Wire:
     """Sends requests to one node over a keep-alive connection, and reconnects if it was closed."""
 
-    def __init__(self, host: str, port: int) -> None:
+    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         self.host = host
         self.port = port
+        self._tls = tls
         self.dns_port = 0
         """The DNS port, if the target is a real Consul."""
         self.replica: Any = None
@@ -81,7 +91,7 @@ class Wire:
 
     async def connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Open a raw connection, which ``close`` also closes."""
-        streams = await asyncio.open_connection(self.host, self.port)
+        streams = await asyncio.open_connection(self.host, self.port, ssl=self._tls)
         self._writers.append(streams[1])
         return streams
 
@@ -91,7 +101,7 @@ class Wire:
         target: str | bytes,
         body: bytes | str = b"",
         headers: dict[str, str] | None = None,
-    ) -> WireResponse:
+    ) -> Response:
         raw = target if isinstance(target, bytes) else target.encode()
         content = body.encode() if isinstance(body, str) else body
         sent = {"Host": f"{self.host}:{self.port}", **(headers or {})}
@@ -103,7 +113,7 @@ class Wire:
             self._streams = await self.connect()
         reader, writer = self._streams
         writer.write(message)
-        response = await read_wire_response(reader, head_only=method == "HEAD")
+        response = await read_response(reader, head_only=method == "HEAD")
         if response.headers.get("connection") == "close":
             writer.close()
             self._streams = None
@@ -112,13 +122,13 @@ class Wire:
     async def until(
         self,
         target: str,
-        accepts: Callable[[WireResponse], object] = lambda response: response.status == 200,
+        accepts: Callable[[Response], object] = lambda response: response.status == 200,
         headers: dict[str, str] | None = None,
-    ) -> WireResponse:
+    ) -> Response:
         """Repeat a GET request, and return the first response that ``accepts`` is true for."""
         response = None
 
-        async def poll() -> WireResponse | None:
+        async def poll() -> Response | None:
             nonlocal response
             response = await self("GET", target, headers=headers)
             return response if accepts(response) else None
@@ -129,7 +139,7 @@ class Wire:
         self._streams = None
         for writer in self._writers:
             writer.close()
-            with contextlib.suppress(ConnectionError):
+            with contextlib.suppress(ConnectionError, ssl.SSLError):
                 await writer.wait_closed()
         self._writers.clear()
 
@@ -144,13 +154,13 @@ class Kv:
     def path(self, key: str, query: str = "") -> str:
         return f"/v1/kv/{self.prefix}{quote(key, safe='/')}" + (f"?{query}" if query else "")
 
-    async def get(self, key: str, query: str = "") -> WireResponse:
+    async def get(self, key: str, query: str = "") -> Response:
         return await self.wire("GET", self.path(key, query))
 
-    async def put(self, key: str, value: bytes | str = b"", query: str = "") -> WireResponse:
+    async def put(self, key: str, value: bytes | str = b"", query: str = "") -> Response:
         return await self.wire("PUT", self.path(key, query), value)
 
-    async def delete(self, key: str, query: str = "") -> WireResponse:
+    async def delete(self, key: str, query: str = "") -> Response:
         return await self.wire("DELETE", self.path(key, query))
 
     async def entry(self, key: str) -> dict[str, Any]:
@@ -174,13 +184,13 @@ class Sessions:
         self.made.append(response.json["ID"])
         return self.made[-1]
 
-    async def renew(self, session: str) -> WireResponse:
+    async def renew(self, session: str) -> Response:
         return await self.wire("PUT", f"/v1/session/renew/{session}")
 
-    async def destroy(self, session: str) -> WireResponse:
+    async def destroy(self, session: str) -> Response:
         return await self.wire("PUT", f"/v1/session/destroy/{session}")
 
-    async def info(self, session: str, query: str = "") -> WireResponse:
+    async def info(self, session: str, query: str = "") -> Response:
         return await self.wire("GET", f"/v1/session/info/{session}" + (query and f"?{query}"))
 
     async def lives(self, session: str) -> bool:

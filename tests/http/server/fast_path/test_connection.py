@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.http.server.raw_http import HOST, STATUS, request, talk, until_closed
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 
@@ -44,9 +44,9 @@ async def test_connection_stays_on_the_fast_path_after_a_delegated_request(
             writer.write(piece)
             for _ in range(5):
                 await asyncio.sleep(0)
-        assert (await read_wire_response(reader)).status == 200
+        assert (await read_response(reader)).status == 200
         writer.write(request("PUT", "/v1/kv/a", b"%d" % number))
-        assert (await read_wire_response(reader)).body == b"true"
+        assert (await read_response(reader)).body == b"true"
         assert node.server.admission_control.connections == 1
     assert node.server.recorder.fast == 3
     writer.close()
@@ -89,8 +89,8 @@ async def test_write_blocks_the_requests_pipelined_after_it(node: Node) -> None:
     await asyncio.sleep(0.01)
     assert node.replica.reads == []
     node.replica.release()
-    assert (await read_wire_response(reader)).body == b"true"
-    assert (await read_wire_response(reader)).body == b"1"
+    assert (await read_response(reader)).body == b"true"
+    assert (await read_response(reader)).body == b"1"
     writer.close()
 
 
@@ -105,7 +105,7 @@ async def test_pipelining_is_limited(start: Start) -> None:
     assert len(node.replica.reads) == 4
     node.replica.release()
     for _ in range(100):
-        assert (await read_wire_response(reader)).status == 404
+        assert (await read_response(reader)).status == 404
     writer.close()
 
 
@@ -121,7 +121,7 @@ async def test_reading_pauses_while_requests_are_queued(start: Start) -> None:
     assert node.server.admission_control.body_bytes < 1_500_000
     node.replica.release()
     for _ in range(21):
-        assert (await read_wire_response(reader)).body == b"true"
+        assert (await read_response(reader)).body == b"true"
     writer.close()
 
 
@@ -144,8 +144,8 @@ async def test_delegation_waits_for_earlier_responses(node: Node) -> None:
     writer.write(request("PUT", "/v1/kv/a", b"1") + CHUNKED)
     await until(lambda: node.replica.commands)
     node.replica.release()
-    assert (await read_wire_response(reader)).body == b"true"
-    assert (await read_wire_response(reader)).status == 200
+    assert (await read_response(reader)).body == b"true"
+    assert (await read_response(reader)).status == 200
     writer.close()
 
 
@@ -163,7 +163,7 @@ async def test_expect_100_continue_is_answered(node: Node) -> None:
     )
     assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
     writer.write(b"ok")
-    assert (await read_wire_response(reader)).body == b"true"
+    assert (await read_response(reader)).body == b"true"
     writer.close()
 
 
@@ -175,8 +175,8 @@ async def test_half_closed_client_gets_its_responses(node: Node) -> None:
     writer.write_eof()
     await asyncio.sleep(0.02)
     node.replica.release()
-    assert (await read_wire_response(reader)).body == b"true"
-    assert (await read_wire_response(reader)).body == b"1"
+    assert (await read_response(reader)).body == b"true"
+    assert (await read_response(reader)).body == b"1"
     assert await until_closed(reader) == b""
     writer.close()
 
@@ -188,7 +188,7 @@ async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
     for path, status in (("/v1/kv/a", 500), ("/kv/a", 429), ("/times", 429)):
         reader, writer = await node.connect()
         writer.write(request("GET", path))
-        response = await read_wire_response(reader)
+        response = await read_response(reader)
         assert (response.status, response.headers["retry-after"]) == (status, "1")
         assert "2 connections are open" in response.text
         assert await until_closed(reader) == b""
@@ -196,7 +196,7 @@ async def test_connections_above_the_limit_get_an_error(start: Start) -> None:
         await asyncio.sleep(0.01)
     for reader, writer in kept:
         writer.write(request("GET", "/v1/kv/a"))
-        assert (await read_wire_response(reader)).status == 404
+        assert (await read_response(reader)).status == 404
         writer.close()
     await until(lambda: node.server.admission_control.connections == 0)
 

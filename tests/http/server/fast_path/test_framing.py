@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.http.server.raw_http import HOST, STATUS, request, talk, until_closed
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 
@@ -17,12 +17,12 @@ async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node)
     for before in (request("PUT", "/v1/event/fire/e", inner)[: -len(inner)], STATUS[:-2] + b"X: "):
         reader, writer = await node.connect()
         writer.write(STATUS)
-        await read_wire_response(reader)
+        await read_response(reader)
         for piece in (before, inner):
             writer.write(piece)
             for _ in range(10):
                 await asyncio.sleep(0)
-        await read_wire_response(reader)
+        await read_response(reader)
         writer.close()
     assert (await talk(node, request("GET", "/kv/a")))[0].status == 404
 
@@ -46,7 +46,7 @@ async def test_a_request_may_arrive_split_at_every_byte(node: Node, message: byt
         writer.write(message[:at])
         await asyncio.sleep(0)
         writer.write(message[at:])
-        response = await read_wire_response(reader)
+        response = await read_response(reader)
         assert (response.status, len(response.body) > 0) == (whole.status, len(whole.body) > 0)
         writer.close()
     assert node.server.recorder.fast == fast + len(message) - 1
@@ -59,8 +59,8 @@ async def test_a_request_may_arrive_byte_by_byte(node: Node) -> None:
         writer.write(message[i : i + 1])
         await writer.drain()
         await asyncio.sleep(0)
-    assert (await read_wire_response(reader)).body == b"true"
-    assert (await read_wire_response(reader)).body == b"hello"
+    assert (await read_response(reader)).body == b"true"
+    assert (await read_response(reader)).body == b"hello"
     writer.close()
 
 
@@ -97,7 +97,7 @@ async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> N
     )
     reader, writer = await node.connect()
     writer.write(data)
-    assert (await read_wire_response(reader)).status == 400
+    assert (await read_response(reader)).status == 400
     writer.close()
     assert node.replica.commands == []
 
@@ -105,8 +105,8 @@ async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> N
 async def test_a_body_longer_than_announced_is_not_part_of_the_value(node: Node) -> None:
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"12")[:-1] + b"2" + b"EXTRA\r\n\r\n")
-    assert (await read_wire_response(reader)).body == b"true"
-    assert (await read_wire_response(reader)).status == 400
+    assert (await read_response(reader)).body == b"true"
+    assert (await read_response(reader)).status == 400
     writer.close()
     assert node.replica.store.get(b"a").value == b"12"  # type: ignore[union-attr]
 
@@ -129,7 +129,7 @@ async def test_long_url_is_414_and_long_headers_are_431(start: Start) -> None:
     for data, status in ((url, 414), (head, 431), (url[:1001], 414), (head[:-4], 431)):
         reader, writer = await node.connect()
         writer.write(data)
-        response = await read_wire_response(reader)
+        response = await read_response(reader)
         assert (response.status, response.headers["connection"]) == (status, "close")
         assert await until_closed(reader) == b""
         writer.close()
@@ -148,4 +148,4 @@ async def test_the_request_line_and_the_header_lines_each_have_their_own_limit(
     writer.write(data[:cut])
     await talk(node, request("GET", "/health/live"))  # ensures that the first part has been read
     writer.write(data[cut:])
-    assert (await read_wire_response(reader)).status == 404
+    assert (await read_response(reader)).status == 404

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.http.server.raw_http import request, talk, until_closed
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Node, Start
 from tests.support.waiting import until
 
@@ -32,15 +32,15 @@ async def test_pipelined_reads_run_concurrently_and_respond_in_order(node: Node)
     await asyncio.sleep(0.01)
     first()
     node.replica.held = None
-    assert (await read_wire_response(reader)).body == b"1"
-    assert (await read_wire_response(reader)).body == b"2"
+    assert (await read_response(reader)).body == b"1"
+    assert (await read_response(reader)).body == b"2"
     writer.close()
 
 
 async def test_connection_close_is_honoured(node: Node) -> None:
     reader, writer = await node.connect()
     writer.write(request("GET", "/v1/kv/a", extra=b"Connection: close\r\n"))
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert (response.status, response.headers["connection"]) == (404, "close")
     assert await until_closed(reader) == b""
     writer.close()
@@ -53,7 +53,7 @@ async def test_http_1_0_connection_stays_open_only_on_request(
     node = await start(fast_path=fast_path)
     reader, writer = await node.connect()
     writer.write(b"PUT /kv/a HTTP/1.0\r\nConnection: Keep-Alive\r\nContent-Length: 1\r\n\r\nv")
-    assert (await read_wire_response(reader)).headers["connection"] == "keep-alive"
+    assert (await read_response(reader)).headers["connection"] == "keep-alive"
     writer.write(b"GET /v1/kv/a?raw HTTP/1.0\r\n\r\n")
     response = await until_closed(reader)
     assert response.startswith(b"HTTP/1.0 200 OK\r\n")

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from tests.http.server.raw_http import request, until_closed
-from tests.support.http.wire import read_wire_response
+from tests.support.http.wire import read_response
 from tests.support.server import Start
 from tests.support.waiting import until
 
@@ -24,7 +24,7 @@ async def test_slow_headers_time_out(start: Start) -> None:
             await asyncio.sleep(0.1)
 
     task = asyncio.create_task(drip())
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert (response.status, response.headers["connection"]) == (408, "close")
     task.cancel()
     writer.close()
@@ -35,7 +35,7 @@ async def test_slow_body_times_out_and_stores_nothing(start: Start, fast_path: b
     node = await start(receive_timeout_s=0.2, fast_path=fast_path)
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"123")[:-1])
-    assert (await read_wire_response(reader)).status == 408
+    assert (await read_response(reader)).status == 408
     writer.close()
     assert node.replica.commands == []
 
@@ -54,7 +54,7 @@ async def test_a_request_in_progress_is_not_idle(start: Start) -> None:
     writer.write(request("GET", "/v1/kv/a"))
     await asyncio.sleep(0.8)
     node.replica.release()
-    assert (await read_wire_response(reader)).status == 404
+    assert (await read_response(reader)).status == 404
     writer.close()
 
 
@@ -71,7 +71,7 @@ async def test_close_finishes_requests_in_progress(start: Start, fast_path: bool
     assert await until_closed(idle_reader) == b""
     assert not closing.done()
     node.replica.release()
-    response = await read_wire_response(reader)
+    response = await read_response(reader)
     assert (response.body, response.headers["connection"]) == (b"true", "close")
     await closing
     for each in (writer, idle_writer):
