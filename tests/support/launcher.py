@@ -8,6 +8,7 @@ Tests call ``launch``. When run as a script, this file is the launcher::
     tests (launch) --> launcher --> keeper --> node
 
 A node's keeper waits for it and reports its exit code. All of them exit when the test process does.
+That needs Linux, so other systems start each node as a plain subprocess.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from pathlib import Path
 from typing import Any, Final
 
 ROOT: Final = Path(__file__).parents[2]
+IS_LINUX: Final = sys.platform == "linux"
 _PR_SET_PDEATHSIG: Final = 1
 _CLONE_NEWNS: Final = 0x00020000
 _CLONE_NEWNET: Final = 0x40000000
@@ -96,8 +98,8 @@ def launch(
     environment: Mapping[str, str],
     machine: int | None = None,
     directory: Path = ROOT,
-) -> Launched:
-    """Run ``python -m kvnode`` in a forked process.
+) -> Launched | subprocess.Popen[bytes]:
+    """Run ``python -m kvnode`` in a forked process, or in a plain subprocess if this is not Linux.
 
     Args:
         words: The command-line arguments.
@@ -106,6 +108,11 @@ def launch(
         machine: The ID of a process whose network and mount namespaces it joins.
         directory: Its working directory.
     """
+    if not IS_LINUX:
+        assert machine is None, "namespaces need Linux"
+        return spawn(
+            [sys.executable, "-P", "-m", "kvnode", *words], log, environment, cwd=directory
+        )
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         order = {
@@ -206,8 +213,9 @@ def _keep(order: dict[str, Any], log: int, end: int) -> bool:
 
 
 def end_with_parent() -> None:
-    """Have the kernel kill this process when its parent exits."""
-    _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    """Have the kernel kill this process when its parent exits. Only Linux supports that."""
+    if IS_LINUX:
+        _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _enter(machine: int) -> None:
