@@ -330,9 +330,67 @@ def test_every_cited_rule_exists() -> None:
     assert cited - set(rules) == set()
 
 
-def test_no_module_imports_a_test_module() -> None:
+SHARED_TEST_CODE = {
+    "tests.support.": "",
+    "tests.store.memory.": "",  # the archives of the releases have it at this path
+    "tests.suites.simulation.": "tests/suites/lived_in/",  # a scenario of the simulator
+    "tests.suites.simulation.soak.": "tests/soak.py",
+}
+"""The modules that other areas may import, each with the path prefix of its permitted importers."""
+_TEST_IMPORT = re.compile(
+    r"^ *((?:from tests\b\S* import (?:\([^)]*\))?|import tests\b).*)", re.MULTILINE
+)
+
+
+def forbidden_imports(file: str, source: str) -> Iterator[str]:
+    """Yield the imports of a test module, a ``conftest.py``, or a helper of another area.
+
+    An area is a folder of ``tests/`` or ``tests/suites/``. Benchmarks and scripts may use any helper.
+    """
+    if area := re.match(r"tests/(suites/)?\w+/", file):
+        allowed = [area[0].replace("/", ".")]
+    elif file.startswith("tests/"):
+        allowed = [f"tests.{path.stem}." for path in ROOT.glob("tests/*.py")]
+    else:
+        allowed = ["tests."]
+    allowed += [module for module, users in SHARED_TEST_CODE.items() if file.startswith(users)]
+    for node in ast.parse("\n".join(_TEST_IMPORT.findall(source))).body:
+        for alias in node.names:
+            target = (
+                f"{node.module}.{alias.name}" if isinstance(node, ast.ImportFrom) else alias.name
+            )
+            if re.search(r"\.(conftest\b|test_)", target) or not f"{target}.".startswith(
+                (*allowed,)
+            ):
+                yield f"{file}: {target}"
+
+
+@pytest.mark.parametrize(
+    ("file", "source", "is_forbidden"),
+    [
+        ("tests/http/test_a.py", "from tests.http.conftest import start", True),
+        ("tests/http/test_a.py", "from tests.http import (\n    a,\n    conftest,\n)", True),
+        ("tests/http/test_a.py", "def f():\n    import tests.http.test_b", True),
+        ("tests/raft/test_a.py", "from tests.raftos import a", True),
+        ("tests/suites/fuzz/a.py", "from tests.suites.simulation import cluster", True),
+        ("tests/support/a.py", "from tests.http.a import b", True),
+        ("tests/test_a.py", "from tests.http import a", True),
+        ("benchmarks/a.py", "from tests.conftest import a", True),
+        ("tests/http/routes/test_a.py", "from tests.http.a import b", False),
+        ("tests/http/test_a.py", "from tests.support import server", False),
+        ("benchmarks/a.py", "from tests.suites.lived_in import real", False),
+    ],
+)
+def test_forbidden_import_is_recognized(file: str, source: str, is_forbidden: bool) -> None:
+    assert any(forbidden_imports(file, source)) is is_forbidden
+
+
+def test_no_module_imports_a_test_a_conftest_or_another_area() -> None:
     """Shared code belongs in ``tests/support/``, or in a helper module next to its users."""
-    assert found(r"^\s*(from|import) tests\.\S*\btest_", SOURCES) == []
+    files = [path for path in SOURCES if path.suffix == ".py"]
+    assert [
+        each for path in files for each in forbidden_imports(name(path), path.read_text())
+    ] == []
 
 
 @pytest.mark.slow
