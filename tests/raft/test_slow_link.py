@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.raft.log import entry_bytes
 from kvnode.raft.messages import AppendEntries
-from tests.raft.cluster import Cluster, nid, without_n3
+from tests.support.raft.cluster import Cluster, nid, without_n3
 
 BYTES_PER_TICK = 20_000
 DELAY_TICKS = 3
