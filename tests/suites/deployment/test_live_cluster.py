@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from tests.suites.deployment.live import cluster, test_production
+from tests.suites.deployment.live import cluster, production
 from tests.support import released
 from tests.support.deployment import charts
 
@@ -42,7 +42,7 @@ def test_running_cluster_gets_the_current_image_once(
 
 @pytest.mark.integration
 def test_released_chart_accepts_its_production_values() -> None:
-    values = test_production.production_values("0.2.0")
+    values = production.production_values("0.2.0")
     chart = str(released.tree("0.2.0") / "helm/kvnode")
     done = charts.run("helm-4", "template", chart, "--values=-", input_text=json.dumps(values))
     assert done.returncode == 0, done.stderr

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import uuid
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
@@ -27,25 +26,11 @@ from tests.suites.deployment.live.cluster import (
     section,
     until,
 )
+from tests.suites.deployment.live.production import VALUES, production_values
 from tests.support import released
-from tests.support.deployment.charts import ROOT
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 ACLS = "operations/kubernetes/acls.md"
-VALUES = "helm/kvnode/values-production.yaml"
-
-
-def production_values(version: str) -> Any:
-    """Return the production values, without those that a release's chart rejects as unknown."""
-
-    def known(values: Any, schema: Any) -> Any:
-        if schema.get("additionalProperties", True):
-            return values
-        fields = schema["properties"]
-        return {key: known(value, fields[key]) for key, value in values.items() if key in fields}
-
-    schema_file = released.tree(version) / "helm/kvnode/values.schema.json"
-    return known(yaml.safe_load((ROOT / VALUES).read_text()), json.loads(schema_file.read_text()))
 
 
 def restore_commands() -> str:
