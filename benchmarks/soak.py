@@ -41,12 +41,21 @@ from tests.suites.lived_in.real import (
     lacks_hosting,
     real_hosting,
 )
-from tests.suites.lived_in.workload import FAULT_S, ROLES, LivedIn, lived_in
-from tests.support import released
-from tests.support.chaos.guarantees import digests_equal
+from tests.suites.lived_in.workload import (
+    BASIC_PROGRAMS,
+    FAULT_S,
+    PROGRAMS,
+    ROLES,
+    STRICT_PROGRAMS,
+    LivedIn,
+    lived_in,
+)
+from tests.suites.upgrades import released
 
 _QUIET_ROUND_S = 60.0
 _SAMPLE_S = 10.0
+_DEFAULT_FAULTS = [fault for fault in Fault if fault is not Fault.LOST_VOLUME]
+"""Replacing the servers would hide a leak."""
 
 
 def resources(hosting: RealHosting, server: int) -> dict[str, float]:
@@ -134,12 +143,13 @@ class Observer:
 
 
 async def upgrade(hosting: RealHosting, cluster: LivedIn) -> None:
-    """Replace the servers in the order of a StatefulSet, and finalize the upgrade."""
+    """Replace the servers in the order of a StatefulSet, finalize, and start the remaining programs."""
     for server in reversed(SERVERS):
         await hosting.replace(server)
         await cluster.wait_for_applications()
         await cluster.wait_for_servers()
     await hosting.finalize()
+    await cluster.launch(STRICT_PROGRAMS)
 
 
 async def run_rounds(
@@ -173,6 +183,7 @@ async def soak(
     """Run the cluster and fill the recording. A failed check raises ``AssertionError``."""
     settings = (setting.partition("=") for setting in options.set)
     flags = [f"--{name.replace('_', '-')}={value}" for name, _, value in settings]
+    programs = BASIC_PROGRAMS if options.upgrade_from else PROGRAMS
     async with (
         real_hosting(
             directory,
@@ -181,7 +192,7 @@ async def soak(
             release=options.upgrade_from,
             with_tls=options.rotate,
         ) as hosting,
-        lived_in(hosting, options.seed, timing) as cluster,
+        lived_in(hosting, options.seed, timing, programs) as cluster,
     ):
         with closing(Observer(hosting, cluster, recording)) as observer:
             if options.upgrade_from:  # comes first, because later restarts would hide a leak
@@ -202,7 +213,10 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0])
     parser.add_argument("--minutes", type=float, default=60.0)
     parser.add_argument(
-        "--faults", type=fault_list, default=",".join(Fault), help="none, or some of %(default)s"
+        "--faults",
+        type=fault_list,
+        default=_DEFAULT_FAULTS,
+        help=f"none, or some of {','.join(Fault)}; default: all but {Fault.LOST_VOLUME}",
     )
     parser.add_argument("--volume-mib", type=int, default=CHART_VOLUME_MIB)
     parser.add_argument("--seed", type=int, default=1)

@@ -21,6 +21,7 @@ LONG_SOAK_FILES: Final = (
     "tests/suites/chaos/test_nearly_full_cluster.py",
     "tests/suites/upgrades/test_rolling.py",
     "tests/store/retention/test_fairness.py",
+    "tests/suites/lived_in/test_real.py",
 )
 """Each of these needs about half of a part's time or more, so it gets a part of its own."""
 SIMULATOR_PARTS: Final = 2

@@ -11,7 +11,7 @@ from itertools import count
 from typing import Any, ClassVar
 
 from tests.suites.lived_in.balancer import Balancer
-from tests.suites.lived_in.hosting import CLUSTER_HOST, Hosting, Streams
+from tests.suites.lived_in.hosting import CLUSTER_HOST, TEAMS, Hosting, Streams, token_of
 from tests.support.clock import derive
 from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
 from tests.support.http.wire import Response
@@ -35,12 +35,6 @@ class Timing:
 
 def now() -> float:
     return asyncio.get_running_loop().time()
-
-
-def token_of(team: str) -> str:
-    """Return the secret of a team's token."""
-    digits = team.encode().hex().ljust(32, "0")
-    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
 @dataclass
@@ -152,6 +146,8 @@ class Application:
 
     pause_s: ClassVar[float]
     """The mean pause between two steps."""
+    teams: ClassVar[tuple[str, ...]] = TEAMS
+    """The teams that run this program."""
 
     def __init__(self, environment: Environment, team: str) -> None:
         self.environment = environment
@@ -160,6 +156,11 @@ class Application:
         self.rng = derive(environment.seed, f"application/{next(environment.numbers)}")
         self.client = Client(environment, token_of(team))
         self.steps = 0
+
+    @property
+    def server(self) -> int:
+        """The server that the team's pinned clients use. Each of ``TEAMS`` has another one."""
+        return TEAMS.index(self.team)
 
     async def begin(self) -> None:
         """Create the application's initial data."""

@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
 from functools import partial
+from pathlib import Path
 from random import Random
 
-from tests.suites.lived_in.hosting import CLUSTER_HOST, SERVERS, Hosting
-from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
+import yaml
 
-# The chart's readiness probe.
-PERIOD_S = 5.0
-TIMEOUT_S = 3.0
-FAILURES = 2
+from tests.suites.chaos.plain_http import NeverSent, NoResponse, StreamConnection
+from tests.suites.lived_in.hosting import CLUSTER_HOST, SERVERS, Hosting, Streams
+
+_CHART_VALUES = Path(__file__).parents[3] / "helm/kvnode/values.yaml"
+_PROBE = yaml.safe_load(_CHART_VALUES.read_text())["probes"]["readiness"]
+PERIOD_S = _PROBE["periodSeconds"]
+TIMEOUT_S = _PROBE["timeoutSeconds"]
+FAILURES = _PROBE["failureThreshold"]
 
 
 class Balancer:
@@ -50,3 +55,30 @@ class Balancer:
             except (NeverSent, NoResponse):
                 return False
         return response.status == 200
+
+
+async def relay(
+    connect: Callable[[], Awaitable[Streams]],
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Pass a client's connection to a server, until either of them closes it."""
+
+    async def copy(
+        source: asyncio.StreamReader, target: asyncio.StreamWriter, close: Callable[[], None]
+    ) -> None:
+        try:
+            while data := await source.read(1 << 16):
+                target.write(data)
+                await target.drain()
+        finally:
+            close()
+
+    with closing(writer), suppress(OSError, asyncio.CancelledError):
+        responses, requests = await connect()
+        # The server's side is aborted, because a TLS shutdown could outlast the event loop.
+        await asyncio.gather(
+            copy(reader, requests, requests.transport.abort),
+            copy(responses, writer, writer.close),
+            return_exceptions=True,
+        )

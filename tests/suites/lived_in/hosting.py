@@ -11,6 +11,8 @@ from typing import Any, Protocol
 from tests.support.http.plain_http import Streams
 
 SERVERS = range(3)
+TEAMS = ("app", "app-prod", "shop")
+DNS_PORT = 8600
 CLUSTER_HOST = "kv.invalid"
 MANAGEMENT_TOKEN = "lived-in-management"
 SLOW_SYNC_S = 0.5
@@ -28,11 +30,26 @@ class Fault(StrEnum):
     NO_NETWORK = "no-network"
     NO_APPLICATIONS = "no-applications"
     """The server reaches its peers and the load balancer, but not the instances that it probes."""
+    NO_PEERS = "no-peers"
+    """The server reaches everything except the other servers."""
+    LOST_VOLUME = "lost-volume"
+    """The server starts again as an empty node, which cannot reach its peers until the repair."""
 
 
 def free_bytes_during(fault: Fault, reserve: int) -> int:
     """Return the space that ``SHORT_DISK`` or ``FULL_DISK`` leaves."""
     return reserve * 220 // 256 if fault is Fault.SHORT_DISK else reserve // 16
+
+
+def token_of(team: str) -> str:
+    """Return the secret of a team's token."""
+    digits = team.encode().hex().ljust(32, "0")
+    return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
+
+
+def history_entries(volume_bytes: int) -> int:
+    """Return the default of ``history_entries_max``, scaled down for a smaller volume than the chart's."""
+    return min(100_000, 100_000 * volume_bytes >> 30)
 
 
 def settings(volume_bytes: int) -> dict[str, Any]:
@@ -43,6 +60,8 @@ def settings(volume_bytes: int) -> dict[str, Any]:
         "acl_default_policy": "deny",
         "acl_protect_sessions": True,
         "acl_initial_management": MANAGEMENT_TOKEN,
+        "dns_port": DNS_PORT,
+        "history_entries_max": history_entries(volume_bytes),
         "log_bytes_max": volume_bytes // 32,  # the default's share of the chart's volume
     }
 
@@ -55,6 +74,9 @@ class Hosting(Protocol):
 
     async def connect(self, server: int) -> Streams:
         """Connect to a server's HTTP port."""
+
+    async def query_dns(self, server: int, query: bytes) -> bytes:
+        """Send a DNS message to a server, and return the response."""
 
     async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> Any:
         """Listen at ``instance_ip``, and return an object with the method ``close``."""

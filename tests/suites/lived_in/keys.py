@@ -9,8 +9,8 @@ from contextlib import closing
 from itertools import count
 from random import Random
 
-from tests.suites.lived_in.application import Application, Client, Environment, now, token_of
-from tests.suites.lived_in.hosting import SERVERS
+from tests.suites.lived_in.application import Application, Client, Environment, now
+from tests.suites.lived_in.hosting import SERVERS, token_of
 
 WATCH_S = 300
 """The default wait time of Consul's clients."""
@@ -91,9 +91,9 @@ class Heartbeat(Application):
 
     pause_s = 1.0
 
-    def __init__(self, environment: Environment, team: str, server: int) -> None:
+    def __init__(self, environment: Environment, team: str) -> None:
         super().__init__(environment, team)
-        self.client = Client(environment, token_of(team), pinned=server)
+        self.client = Client(environment, token_of(team), pinned=self.server)
 
     async def step(self) -> None:
         target = f"/v1/kv/{self.team}/last-run"

@@ -8,34 +8,23 @@ import signal
 import sys
 import tempfile
 import threading
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from tests.suites.lived_in.application import Timing, token_of
-from tests.suites.lived_in.hosting import MANAGEMENT_TOKEN, SERVERS, Fault
+from tests.suites.lived_in.application import Timing
+from tests.suites.lived_in.balancer import relay
+from tests.suites.lived_in.hosting import MANAGEMENT_TOKEN, SERVERS, TEAMS, Fault, Streams, token_of
 from tests.suites.lived_in.real import CHART_VOLUME_MIB, lacks_hosting, real_hosting
-from tests.suites.lived_in.workload import FAULT_S, ROLES, TEAMS, LivedIn, lived_in
+from tests.suites.lived_in.workload import FAULT_S, ROLES, LivedIn, lived_in
 
 USAGE = f"""To break a server, enter FAULT leader|follower [SECONDS]. Ctrl-C stops the cluster.
 The faults are {", ".join(Fault)}."""
 
 
-async def relay(
-    cluster: LivedIn, server: int | None, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-) -> None:
-    """Pass a connection from this host to a server in the sandbox, by default to any ready one."""
-
-    async def copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
-        with closing(target), suppress(OSError):
-            while data := await source.read(1 << 16):
-                target.write(data)
-                await target.drain()
-
-    with closing(writer), suppress(OSError, asyncio.CancelledError):
-        chosen = cluster.balancer.choose() if server is None else server
-        responses, requests = await cluster.hosting.connect(chosen)
-        await asyncio.gather(copy(reader, requests), copy(responses, writer))
+async def connect(cluster: LivedIn, server: int | None) -> Streams:
+    """Connect to a server in the sandbox, by default to any ready one."""
+    return await cluster.hosting.connect(cluster.balancer.choose() if server is None else server)
 
 
 async def inject_entered_faults(cluster: LivedIn) -> None:
@@ -73,7 +62,7 @@ async def run(port: int, volume_mib: int, seed: int) -> None:
     ):
         with ExitStack() as listeners:
             for number, server in enumerate((None, *SERVERS), port):
-                handler = partial(relay, cluster, server)
+                handler = partial(relay, partial(connect, cluster, server))
                 listeners.callback((await asyncio.start_server(handler, "127.0.0.1", number)).close)
                 name = "the cluster" if server is None else hosting.nodes[server].name
                 print(f"{name:18} http://127.0.0.1:{number}")

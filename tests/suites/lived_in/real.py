@@ -7,7 +7,7 @@ import json
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -19,6 +19,7 @@ from kvnode.space.thresholds import Thresholds
 from tests.suites.lived_in import hosting
 from tests.suites.lived_in.hosting import (
     CLUSTER_HOST,
+    DNS_PORT,
     MANAGEMENT_TOKEN,
     SERVERS,
     SLOW_SYNC_S,
@@ -65,6 +66,12 @@ class RealHosting(SandboxCluster):
 
     async def connect(self, server: int) -> Streams:
         return await open_streams(self.socket, self.nodes[server].host, HTTP_PORT, self.tls)
+
+    async def query_dns(self, server: int, query: bytes) -> bytes:
+        reader, writer = await open_streams(self.socket, self.nodes[server].host, DNS_PORT)
+        with closing(writer):
+            writer.write(len(query).to_bytes(2) + query)
+            return await reader.readexactly(int.from_bytes(await reader.readexactly(2)))
 
     async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> Listener:
         sock = self.sandbox.machines[-1].socket()
@@ -128,6 +135,13 @@ class RealHosting(SandboxCluster):
                     self.network.cut([node.machine], [*machines, self.sandbox.clients])
                 case Fault.NO_APPLICATIONS:
                     self.network.cut([node.machine], machines[-1:])
+                case Fault.NO_PEERS:
+                    self.network.cut([node.machine], machines[:-1])
+                case Fault.LOST_VOLUME:
+                    node.kill()
+                    node.wipe()
+                    self.network.cut([node.machine], machines[:-1])
+                    full_cluster.start(node)
             yield
         if fault is Fault.FULL_DISK and not node.is_running:
             # A write that meets a full volume ends the process (RC-8), and the kubelet restarts it.

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
@@ -19,13 +19,17 @@ from kvnode.agent.settings import fit_to_size
 from kvnode.agent.tasks.cluster_address import Handover
 from kvnode.auth.enforcer import AccessControl
 from kvnode.catalog.ownership import Ownership
+from kvnode.dns.server import DnsServer
+from kvnode.dns.settings import DnsSettings
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server import server as http_server
 from kvnode.replica.settings import ReplicaSettings
 from tests.suites.lived_in import hosting
-from tests.suites.lived_in.application import Timing
+from tests.suites.lived_in.application import Application, Timing
 from tests.suites.lived_in.hosting import CLUSTER_HOST, SERVERS, SLOW_SYNC_S, Fault, Streams
-from tests.suites.lived_in.workload import LivedIn, lived_in
+from tests.suites.lived_in.neighbors import Inventory
+from tests.suites.lived_in.ordinary import PyConsulInstance
+from tests.suites.lived_in.workload import PROGRAMS, LivedIn, lived_in
 from tests.suites.simulation.cluster import Simulation
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.swarm import draw
@@ -35,6 +39,8 @@ from tests.support.simulated_loop import AsyncWorld, Listener, SimulatedLoop
 
 HTTP_PORT = 8500
 VOLUME_BYTES = 32 << 20
+_PROGRAMS = [program for program in PROGRAMS if program not in (PyConsulInstance, Inventory)]
+"""py-consul needs real sockets. The import has its own test, because its flood is slow to simulate."""
 
 
 class _Server(SimNode):
@@ -49,6 +55,10 @@ class _Server(SimNode):
         self.ip = f"192.0.2.{ordinal + 1}"
         self.settings = replace(self.settings, node_name=self.name)
         self._capacity = self.disk.capacity = VOLUME_BYTES
+
+    def wipe(self) -> None:
+        super().wipe()
+        self.disk.capacity = VOLUME_BYTES
 
     def disk_latency(self) -> float:
         return SLOW_SYNC_S if self.is_disk_slow else super().disk_latency()
@@ -76,6 +86,7 @@ class _Server(SimNode):
             local_health=checks.local,
             ownership=ownership,
         )
+        self.dns = DnsServer(replica, DnsSettings.of(self.settings), context.access.dns_store)
         await http_server.HttpServer(context).start(self.ip, HTTP_PORT)
         checks.start()
         await Handover(replica, self.name, ownership, set).run()
@@ -95,7 +106,9 @@ class SimulatedHosting(Simulation):
         )
         super().__init__(seed, swarm=swarm, trace=trace, world=AsyncWorld())
         settings = ReplicaSettings(
-            **hosting.settings(VOLUME_BYTES), retry_join=("kv-0",), cluster_hosts=(CLUSTER_HOST,)
+            **hosting.settings(VOLUME_BYTES),
+            retry_join=("kv-0", "kv-1", "kv-2"),
+            cluster_hosts=(CLUSTER_HOST,),
         )
         self.settings = fit_to_size(settings, VOLUME_BYTES)
         self.machines += [_Server(self, ordinal) for ordinal in SERVERS]
@@ -109,6 +122,13 @@ class SimulatedHosting(Simulation):
         if not self.machines[server].is_up:
             raise ConnectionRefusedError
         return await asyncio.open_connection(self.machines[server].ip, HTTP_PORT, limit=16 << 20)
+
+    async def query_dns(self, server: int, query: bytes) -> bytes:
+        node = self.machines[server]
+        if (node.ip, HTTP_PORT) not in self.world.listeners:
+            raise ConnectionRefusedError
+        response = node.dns.answer(query, is_tcp=False)
+        return response if isinstance(response, bytes) else await response
 
     async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> Listener:
         return Listener(self._instances, port, make_protocol)
@@ -126,6 +146,7 @@ class SimulatedHosting(Simulation):
         node = self.machines[server]
         self.trace(f"{node.name} has the fault {fault}")
         self.note(f"fault {fault}")
+        peers = [other.name for other in self.machines if other is not node]
         match fault:
             case Fault.SHORT_DISK | Fault.FULL_DISK:
                 node.leave_free(hosting.free_bytes_during(fault, node.thresholds.reserve))
@@ -137,6 +158,13 @@ class SimulatedHosting(Simulation):
                 self._cut(node, [loop.host for loop in self.world.loops.values()])
             case Fault.NO_APPLICATIONS:
                 self._cut(node, [self._instances.host])
+            case Fault.NO_PEERS:
+                self._cut(node, peers)
+            case Fault.LOST_VOLUME:
+                node.kill()
+                node.wipe()
+                self._cut(node, peers)
+                self.world.after(0.0, self.start, node)
         yield
         self.trace(f"{node.name} is repaired")
         node.ballast_bytes = 0
@@ -149,11 +177,15 @@ class SimulatedHosting(Simulation):
         for host in hosts:
             self.network.cuts |= {(node.name, host), (host, node.name)}
 
-    def live(self, scenario: Callable[[LivedIn], Awaitable[None]]) -> LivedIn:
+    def live(
+        self,
+        scenario: Callable[[LivedIn], Awaitable[None]],
+        programs: Sequence[type[Application]] = _PROGRAMS,
+    ) -> LivedIn:
         """Start the servers and the applications, run a scenario, and stop them."""
 
         async def run() -> LivedIn:
-            async with lived_in(self, self.seed, Timing()) as cluster:
+            async with lived_in(self, self.seed, Timing(), programs) as cluster:
                 await scenario(cluster)
             return cluster
 

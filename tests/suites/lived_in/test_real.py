@@ -14,7 +14,10 @@ from benchmarks.trends import QUANTITIES
 from kvnode import __version__
 from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import SERVERS, Fault
+from tests.suites.lived_in.neighbors import ContestedCheck, Inventory
+from tests.suites.lived_in.ordinary import CHECK_TTL_S, PyConsulInstance
 from tests.suites.lived_in.real import OLDEST_RELEASE, lacks_hosting, real_hosting
+from tests.suites.lived_in.stale_readers import DnsReader
 from tests.suites.lived_in.workload import ROLES, lived_in
 from tests.support.seeds import BASE_SEED
 from tests.support.waiting import HANG_S
@@ -26,6 +29,8 @@ VOLUME_MIB = 256
 ONE_ROUND = ["--minutes=0", "--faults=no-network", f"--volume-mib={VOLUME_MIB}"]
 PATIENT = Timing(delay_max_s=60 + HANG_S, request_timeout_s=10, ttl_s=60, probe_timeout_s=10)
 """A busy machine may pause all processes for seconds. A new leader restarts the TTL of a dead instance."""
+DISABLING = (Fault.NO_PEERS, Fault.FULL_DISK, Fault.HUNG_DISK)
+OUTLASTS_TTL_S = CHECK_TTL_S + 10
 
 
 def test_long_form_completes_a_round(tmp_path, capsys):
@@ -52,12 +57,34 @@ def test_long_form_upgrades_and_rotates(tmp_path, capsys):
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1800)
-async def test_applications_work_during_each_partial_fault(tmp_path):
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("fault", Fault)
+async def test_applications_work_during_a_partial_fault(fault, tmp_path):
     async with (
         real_hosting(tmp_path, VOLUME_MIB) as hosting,
         lived_in(hosting, BASE_SEED, PATIENT) as cluster,
     ):
-        for fault in Fault:
-            for role in ROLES:
-                await cluster.suffer(fault, role, 15)
+        for role in ROLES:
+            await cluster.suffer(fault, role, OUTLASTS_TTL_S if fault in DISABLING else 15)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("program", "fault", "message"),
+    [
+        (DnsReader, Fault.LOST_VOLUME, "returned NXDOMAIN"),
+        (PyConsulInstance, Fault.NO_PEERS, "lost its (listing|lock)"),
+        (ContestedCheck, None, "pass/heartbeat got 403"),
+        (Inventory, None, "of 10 deletes can be undone"),
+    ],
+)
+async def test_applications_detect_the_bugs_of_a_release(program, fault, message, tmp_path):
+    async def live(hosting):
+        async with lived_in(hosting, BASE_SEED, PATIENT, [program]) as cluster:
+            if fault:
+                await cluster.suffer(fault, "follower", HANG_S)
+
+    async with real_hosting(tmp_path, VOLUME_MIB, release="0.6.0") as hosting:
+        with pytest.raises(AssertionError, match=message) as failure:
+            await live(hosting)
+    print(failure.value)

@@ -9,6 +9,7 @@ import pytest
 
 from tests.suites.lived_in.application import Client, Timing
 from tests.suites.lived_in.hosting import MANAGEMENT_TOKEN, Fault
+from tests.suites.lived_in.neighbors import Inventory
 from tests.suites.lived_in.services import WebService
 from tests.suites.lived_in.simulated import SimulatedHosting
 from tests.suites.lived_in.workload import FAULT_S, ROLES
@@ -24,7 +25,12 @@ def test_applications_outlast_a_partial_fault(fault, role):
     SimulatedHosting(BASE_SEED).live(lambda cluster: cluster.suffer(fault, role, seconds))
 
 
+def test_deletes_after_an_import_stay_undoable_beside_queues():
+    SimulatedHosting(BASE_SEED).live(lambda cluster: cluster.launch([Inventory]), programs=())
+
+
 @pytest.mark.soak
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("number", range(5))
 def test_applications_outlast_a_series_of_partial_faults(number):
     async def scenario(cluster):

@@ -7,7 +7,7 @@ delay, and nothing is lost for good.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, closing
 from typing import Any
 
@@ -17,27 +17,57 @@ from tests.suites.lived_in.application import (
     Environment,
     Timing,
     now,
-    token_of,
 )
 from tests.suites.lived_in.balancer import Balancer
-from tests.suites.lived_in.hosting import MANAGEMENT_TOKEN, SERVERS, Fault, Hosting
+from tests.suites.lived_in.hosting import (
+    MANAGEMENT_TOKEN,
+    SERVERS,
+    TEAMS,
+    Fault,
+    Hosting,
+    token_of,
+)
 from tests.suites.lived_in.keys import Archive, Configuration, Heartbeat, JobQueue, Presence
 from tests.suites.lived_in.locks import Election, Semaphore
+from tests.suites.lived_in.neighbors import RIVAL_TEAM, ContestedCheck, Inventory
+from tests.suites.lived_in.ordinary import OrdinaryInstance, PyConsulInstance
 from tests.suites.lived_in.services import WebService, WorkerService
+from tests.suites.lived_in.stale_readers import DIRECTORY_TEAM, DnsReader, StaleReader, publish
 from tests.support.clock import derive
 
-TEAMS = ("app", "app-prod", "shop")
 ARCHIVE_TEAM = "archive"
-PROGRAMS = (Configuration, Presence, JobQueue, Election, Semaphore, WebService, WorkerService)
+BASIC_PROGRAMS = (
+    Heartbeat,
+    Configuration,
+    Presence,
+    JobQueue,
+    Election,
+    Semaphore,
+    WebService,
+    WorkerService,
+)
+"""The programs whose checks also hold on earlier releases."""
+STRICT_PROGRAMS = (
+    Inventory,
+    ContestedCheck,
+    OrdinaryInstance,
+    PyConsulInstance,
+    DnsReader,
+    StaleReader,
+)
+"""The programs that rely on guarantees of 0.7.0."""
+PROGRAMS = (*BASIC_PROGRAMS, *STRICT_PROGRAMS)
 RULES = """
 key_prefix "{{.Name}}/" { policy = "write" }
 service "{{.Name}}-web" { policy = "write" }
 service "{{.Name}}-worker" { policy = "write" }
+service "{{.Name}}-api" { policy = "write" }
+service "{{.Name}}-cron" { policy = "write" }
 session_prefix "" { policy = "write" }
 node_prefix "" { policy = "read" }
 """
 ROLES = ("leader", "follower")
-FAULT_S = dict.fromkeys(Fault, 75.0) | {Fault.NO_NETWORK: 2.0}
+FAULT_S = dict.fromkeys(Fault, 75.0) | {Fault.NO_NETWORK: 2.0, Fault.LOST_VOLUME: 10.0}
 """The usual duration of each fault. The long ones outlast ``DeregisterCriticalServiceAfter``."""
 RECOVERY_S = 180.0
 """The time limit for a repaired server to become ready. It may need a snapshot."""
@@ -53,16 +83,26 @@ class LivedIn:
         self.environment = Environment(hosting, self.balancer, timing, seed)
         self.archive = Archive(self.environment, ARCHIVE_TEAM)
         self.applications: list[Application] = [self.archive]
-        for server, team in zip(SERVERS, TEAMS, strict=True):
-            self.applications.append(Heartbeat(self.environment, team, server))
-            self.applications += [program(self.environment, team) for program in PROGRAMS]
+        self.tasks = asyncio.TaskGroup()
+        self.running: list[asyncio.Task[None]] = []
+
+    def start(self, work: Coroutine[Any, Any, None]) -> None:
+        self.running.append(self.tasks.create_task(work))
+
+    async def launch(self, programs: Sequence[type[Application]]) -> None:
+        """Start programs for their teams, and wait until all applications work."""
+        for program in programs:
+            for team in program.teams:
+                self.applications.append(program(self.environment, team))
+                self.start(self.applications[-1].run())
+        await self.wait_for_applications()
 
     async def move_in(self) -> None:
         """Create the teams' tokens, and fill the volumes and the history."""
         await self.wait_for_servers()
         with closing(Client(self.environment, MANAGEMENT_TOKEN)) as operator:
             await operator.put("/v1/acl/templated-policy/name/team", {"Template": RULES})
-            for team in (*TEAMS, ARCHIVE_TEAM):
+            for team in (*TEAMS, *Inventory.teams, ARCHIVE_TEAM, DIRECTORY_TEAM, RIVAL_TEAM):
                 link = {"TemplateName": "team", "TemplateVariables": {"Name": team}}
                 token = {
                     "SecretID": token_of(team),
@@ -70,6 +110,7 @@ class LivedIn:
                     "TemplatedPolicies": [link],
                 }
                 await operator.put("/v1/acl/token", token)
+            await publish(operator)
             first = await operator.send("PUT", "/v1/kv/moved-in", b"yes")
             await self.archive.fill()
 
@@ -87,6 +128,17 @@ class LivedIn:
             await asyncio.sleep(seconds)
         await self.wait_for_applications()
         await self.wait_for_servers()
+        await self._wait_for_voters()
+
+    async def _wait_for_voters(self) -> None:
+        """Wait until a new server has replaced its predecessor. An earlier fault could cost the quorum."""
+        with closing(Client(self.environment, MANAGEMENT_TOKEN)) as operator:
+            async with asyncio.timeout(RECOVERY_S):
+                while True:
+                    servers = (await operator.get("/v1/operator/raft/configuration"))["Servers"]
+                    if [server["Voter"] for server in servers] == [True] * len(SERVERS):
+                        return
+                    await asyncio.sleep(0.2)
 
     async def wait_for_servers(self) -> None:
         """Wait until all servers are ready."""
@@ -103,25 +155,21 @@ class LivedIn:
 
 
 @asynccontextmanager
-async def lived_in(hosting: Hosting, seed: int, timing: Timing) -> AsyncIterator[LivedIn]:
+async def lived_in(
+    hosting: Hosting, seed: int, timing: Timing, programs: Sequence[type[Application]] = PROGRAMS
+) -> AsyncIterator[LivedIn]:
     """Run the applications during a ``with`` block. A failed check cancels the block and is raised."""
     cluster = LivedIn(hosting, seed, timing)
-    running: list[asyncio.Task[None]] = []
-
-    def start(work: Coroutine[Any, Any, None]) -> None:
-        running.append(tasks.create_task(work))
-
     try:
-        async with asyncio.TaskGroup() as tasks:
+        async with cluster.tasks:
             for server in SERVERS:
-                start(cluster.balancer.follow(server))
+                cluster.start(cluster.balancer.follow(server))
             await cluster.move_in()
-            for application in cluster.applications:
-                start(application.run())
-            await cluster.wait_for_applications()
+            cluster.start(cluster.archive.run())
+            await cluster.launch(programs)
             yield cluster
             await cluster.archive.verify()
-            for task in running:
+            for task in cluster.running:
                 task.cancel()
     except ExceptionGroup as group:
         failure: Exception = group
