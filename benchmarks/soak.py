@@ -50,7 +50,8 @@ from tests.suites.lived_in.workload import (
     LivedIn,
     lived_in,
 )
-from tests.suites.upgrades import released
+from tests.support import released
+from tests.support.chaos.guarantees import digests_equal
 
 _QUIET_ROUND_S = 60.0
 _SAMPLE_S = 10.0

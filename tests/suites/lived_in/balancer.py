@@ -11,8 +11,8 @@ from random import Random
 
 import yaml
 
-from tests.suites.chaos.plain_http import NeverSent, NoResponse, StreamConnection
 from tests.suites.lived_in.hosting import CLUSTER_HOST, SERVERS, Hosting, Streams
+from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
 
 _CHART_VALUES = Path(__file__).parents[3] / "helm/kvnode/values.yaml"
 _PROBE = yaml.safe_load(_CHART_VALUES.read_text())["probes"]["readiness"]

@@ -59,7 +59,7 @@ class Inventory(Application):
         self._deletes: list[tuple[str, int]] = []
         for key in self.rng.sample(keys, self.DELETES):
             await self._run_jobs()
-            index = (await self.client.send("DELETE", f"/v1/kv/{key}", once=True)).index
+            index = (await self.client.send("DELETE", f"/v1/kv/{key}", once=True)).kvnode_index
             self._deletes.append((key, index))
         await self._flood_past(index)
         kept = sum([await self._is_undoable(*delete) for delete in self._deletes])

@@ -10,10 +10,10 @@ from contextlib import closing
 
 import consul
 
-from tests.suites.chaos.plain_http import NeverSent, NoResponse, StreamConnection
 from tests.suites.lived_in.application import Application, Environment, now
 from tests.suites.lived_in.balancer import relay
 from tests.suites.lived_in.hosting import CLUSTER_HOST, Streams, token_of
+from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
 from tests.support.listener import Listener
 
 CHECK_TTL_S = 30

@@ -14,9 +14,9 @@ import dns.message
 import dns.rcode
 
 from kvnode.acl.builtin import ANONYMOUS_ID
-from tests.suites.chaos.plain_http import NeverSent, NoResponse, StreamConnection
 from tests.suites.lived_in.application import Application, Client, now
 from tests.suites.lived_in.hosting import CLUSTER_HOST, token_of
+from tests.support.http.plain_http import NeverSent, NoResponse, StreamConnection
 
 DIRECTORY_TEAM = "directory"
 _SERVICE = f"{DIRECTORY_TEAM}-api"
