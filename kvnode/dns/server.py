@@ -20,7 +20,7 @@ from kvnode.dns.settings import DnsSettings
 from kvnode.dns.udp import Send, UdpListener
 from kvnode.dns.wire import DnsReply, Malformed, Question
 from kvnode.dns.zone import EXTERNAL_NAMES_MAX, ExternalRecords, Unresolved, Zone
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, Reason
 from kvnode.net.addresses import listen_hosts
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade
 from kvnode.replica.first_catch_up import no_data_error
@@ -37,6 +37,7 @@ _CACHED_QUERY_BYTES_MAX: Final = 1_232
 """Longer queries are not cached."""
 _TEN_YEARS_S: Final = 315_360_000
 """A ``dns_max_stale_s`` of ten years or more disables the staleness check."""
+_NO_DATA_DELAY_S: Final = 0.25
 _HEADER_BYTES: Final = 12
 _NOTIFY: Final = 0x2000
 _ARPA: Final = ".arpa."
@@ -224,8 +225,18 @@ class DnsServer:
             return self._respond_later(query, unfinished.end)
         except KvnodeError as error:
             _LOG.debug("question_failed", name=query.question.text, error=str(error))
+            if error.reason is Reason.AWAITING_DATA:
+                return self._fail_later(query)
             reply = DnsReply(wire.SERVER_FAILURE)
         return self._forward(query) if reply is None else self._encode(query, reply)
+
+    async def _fail_later(self, query: _Query) -> bytes:
+        """Return SERVFAIL after the nodes that have data have responded.
+
+        dnsmasq sends a query to all of its servers, and passes on the first response, even a SERVFAIL.
+        """
+        await asyncio.sleep(_NO_DATA_DELAY_S)
+        return self._encode(query, DnsReply(wire.SERVER_FAILURE))
 
     async def _respond_later(self, query: _Query, end: asyncio.Future[None] | None = None) -> bytes:
         """Respond within the time budget, after the ``end`` of a long catalog lookup if there is one."""

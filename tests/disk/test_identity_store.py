@@ -9,7 +9,7 @@ import pytest
 from kvnode.errors import (
     DiskFailed,
 )
-from kvnode.ports import IdentityRecord, IdentityStore, PeerBoot
+from kvnode.ports import NEVER_CAUGHT_UP, IdentityRecord, IdentityStore, PeerBoot
 from kvnode.raft.types import NodeId
 from tests.disk.identities import opened, store
 from tests.support.disk import SimDisk
@@ -26,7 +26,7 @@ def test_saves_are_visible_once_durable_and_accumulate() -> None:
     worker.run()
     assert seen == [None, None]
     assert identity.record._replace(runs=()) == IdentityRecord(
-        NodeId("id-1"), "n-0", "cluster", "", 1
+        NodeId("id-1"), "n-0", "cluster", "", 1, first_catch_up_index=NEVER_CAUGHT_UP
     )
     disk.crash()
     again = opened(disk, runs=lambda: 7).identity.record

@@ -36,10 +36,13 @@ async def cluster(virtual_time):
     return cluster
 
 
-def dns_code(machine, name="absent.service.consul") -> str:
+async def dns_code(machine, name="absent.service.consul") -> str:
     server = DnsServer(machine.replica, DnsSettings(), lambda: machine.replica.store)
     response = server.answer(bytes(DNSRecord.question(name).pack()), is_tcp=False)
-    return RCODE[DNSRecord.parse(response).header.rcode]
+    is_immediate = isinstance(response, bytes)
+    code = RCODE[DNSRecord.parse(response if is_immediate else await response).header.rcode]
+    assert is_immediate == (code != "SERVFAIL"), "a forwarder takes the first response"
+    return code
 
 
 async def join(cluster):
@@ -79,10 +82,10 @@ async def test_new_node_describes_itself_but_fails_dns(start, cluster) -> None:
     ]
     response = await stale_read(start, new)
     assert (response.status, response.headers["x-kvnode-error-reason"]) == (500, "awaiting_data")
-    assert dns_code(new) == dns_code(new, "1.0.0.10.in-addr.arpa") == "SERVFAIL"
+    assert await dns_code(new) == await dns_code(new, "1.0.0.10.in-addr.arpa") == "SERVFAIL"
 
     await join(cluster)
-    assert dns_code(new) == "NXDOMAIN"
+    assert await dns_code(new) == "NXDOMAIN"
     assert (await node.request("GET", "/v1/kv/absent?stale")).status == 404
 
 
@@ -101,12 +104,13 @@ async def test_half_replayed_store_stays_hidden_across_a_restart(start, cluster)
     cluster.submit(leader, KvSet(b"k", b"current"))
     cluster.network.heal()
     cluster.until(lambda: new.replica.store.get(b"k"))
-    assert dns_code(new) == "SERVFAIL"
+    assert new.replica.is_new
 
     new.kill()
     cluster.isolate(new)
     new.start()
     assert new.replica.store.get(b"k").value == b"old"
+    assert await dns_code(new) == "SERVFAIL"
     assert (await stale_read(start, new)).status == 500
 
     new.journal.hold = True
@@ -129,7 +133,7 @@ async def test_node_that_restarts_with_its_data_needs_no_leader(
     cluster.isolate(new)
     new.start()
     assert (await stale_read(start, new)).text == "old"
-    assert dns_code(new) == "NXDOMAIN"
+    assert await dns_code(new) == "NXDOMAIN"
 
 
 async def test_store_that_lost_its_first_catch_up_is_hidden_again(start, cluster) -> None:
