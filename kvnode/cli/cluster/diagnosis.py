@@ -38,8 +38,20 @@ async def diagnose(cluster: Cluster) -> Diagnosis:
             if views[-1].leader:
                 return views[-1]
     if any(view.nodes for view in views):
-        return max(views, key=lambda view: sum(node["reachable"] for node in view.nodes))
+        return widest_view(views)
     return Diagnosis(problems=list(dict.fromkeys(p for view in views for p in view.problems)))
+
+
+def widest_view(views: list[Diagnosis]) -> Diagnosis:
+    """Return the view that reaches the most nodes, and report a ready node that gave none."""
+    widest = max(views, key=lambda view: sum(node["reachable"] for node in view.nodes))
+    if any(not view.nodes and not any(p.is_outage for p in view.problems) for view in views):
+        doubt = Problem(
+            "Another of the given addresses is ready but did not list the nodes, so it may have a leader.",
+            "Try again with a longer --timeout before you act on the following.",
+        )
+        return replace(widest, problems=[doubt, *widest.problems])
+    return widest
 
 
 async def _view(cluster: Cluster) -> Diagnosis:

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli.cluster.diagnosis import problems_from_probe
+from kvnode.cli.cluster.diagnosis import problems_from_probe, widest_view
 from kvnode.cli.commands.status import as_json, as_text, traffic
 from kvnode.client.failures import not_connected
-from kvnode.diagnosis import analyze
-from kvnode.errors import PermissionDenied
+from kvnode.diagnosis import Diagnosis, analyze
+from kvnode.errors import PermissionDenied, Timeout
 from kvnode.replica.pods import UNREACHABLE
 
 DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
@@ -153,3 +153,10 @@ def test_expired_certificate_of_the_http_port_is_not_blamed_on_the_options() -> 
     [problem] = problems_from_probe("n1", "", error)
     assert "renewed certificate" in problem.action
     assert "--ca-file" not in problem.summary
+
+
+@pytest.mark.parametrize(("report", "is_doubted"), [("ready\n", True), ("", False)])
+def test_view_of_a_minority_is_doubted_if_another_node_is_ready(report, is_doubted) -> None:
+    minority = analyze(pods({"role": "pre_candidate"}, DOWN, DOWN))
+    slow = Diagnosis(problems=list(problems_from_probe("n1", report, Timeout("timed out"))))
+    assert ("longer --timeout" in as_text(widest_view([slow, minority]))) is is_doubted
