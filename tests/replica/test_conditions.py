@@ -47,6 +47,16 @@ def test_full_volume_does_not_hide_a_wrong_clock(cluster) -> None:
     assert sick.replica.status().reason in space.summary
 
 
+def test_node_that_is_cut_off_reports_it_until_it_reconnects(cluster) -> None:
+    cut_off = cluster.machines[2]
+    cluster.isolate(cut_off)
+    cluster.run(10)
+    assert not codes(cut_off)
+    cluster.until(lambda: codes(cut_off) == ["no_leader"])
+    cluster.network.heal()
+    cluster.until(lambda: not codes(cut_off))
+
+
 def test_remedy_does_not_depend_on_a_path(cluster) -> None:
     cluster.machines[2].replica.node.note_corruption("/mnt/volume/a second cluster runs on/1.sst")
     (problem,) = diagnose(cluster).problems

@@ -4,12 +4,20 @@ from __future__ import annotations
 
 from typing import Final
 
+from kvnode.conditions import Severity, declare
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.node import NodeContext
 
 OUTAGE_MS: Final = 15_000
 """Longer than an election or a node restart takes."""
 REMINDER_MS: Final = 300_000
+
+_NO_LEADER: Final = declare(
+    "no_leader",
+    Severity.WARNING,
+    meaning="The node has known no leader for 15 s, so it serves only stale reads.",
+    remedy="Check its connections to the voters.",
+)
 
 
 class OutageReport:
@@ -21,6 +29,12 @@ class OutageReport:
         self._member_since: float | None = None
         self._outage_ms = 0
         self._next_report_ms = OUTAGE_MS
+        node.conditions.watch(_NO_LEADER, self._describe)
+
+    def _describe(self) -> str:
+        if self._outage_ms < OUTAGE_MS:
+            return ""
+        return f"it has known no leader for {self._outage_ms // 1000} s"
 
     def poll(self) -> None:
         """Log ``no_leader`` after ``OUTAGE_MS`` and then every ``REMINDER_MS``, and ``outage_ended``.
