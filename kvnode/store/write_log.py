@@ -82,17 +82,20 @@ class WriteLog:
             for run in (self._window, *runs)
         )
 
-    def complete_after(self, is_relevant: Callable[[Gap], bool]) -> int:
-        """Return the index after which ``has`` is true for every write, except in irrelevant gaps."""
+    def complete_after(self, prefix: bytes, is_relevant: Callable[[Gap], bool]) -> int:
+        """Return the index after which ``has`` is true for a prefix's writes, except in irrelevant gaps."""
         past = self._past
         state = past.retention
         gaps = read_gaps(past.engine.get, CHANGE_GAPS_KEY)
-        bounds = [state.reach, past.coverage.unknown_upto]
+        bounds = [state.reach, past.coverage.unknown_upto, *state.evicted]
         bounds += [gap.index for gap in gaps if is_relevant(gap)]
         # An entry that is being dropped is already unusable, but its remaining keys have no gap yet.
-        bounds += [past.coverage.evicting, *state.evicted]
+        dropping = [past.coverage.evicting]
         if state.split[0] > past.meta.history_base and not self.has(state.split[0]):
-            bounds.append(state.split[0])
+            dropping.append(state.split[0])
+        for index in filter(None, dropping):
+            if is_relevant(Gap(prefix, index)) and any(self.keys_of(index, prefix)):
+                bounds.append(index)
         return min(max(bounds), past.floor)
 
     def keys_of(self, index: int, prefix: bytes, after: bytes | None = None) -> Iterator[bytes]:

@@ -83,7 +83,7 @@ def verify(store, states, seen):
             assert changed <= set(log.keys_of(index, b""))
             seen["write", index <= past.floor] += bool(changed)
     for prefix in PREFIXES:
-        first = log.complete_after(methodcaller("overlaps", prefix)) + 1
+        first = log.complete_after(prefix, methodcaller("overlaps", prefix)) + 1
         seen["complete", first <= past.floor] += 1
         for index in range(first, len(states)):
             changed = states[index].items() ^ states[index - 1].items()

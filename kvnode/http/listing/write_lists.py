@@ -92,7 +92,9 @@ class WritesQuery(NamedTuple):
                     else self.since.index
                 )
         rows, size = self.undoable if past.meta.recording else (0, 0)
-        complete_after = log.complete_after(partial(is_relevant_gap, view, self.prefix))
+        complete_after = log.complete_after(
+            self.prefix, partial(is_relevant_gap, view, self.prefix)
+        )
         head = (
             b'"Index":%d,"Oldest":%b,"AllSince":%b,"IsComplete":%b,"IsFiltered":%b,'
             b'"Undoable":{"Keys":%d,"Bytes":%d}'

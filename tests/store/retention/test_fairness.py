@@ -14,6 +14,7 @@ from kvnode.scheduling.steps import finish
 from kvnode.store.commands import retention
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
+from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, KV, decode_key, key_range
 from kvnode.store.retention.admission import CHURN
@@ -64,7 +65,7 @@ def listed(past, prefix, index):
 
 
 def complete_after(leader, prefix):
-    return WriteLog(leader.store.past()).complete_after(methodcaller("overlaps", prefix))
+    return WriteLog(leader.store.past()).complete_after(prefix, methodcaller("overlaps", prefix))
 
 
 @sized("limit", 1000, 30_000)
@@ -308,3 +309,22 @@ def test_subtree_loses_nothing_while_a_sibling_uses_more():
     order = finish(first_to_give_way(writes, 2000, by_size=False))
     assert sorted(write.index for write in order) == list(range(1000))
     assert [write.prefix.startswith(b"shop/jobs/") for write in order].index(False) == 860
+
+
+def test_partly_dropped_write_leaves_only_its_own_folders_incomplete(engine):
+    leader = Leader(engine, history_entries_max=1000)
+    leader.write(KvSet(b"config/a", b"v"))
+    keys = [b"import/%04d" % number for number in range(4800)] + [b"last/key"]
+    index = leader.apply(KvBatch(tuple(KeyWrite(key, 0, b"v") for key in keys))).index
+    apply, bounds = leader.apply, []
+
+    def apply_and_read(trim):
+        result = apply(trim)
+        if not leader.has(index):
+            bounds.append((complete_after(leader, b"config/"), complete_after(leader, b"last/")))
+        return result
+
+    leader.apply = apply_and_read
+    leader.write_all(jobs("jobs/{id}", range(1000)))
+    assert len(bounds) > 1
+    assert set(bounds) == {(0, index)}

@@ -60,16 +60,9 @@ class Configuration(Application):
         """Check that an edit could be undone, and that the folder's log lacks nothing."""
         assert values_of(await self.client.get(f"{self._listing}&as_of={index}")) == values
         query = f"since={index - 1}&after={index + 1}"
-        began = now()
-        while True:
-            log = await self.client.get(f"/log/{self.team}/config/?{query}")
-            assert [write["Index"] for write in log["Writes"]] == [index]
-            if log["IsComplete"]:
-                return
-            # While a write is dropped in several trims, no folder's log is reported as complete.
-            problem = f"{self.team}'s log may lack edits after {index}"
-            self.environment.check_delay("complete log", began, problem)
-            await asyncio.sleep(0.2)
+        log = await self.client.get(f"/log/{self.team}/config/?{query}")
+        assert [write["Index"] for write in log["Writes"]] == [index]
+        assert log["IsComplete"], f"{self.team}'s log may lack edits after {index}"
 
     def _check_watcher(self) -> None:
         for index, moment in list(self._edited_at.items()):
