@@ -47,7 +47,7 @@ def _calls() -> Iterator[tuple[str, str, list[str], Path]]:
                 case ast.Call(func=function, args=[ast.Constant(value=str(event)), *rest]):
                     name = ast.unparse(function).rpartition(".")[2]
                     level = _REPLICA_LEVELS.get(event) or _LEVELS.get(name)
-                    if not level or not event.isidentifier():
+                    if not level or not event.isidentifier() or name == "declare":  # a condition
                         continue
                     fields = [
                         each.arg for each in call.keywords if each.arg not in (None, "exc_info")
