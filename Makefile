@@ -58,17 +58,15 @@ logs: ## follow the logs of the nodes
 # There is one more worker than cores, because some tests wait for a timer or the disk.
 PYTEST = $(BIN)/pytest -q -rfEs -n $$(($$(getconf _NPROCESSORS_ONLN) + 1))
 
-check: install-dev ## the linters and the quickest tests
+check: install-dev ## the linters and the quick tests of every package
 	@$(MAKE) --no-print-directory -j 2 lint quick-tests
 
-test: install-dev ## the linters and all tests that need nothing but .venv
+test: install-dev ## the linters and the tests that need only .venv, except the longest
 	@$(MAKE) --no-print-directory -j 2 lint venv-tests
-
-QUICK := $(addprefix tests/,raft store replica disk suites/wire_formats suites/conformance config test_conventions.py)
 
 .PHONY: lint quick-tests venv-tests
 quick-tests: install-dev
-	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak" $(QUICK) $(PYTEST_ARGS)
+	$(PYTEST) --dist worksteal -m "not slow and not integration and not soak" $(PYTEST_ARGS)
 
 venv-tests: install-dev
 	$(PYTEST) --dist worksteal --hypothesis-profile whole $(PYTEST_ARGS)
@@ -80,7 +78,7 @@ lint: install-dev ## lint, format, types and import rules
 	$(BIN)/lint-imports
 
 .PHONY: test-integration integration-tests
-test-integration: ## chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
+test-integration: ## simulations, chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
 	@echo 'This downloads Python, Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
 	@echo 'it also installs the packages in scripts/system-packages.sh that are missing.' >&2
 	@$(MAKE) --no-print-directory integration-tests $(if $(filter file,$(origin PYTHON)),VENV=$(IMAGE_VENV))

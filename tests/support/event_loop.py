@@ -13,6 +13,8 @@ from kvnode.client.concurrency import background
 
 _SPEED: Final = 50
 """Virtual seconds per real second of idling. The kernel needs some real time, as for a delayed ACK."""
+_IDLE_MAX_S: Final = 1.0
+"""The longest real wait for one timer, however far away it is."""
 _POLL_S: Final = 0.001
 """The shortest real wait that a selector supports."""
 _READING_S: Final = 5e-6
@@ -55,7 +57,7 @@ class VirtualTime:
         if not timeout_s:
             return self._real_select(timeout_s)
         # A job may itself wait for one of the loop's timers, so the clock cannot stop entirely.
-        self._owed_s += timeout_s * 4 if self._jobs else timeout_s / _SPEED
+        self._owed_s += timeout_s * 4 if self._jobs else min(timeout_s / _SPEED, _IDLE_MAX_S)
         wait_s = self._owed_s if self._owed_s >= _POLL_S else 0.0
         self._owed_s -= wait_s
         events = self._real_select(wait_s)

@@ -13,7 +13,7 @@ from benchmarks.stats import Measurement
 from benchmarks.systems import Kvnode, LoadBalancedKvnode, running
 from tests.support.ports import free_ports
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.integration
 
 
 def single_node(system, directory):

@@ -15,7 +15,7 @@ from tests.suites.lived_in.simulated import SimulatedHosting
 from tests.suites.lived_in.workload import FAULT_S, ROLES
 from tests.support.seeds import BASE_SEED
 
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
+pytestmark = [pytest.mark.integration, pytest.mark.interpreted]
 
 
 @pytest.mark.parametrize("role", ROLES)

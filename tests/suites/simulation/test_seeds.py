@@ -90,7 +90,7 @@ def short(seed: int, faults: Iterable[str], workloads: Iterable[str], **changes:
     return replace(swarm, **changes)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("fault", [fault for fault in FAULTS if fault != "version"])
 def test_invariants_hold_under_each_fault(fault: str) -> None:
     faults, changes = [fault], {"by_lease": fault in USURPERS}
@@ -122,7 +122,7 @@ def test_every_command_has_a_workload() -> None:
     assert {command for kind in WORKLOADS for command in kind.commands} == set(DECLARATIONS)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("release", versions())
 def test_invariants_hold_during_an_upgrade_from_each_release(release: str) -> None:
     names = [k.name for k in WORKLOADS if any(k.weights) and k.name != "blocking queries"]
@@ -142,7 +142,7 @@ def test_each_weighted_workload_is_selected_by_some_seed_under_a_unique_name() -
     assert len({kind.name for kind in WORKLOADS}) == len(WORKLOADS)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("number", range(12))
 def test_invariants_hold_with_random_settings(number: int) -> None:
     run_seed(BASE_SEED + number)
@@ -153,13 +153,13 @@ def with_full_volumes(seed: int) -> Swarm:
     return replace(draw(seed, mixed=False, by_lease=False), faults=faults, pace_s=2.0, seconds=20.0)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 def test_watch_is_woken_after_a_snapshot_has_interrupted_the_notifications() -> None:
     seed = 492216883
     run_seed(seed, swarm=with_full_volumes(seed))
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @sized("seeds", 1, 10)
 def test_full_volume_loses_nothing(seeds: int) -> None:
     """Such a node acknowledges no entries, still votes, and catches up when space is freed."""
@@ -170,14 +170,14 @@ def test_full_volume_loses_nothing(seeds: int) -> None:
     )
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @sized("seeds", 2, 8)
 def test_long_command_causes_no_election(seeds: int) -> None:
     commands = ("RestoreFinish", "SessionDestroy", "KvDeleteTree", "KvCopy", "Txn")
     cover(undisturbed, [f"long {name}" for name in commands], seeds)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @sized("seeds", 1, 8)
 def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
     """In mixed-version clusters, a released build may lose leadership but must not lose data."""
@@ -185,7 +185,7 @@ def test_long_command_is_applied_on_all_nodes_under_faults(seeds: int) -> None:
     cover(lambda seed: replace(draw(seed, by_lease=False), **changes), [], seeds)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @sized("seeds", 3, 40)
 def test_restore_is_atomic(seeds: int) -> None:
     cover(
@@ -206,7 +206,7 @@ def statefulset(seed: int) -> Swarm:
     )  # fmt: skip
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @sized("seeds", 3, 20)
 def test_scaling_loses_nothing_on_any_removal_path(seeds: int) -> None:
     events = ("left_cluster", "scaled_away_member_removed", "removal_not_reached", "scale_unknown")

@@ -61,7 +61,7 @@ async def check_locks(cluster: Cluster, record: Record) -> None:
     assert await cluster.get(node, "locks/ever") is None, "the key outlived its session"
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("name", VOLUMES)
 async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_path: Path) -> None:
     record = Record.load(name)
@@ -71,7 +71,7 @@ async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_pa
         await check_locks(cluster, record)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("name", RECOVERIES)
 async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Path) -> None:
     """A node rejects the directory until then. A recovery ends all sessions, so locked keys change."""
@@ -136,7 +136,7 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
         await check_locks(cluster, record)
 
 
-@pytest.mark.slow
+@pytest.mark.integration
 @pytest.mark.parametrize("name", ARCHIVES)
 async def test_snapshot_of_a_released_version_is_restored_completely(
     name: str, tmp_path: Path
