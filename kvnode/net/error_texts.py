@@ -212,6 +212,8 @@ class Readiness(NamedTuple):
     """The details of the failed checks, and of a lost leader: a node stays ready for a while after that."""
     knows_leader: bool
     has_yielded: bool
+    is_starting: bool
+    """Whether the node has not opened its data yet, so that it serves only the probes."""
 
 
 def parse_readiness(report: str) -> Readiness | None:
@@ -223,4 +225,9 @@ def parse_readiness(report: str) -> Readiness | None:
         for line in report.splitlines()
         if line.startswith("FAIL") or "no leader known" in line
     ]
-    return Readiness(failures, "is the leader" in report, reports_yield(report))
+    return Readiness(
+        failures,
+        "is the leader" in report,
+        reports_yield(report),
+        report.startswith("not ready: started"),
+    )

@@ -96,7 +96,14 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
             action = "The cluster has a leader. Use another node, and read this one's log."
         if readiness.has_yielded:
             action = "See Two clusters in docs/operations/disaster-recovery.md."
+        if readiness.is_starting:
+            action = (
+                "Use another node until this one has started. If it waits for space, see "
+                "docs/operations/disk-space.md."
+            )
         yield Problem(f"{address}: {'; '.join(failures)}.", action, is_outage=True)
+    if readiness.is_starting:
+        return
     if failures or isinstance(error, PermissionDenied):
         action = "With ACLs, set KVNODE_HTTP_TOKEN to a token with operator:read."
     else:

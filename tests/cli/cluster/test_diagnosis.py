@@ -117,6 +117,7 @@ def test_nodes_of_an_earlier_release_are_shown_without_their_reports() -> None:
         ("ready\nok   leader: n0 is the leader\n", [False]),
         ("ready\nok   leader: no leader known for 3.0 s\n", [True, False]),
         ("not ready: applied\nFAIL applied: far behind\n", [True, False]),
+        ("not ready: started\nFAIL started: the volume is full\n", [True]),
         ("cannot connect", [True]),
     ],
 )
