@@ -40,7 +40,7 @@ LOCK_DELAY_PAUSE_S: Final = 1.0
 """The retry interval while a key is free but cannot be acquired because of its lock-delay."""
 _WATCHING: Final[set[Lease]] = set()
 """The leases with a pending read, each of which uses a connection."""
-_Outcome = Literal["held", "taken", "written", "delayed"]
+_Outcome = Literal["held", "taken", "written", "refused", "failed"]
 
 
 class Lease:
@@ -216,20 +216,23 @@ class Held(ABC):
             BadRequest: The keys are used for something else.
         """
         deadline, index = math.inf if wait_s is None else time.monotonic() + wait_s, None
+        watch_s = WAIT_S
         while True:
             try:
-                pairs, found = await self._list(index, deadline - time.monotonic())
+                pairs, found = await self._list(index, min(watch_s, deadline - time.monotonic()))
                 outcome = await self._step(pairs)
             except NotNow:
                 if time.monotonic() >= deadline:
                     raise
-                outcome, found = "delayed", 0
+                outcome, found = "failed", 0
             left_s = deadline - time.monotonic()
             if outcome == "held" or (outcome != "written" and left_s <= 0):
                 return outcome == "held"
-            if outcome == "delayed":
+            if outcome == "failed":
                 await runtime.sleep(min(LOCK_DELAY_PAUSE_S, left_s))
-            index = found if outcome == "taken" else None
+            # A refusal means a lost race, which has changed the key, or a lock-delay, whose end will not.
+            watch_s = LOCK_DELAY_PAUSE_S if outcome == "refused" else WAIT_S
+            index = found if outcome in ("taken", "refused") else None
 
     async def lost(self) -> str:
         """Wait until the lock is lost, and return the reason."""
@@ -281,7 +284,7 @@ class Mutex(Held):
         is_written = await self._put(
             self.key, self._value, LOCK_FLAGS, acquire=self._lease.session_id
         )
-        return "written" if is_written else "delayed"  # the next read returns the fencing token
+        return "written" if is_written else "refused"  # the next read returns the fencing token
 
     def _why_lost(self, pairs: Sequence[KVPair]) -> str:
         session = pairs[0].session if pairs else None
