@@ -34,17 +34,19 @@ RUN python3 -m venv /opt/build \
     # rich depends on Pygments, but highlights only the Python code of tracebacks.
     && find /opt/kvnode/lib/python*/site-packages/pygments/lexers -type f \
         ! -name '__init__.*' ! -name '_mapping.*' ! -name 'python.*' ! -name 'special.*' -delete \
-    # Nothing imports Authlib's adapters for web frameworks, its OAuth 1, Pygments' formatters, type stubs or Cython sources.
+    # Nothing imports Authlib's adapters for web frameworks, its OAuth 1, Pygments' formatters, type stubs, or C and Cython sources.
     && rm -r /opt/kvnode/lib/python*/site-packages/authlib/integrations \
         /opt/kvnode/lib/python*/site-packages/authlib/oauth1 \
         /opt/kvnode/lib/python*/site-packages/pygments/formatters \
-    && find /opt/kvnode/lib -type f \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' \) -delete
+    && find /opt/kvnode/lib -type f \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' \
+        -o -name '*.pxi' -o -name '*.c' -o -name '*.h' \) -delete
 
 COPY pyproject.toml README.md ./
 COPY kvnode kvnode
 RUN HATCH_BUILD_HOOKS_ENABLE=${COMPILED} \
         /opt/build/bin/pip wheel --no-deps --no-index --no-build-isolation --wheel-dir /dist . \
-    && /opt/build/bin/pip --python /opt/kvnode/bin/python install --no-deps --no-index /dist/*.whl
+    && /opt/build/bin/pip --python /opt/kvnode/bin/python install --no-deps --no-index /dist/*.whl \
+    && find /opt/kvnode/lib -name DESIGN.md -delete
 
 # ---- Final image --------------------------------------------------------------------------------------
 FROM ${BASE_IMAGE}
