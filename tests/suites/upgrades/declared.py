@@ -7,6 +7,7 @@ line. An optional parameter has two: "takes" and "without".
 
 from __future__ import annotations
 
+import enum
 import inspect
 import json
 import sys
@@ -146,7 +147,8 @@ def _described(thing: Any, name: str) -> Iterator[str]:
     for base in thing.__mro__[1:-1]:
         if base.__module__ in {"builtins", "kvnode.errors"}:  # other bases are internal
             yield f"{name} is a {base.__name__}"
-    yield from _signature(thing, name)
+    if not issubclass(thing, enum.Enum):  # its signature is Python's, and differs by version
+        yield from _signature(thing, name)
     for cls in thing.__mro__:
         if not cls.__module__.startswith("kvnode"):
             continue
