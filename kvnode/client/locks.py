@@ -331,14 +331,14 @@ class Mutex(Held):
         query.append(("if-index", str(if_index)))
         wait_s = min(QUEUE_WAIT_S, max(0.0, deadline - time.monotonic()))
         reply = await send([*query, *make_query(queue=milliseconds(wait_s))], wait_s=wait_s)
-        standing = reply.headers.get("X-Kvnode-Queue")
-        if standing is None:
+        queue_status = reply.headers.get("X-Kvnode-Queue")
+        if queue_status is None:
             self._place = "unsupported"
         else:
-            self._place = "denied" if standing == "none" else "granted"
-        if standing == "waiting":
+            self._place = "denied" if queue_status == "none" else "granted"
+        if queue_status == "waiting":
             return "queued"
-        if standing == "turn":
+        if queue_status == "turn":
             reply = await send(query)
         if parse_boolean(reply.body):
             self.index = int(reply.headers.get("X-Kvnode-Index", 0))

@@ -17,7 +17,7 @@ from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, VARY, Response
 from kvnode.http.operations import KEYS, LOCK_TURNS, Operation, Read, WatchCondition, Write
 from kvnode.http.query_options import LOCAL, NO_OPTIONS
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.replica.locks.queues import Join, Standing
+from kvnode.replica.locks.queues import Join, QueueStatus
 from kvnode.store.commands.sessions import KvLock, KvPut
 from kvnode.store.readable import ReadableStore
 
@@ -61,21 +61,21 @@ class QueuedAcquire:
             failure := await self._run(Read(options, self._authorize, None, self._write.v1))
         ) is not _ALLOWED:
             return failure
-        joined: asyncio.Queue[Standing] = asyncio.Queue()
+        joined: asyncio.Queue[QueueStatus] = asyncio.Queue()
         waiter = self._turns.join(self._join, joined.put_nowait, self._end_wait)
         try:
-            standing = await joined.get()
-            if standing is Standing.WAITING:
+            queue_status = await joined.get()
+            if queue_status is QueueStatus.WAITING:
                 self._count_as_read()
                 failure = await self._wait(_PARKED, 0 if waiter.woken_as else self._join.wait_s)
                 if failure is not _ALLOWED:
                     return failure
-                return self._not_locked(waiter.woken_as or standing)
-            if standing is Standing.TURN:
+                return self._not_locked(waiter.woken_as or queue_status)
+            if queue_status is QueueStatus.TURN:
                 return _marked(await self._run(self._write), "attempted")
         finally:
             self._turns.leave(waiter)
-        return _marked(await self._race(), Standing.NONE)
+        return _marked(await self._race(), QueueStatus.NONE)
 
     async def _race(self) -> Response:
         """Acquire without a place. A failure waits for the holder, so that a client's loop does not spin."""
@@ -114,12 +114,13 @@ class QueuedAcquire:
         require_permissions(store, [Permission("key", Access.WRITE, self._join.key)])
         return _ALLOWED
 
-    def _not_locked(self, standing: Standing) -> Response:
+    def _not_locked(self, queue_status: QueueStatus) -> Response:
         if self._write.v1:
-            return _marked(Response(200, VARY + JSON_TYPE, b"false"), standing)
-        state = b"it is this session's turn" if standing is Standing.TURN else b"the lock is busy"
+            return _marked(Response(200, VARY + JSON_TYPE, b"false"), queue_status)
+        is_turn = queue_status is QueueStatus.TURN
+        state = b"it is this session's turn" if is_turn else b"the lock is busy"
         message = b"not locked yet: %b; repeat the request\n" % state
-        return _marked(Response(409, TEXT_TYPE, message), standing)
+        return _marked(Response(409, TEXT_TYPE, message), queue_status)
 
 
 def _marked(response: Response, outcome: str) -> Response:

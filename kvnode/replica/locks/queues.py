@@ -39,8 +39,8 @@ _RELEASE: Final = [Verb.CHECK_SESSION, Verb.DELETE]
 _TICKET: Final = attrgetter("ticket")
 
 
-class Standing(StrEnum):
-    """The position of a session in a key's queue."""
+class QueueStatus(StrEnum):
+    """The status of a session in a key's queue."""
 
     TURN = "turn"
     WAITING = "waiting"
@@ -144,18 +144,18 @@ class LockQueues:
         self._outsiders = Outsiders(self._is_alive)
         self.place_count = 0
 
-    def join(self, request: Join, node_id: NodeId) -> Standing:
+    def join(self, request: Join, node_id: NodeId) -> QueueStatus:
         """Take or keep a place for a request that waits on the given node."""
         key, session = request.key, request.session
         if not self._is_leading() or not self._is_alive(session):
-            return Standing.NONE
+            return QueueStatus.NONE
         holder = self.holder_of(key)
         if holder == session:
-            return Standing.TURN
+            return QueueStatus.TURN
         queue = self._queues.get(key) or _Queue(key, key_digest(key), holder)
         place = queue.places.get(session) or self._add(queue, request, node_id)
         if place is None:
-            return Standing.NONE
+            return QueueStatus.NONE
         if not place.is_in_line:
             place.is_in_line = True
             insort(queue.line, place, key=_TICKET)
@@ -166,7 +166,7 @@ class LockQueues:
         place.node_id = node_id
         end, error_s = self._node.scheduler.time() + wait_s, wait_s / 16  # another node times it
         place.waits_until, place.absent_from = end - error_s, end + error_s + TURN_S
-        return Standing.TURN if has_turn else Standing.WAITING
+        return QueueStatus.TURN if has_turn else QueueStatus.WAITING
 
     def holder_of(self, key: bytes) -> str:
         """Return the session that holds a key in this node's store, or an empty string."""

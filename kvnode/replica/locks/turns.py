@@ -14,7 +14,7 @@ from kvnode.errors import KvnodeError, Overloaded
 from kvnode.features import Feature
 from kvnode.ports import Done
 from kvnode.raft.types import NodeId
-from kvnode.replica.locks.queues import TURN_S, Join, LockQueues, Standing, Wake
+from kvnode.replica.locks.queues import TURN_S, Join, LockQueues, QueueStatus, Wake
 from kvnode.replica.methods import Audience, PeerMethod, Request, Response, array_of, tuple_of
 from kvnode.replica.node import NodeContext
 from kvnode.replica.watches import Watches
@@ -26,7 +26,7 @@ _JOIN: Final = PeerMethod(
     "join_lock_queue",
     Audience.MEMBERS_OF_LEADER,
     Join,
-    Annotated[str, frozenset(Standing).__contains__],
+    Annotated[str, frozenset(QueueStatus).__contains__],
     feature=Feature.LOCK_QUEUES,
 )
 _WAKE: Final = PeerMethod(
@@ -48,7 +48,7 @@ class Waiter:
     name: bytes
     """The session's ID, followed by the key."""
     on_woken: Callable[[], None]
-    woken_as: Standing | None = None
+    woken_as: QueueStatus | None = None
     """None until its wait has ended."""
 
 
@@ -75,16 +75,18 @@ class LockTurns:
         node.serve(_LENGTHS, lambda _peer, _request, done: done(queues.lengths(), None))
 
     def join(
-        self, request: Join, done: Callable[[Standing], None], on_woken: Callable[[], None]
+        self, request: Join, done: Callable[[QueueStatus], None], on_woken: Callable[[], None]
     ) -> Waiter:
         """Request a place from the leader. Pass the result to ``leave`` when the request ends.
 
-        Any failure gives ``Standing.NONE``. The waiter can be woken before ``done`` is called.
+        Any failure gives ``QueueStatus.NONE``. The waiter can be woken before ``done`` is called.
         """
         waiter = Waiter(request.session.encode() + request.key, on_woken)
         self._waiters.setdefault(waiter.name, []).append(waiter)
         leader = self._node.raft.leader_id
-        self._call(leader, _JOIN, request, lambda found, _: done(Standing(found or Standing.NONE)))
+        self._call(
+            leader, _JOIN, request, lambda found, _: done(QueueStatus(found or QueueStatus.NONE))
+        )
         return waiter
 
     def leave(self, waiter: Waiter) -> None:
@@ -101,17 +103,17 @@ class LockTurns:
         """Drop all places and end all waits, because the leader or the whole state has changed."""
         self.queues.clear()
         for name in list(self._waiters):
-            self._end_wait(name, Standing.WAITING)
+            self._end_wait(name, QueueStatus.WAITING)
 
     def _deliver(self, wake: Wake) -> bool:
-        standing = Standing.TURN if wake.is_turn else Standing.WAITING
-        return self._end_wait(wake.session.encode() + wake.key, standing)
+        status = QueueStatus.TURN if wake.is_turn else QueueStatus.WAITING
+        return self._end_wait(wake.session.encode() + wake.key, status)
 
-    def _end_wait(self, name: bytes, standing: Standing) -> bool:
+    def _end_wait(self, name: bytes, status: QueueStatus) -> bool:
         if name not in self._waiters:
             return False
         for waiter in self._waiters[name]:
-            waiter.woken_as = standing
+            waiter.woken_as = status
             waiter.on_woken()
         return True
 
