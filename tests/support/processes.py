@@ -331,7 +331,12 @@ class Cluster:
 
         It can follow readiness, and would move the records that a test restores before it.
         """
-        nodes = [n for n in self.nodes if any(f.startswith("--cluster-hosts") for f in n.flags)]
+        nodes = [
+            node
+            for node in self.nodes
+            if "KVNODE_CLUSTER_HOSTS" in node.environment
+            or any(flag.startswith("--cluster-hosts") for flag in node.flags)
+        ]
         await self.until(
             lambda: all(node.events("registrations_handed_over") for node in nodes),
             "the handover ends",

@@ -247,9 +247,8 @@ async def test_applications_outlive_every_node(tmp_path, acls):
         await applications.begin(health_port)
 
         await restart_each(cluster, applications)
-        await cluster.until(
-            lambda: len(cluster.events("registrations_handed_over")) == 5, "the handover ends"
-        )
+        await cluster.handed_over()
+        assert len(cluster.events("registrations_handed_over")) == len(nodes)
         watcher = asyncio.create_task(applications.watch())
         stack.callback(watcher.cancel)
         await applications.verify()

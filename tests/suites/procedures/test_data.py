@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from pathlib import Path
 
 import pytest
@@ -11,8 +12,15 @@ import yaml
 from tests.support.deployment.charts import run
 from tests.support.examples import Terminal
 from tests.support.procedures import Page
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.integration, pytest.mark.soak]
+
+
+def await_next_second() -> None:
+    second = int(time.time())
+    block_until(lambda: int(time.time()) > second, "the next second")
+
 
 BACKUP_METRIC = "kvnode_backup_last_success_timestamp_seconds"
 
@@ -33,6 +41,7 @@ def test_backup_is_restored_from_a_file_and_from_s3(terminal: Terminal) -> None:
             terminal.follow(*Page("docs/operations/restore.md").rest())
             watcher.expect(f"(?s)={mistake}.*=saved")
             terminal.fail("kvnode kv get later")
+            await_next_second()  # the copy is named after the current one
         copies = sorted(terminal.folder.glob("before-*"))
         for copy, mistake in zip(copies, ("first", "second"), strict=True):
             terminal.run(f"kvnode snapshot restore --identity key.txt {copy.name}")
