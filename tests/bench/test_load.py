@@ -171,6 +171,16 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         assert await again.verify() == []
 
 
+@pytest.mark.parametrize(("sent", "kept"), [(150, 150), (5000, 200)])
+async def test_failure_is_reported_whole_unless_it_is_very_long(sent: int, kept: int) -> None:
+    async with fake_store() as (store, url):
+        load = Load(plan(url, "put", connections=1, keys=1))
+        await load.fill()
+        store.override = lambda request, data: web.Response(status=500, text="x" * sent)
+        await load.run()
+        assert list(load.results.reasons) == ["500 " + "x" * kept]
+
+
 async def test_stall_at_a_fixed_rate_counts_for_all_delayed_requests() -> None:
     """There is no coordinated omission: a blocked connection must not hide the requests behind it."""
     async with fake_store() as (store, url):
