@@ -20,8 +20,6 @@ CHECK_TTL_S = 30
 SESSION_TTL_S = 15
 RENEWAL_S = 10.0
 RETRY_S = 1.0
-TIMEOUT_S = 30.0
-"""The default of py-consul."""
 
 
 class OrdinaryInstance(Application):
@@ -31,6 +29,8 @@ class OrdinaryInstance(Application):
     """
 
     pause_s = 2.0
+    timeout_s = 30.0
+    """The default of py-consul."""
 
     def __init__(self, environment: Environment, team: str) -> None:
         super().__init__(environment, team)
@@ -56,7 +56,7 @@ class OrdinaryInstance(Application):
         for path in (f"agent/check/pass/{self.check_id}", f"session/renew/{self.session}"):
             try:
                 response = await self._connection.request(
-                    "PUT", f"/v1/{path}", timeout_s=TIMEOUT_S, headers=headers
+                    "PUT", f"/v1/{path}", timeout_s=self.timeout_s, headers=headers
                 )
             except (NeverSent, NoResponse) as error:
                 return str(error)
@@ -122,7 +122,11 @@ class PyConsulInstance(OrdinaryInstance):
                 relays.create_task(relay(self.connect, reader, writer))
 
             server = await asyncio.start_server(accept, "127.0.0.1", 0)
-            self._consul = consul.Consul(*server.sockets[0].getsockname(), token_of(self.team))
+            self._consul = consul.Consul(
+                *server.sockets[0].getsockname(),
+                token_of(self.team),
+                connections_timeout=self.timeout_s,
+            )
             self._consul.http.session.headers["Host"] = CLUSTER_HOST
             with closing(Listener(server)):
                 await super().run()

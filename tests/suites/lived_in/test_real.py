@@ -15,7 +15,7 @@ from kvnode import __version__
 from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import SERVERS, Fault
 from tests.suites.lived_in.neighbors import ContestedCheck, Inventory
-from tests.suites.lived_in.ordinary import CHECK_TTL_S, PyConsulInstance
+from tests.suites.lived_in.ordinary import CHECK_TTL_S, OrdinaryInstance, PyConsulInstance
 from tests.suites.lived_in.real import OLDEST_RELEASE, lacks_hosting, real_hosting
 from tests.suites.lived_in.stale_readers import DnsReader
 from tests.suites.lived_in.workload import ROLES, lived_in
@@ -31,6 +31,11 @@ PATIENT = Timing(delay_max_s=60 + HANG_S, request_timeout_s=10, ttl_s=60, probe_
 """A busy machine may pause all processes for seconds. A new leader restarts the TTL of a dead instance."""
 DISABLING = (Fault.NO_PEERS, Fault.FULL_DISK, Fault.HUNG_DISK)
 OUTLASTS_TTL_S = CHECK_TTL_S + 10
+SECONDS = (
+    dict.fromkeys(Fault, 15) | dict.fromkeys(DISABLING, OUTLASTS_TTL_S) | {Fault.NO_NETWORK: 10}
+)
+"""A server without a network cannot disconnect its clients, and Linux resends their requests after 13 s and
+then after 27 s. The second is too late for the TTL of an ``OrdinaryInstance``."""
 
 
 def test_long_form_completes_a_round(tmp_path, capsys):
@@ -65,7 +70,20 @@ async def test_applications_work_during_a_partial_fault(fault, tmp_path):
         lived_in(hosting, BASE_SEED, PATIENT) as cluster,
     ):
         for role in ROLES:
-            await cluster.suffer(fault, role, OUTLASTS_TTL_S if fault in DISABLING else 15)
+            await cluster.suffer(fault, role, SECONDS[fault])
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+async def test_clients_with_a_short_timeout_outlast_a_long_network_outage(tmp_path, monkeypatch):
+    """The timeout is the one that docs/concepts/consistency.md recommends."""
+    monkeypatch.setattr(OrdinaryInstance, "timeout_s", 3.0)
+    async with (
+        real_hosting(tmp_path, VOLUME_MIB) as hosting,
+        lived_in(hosting, BASE_SEED, PATIENT) as cluster,
+    ):
+        for role in ROLES:
+            await cluster.suffer(Fault.NO_NETWORK, role, OUTLASTS_TTL_S)
 
 
 @pytest.mark.soak
