@@ -26,8 +26,6 @@ class Mutant:
     """Cluster simulation only: run long commands without faults (``swarm.undisturbed``)."""
     by_lease: bool = False
     """Cluster simulation only: use settings that stress lease reads (``swarm.for_leases``)."""
-    equivalent: str = ""
-    """If set, explains why the mutant is harmless. The test then requires that no seed fails."""
 
 
 def replacing(owner: Any, name: Any, value: Any) -> Callable[[], Any]:

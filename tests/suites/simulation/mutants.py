@@ -31,7 +31,7 @@ _BROKEN_MUTANT = re.compile(r"(Type|Attribute|Name|UnboundLocal|Import|ModuleNot
 def find(mutant: Mutant) -> tuple[int, str] | None:
     """Return a seed that fails with the bug planted, and its failure. Return None if all seeds pass."""
     known = json.loads(FOUND_BY.read_text()).get(mutant.name, 1)
-    limit = 500 if mutant.core and not mutant.equivalent else 100
+    limit = 500 if mutant.core else 100
     with mutant.patch():
         for seed in dict.fromkeys((known, *range(1, limit + 1))):
             try:
@@ -66,7 +66,7 @@ def main(names: list[str]) -> int:
     """Run the named mutants (default: all) and update ``found_by.json``. Return 0 on success."""
     is_any_missed = False
     for mutant in MUTANTS:
-        if mutant.equivalent or (names and mutant.name not in names):
+        if names and mutant.name not in names:
             continue
         began, found = time.process_time(), find(mutant)
         print(f"{mutant.name} ({time.process_time() - began:.1f} s): {found!s:.160}", flush=True)

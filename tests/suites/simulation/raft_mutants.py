@@ -279,15 +279,7 @@ def _offers_at_once(core: Core, node: NodeId, progress: Progress) -> None:
     replication._send_snapshot(core, node, progress, core.log.base.index)
 
 
-@replaces(
-    replication,
-    "_accept",
-    "acknowledge the log's end",
-    "RC-3",
-    core=True,
-    equivalent="a leader backtracks to the last common entry and sends the rest, "
-    "so the first request that a follower accepts in a term replaces its divergent tail",
-)
+@replaces(replication, "_accept", "acknowledge the log's end", "RC-3", core=True)
 def _acknowledges_its_end(
     real: Any, core: Core, message: AppendEntries | InstallSnapshot, _matched: Index
 ) -> None:
