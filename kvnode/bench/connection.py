@@ -143,7 +143,7 @@ class BenchConnection(asyncio.Protocol):
     def on_header(self, name: bytes, value: bytes) -> None:
         """Record the node's name, the index and the presence of Retry-After."""
         if len(name) == 13 and name.lower() == b"x-kvnode-node":
-            self._results.nodes[value.decode("latin-1")] += 1
+            self._results.note_node(value.decode("latin-1"))
         elif len(name) == 11 and name.lower() == b"retry-after":
             self._retry_later = True
         elif len(name) == 14 and name.lower() == b"x-consul-index" and value.isdigit():

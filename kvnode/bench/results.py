@@ -90,6 +90,11 @@ class Results:
         end = min(now, self._began + self._plan.duration_s)
         self._longest_gap_s = max(self._longest_gap_s, end - self._acknowledged_at)
 
+    def note_node(self, name: str) -> None:
+        """Count a response of a node, unless the measurement has ended."""
+        if not self._ended:
+            self.nodes[name] += 1
+
     def note_lost_connection(self) -> None:
         """Count a connection that broke or could not be opened during the measurement."""
         if self._began and not self._ended:

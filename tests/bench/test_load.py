@@ -133,6 +133,15 @@ async def test_only_another_leader_is_a_change() -> None:
         assert not load.results.reasons
 
 
+async def test_nodes_count_only_measured_responses() -> None:
+    async with fake_store() as (_, url):
+        load = Load(plan(url, "put"))
+        await load.fill()
+        await load.run()
+        await load.clean()
+        assert load.results.nodes == {"shop": load.results.answered}
+
+
 async def test_resurrected_key_is_detected() -> None:
     async with fake_store() as (store, url):
         load = Load(plan(url, "delete"))
