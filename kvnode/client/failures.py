@@ -181,7 +181,7 @@ def _classify(url: URL, reply: Reply, reason: Reason | None) -> KvnodeError:
         return OutcomeUnknown(text_of(body))
     text = with_own_advice(explain(url, *reply), reason)
     if status == 403:
-        return PermissionDenied(text, permission=headers.get("X-Kvnode-Lacks", ""))
+        return _permission_denied(text, headers.get("X-Kvnode-Lacks", ""))
     if status == 413:
         return ValueTooLarge(text)
     if status == 429:
@@ -209,6 +209,14 @@ def _classify(url: URL, reply: Reply, reason: Reason | None) -> KvnodeError:
     if took_effect == "unknown" and code == ErrorCode.CONFLICT:
         return Rejected(text)
     return NotNow(text, took_effect=took_effect)
+
+
+def _permission_denied(text: str, permission: str) -> PermissionDenied:
+    """Return an error whose traceback names the permission. Its message stays Consul's."""
+    error = PermissionDenied(text, permission=permission)
+    if permission:
+        error.add_note(f"the token lacks {permission}")
+    return error
 
 
 def _compacted(text: str, reason: Reason | None) -> BadRequest:

@@ -333,17 +333,17 @@ async def _clean_up(
     cleanups, give_up_at = lease.client._cleanups, time.monotonic() + CLEAN_UP_S
     steps = [lease.end, *([held.release] if held else [])] if lease.session_id else []
 
-    async def release(*, is_recovery: bool) -> None:
+    async def release(warning: str) -> None:
         while steps:
             with ignoring_rejection(BadRequest, RemoteProtocolError, NodeFailed):
                 await steps[-1]()
             steps.pop()
-        if is_recovery:
-            LOG.warning("kvnode: %s is released", _describe(lease, held))
+        if warning:
+            LOG.warning("kvnode: %s %s", _describe(lease, held), warning)
 
     async def keep_releasing() -> None:
         while steps:
-            await best_effort(release(is_recovery=True), math.inf)
+            await best_effort(release("is released after retries in the background"), math.inf)
             await runtime.sleep(RETRY_S if steps else 0)
 
     async def finish() -> None:
@@ -354,7 +354,7 @@ async def _clean_up(
 
     try:
         if (limit_s := min(give_up_at, deadline) - time.monotonic()) > 0:
-            await best_effort(release(is_recovery=is_lost), limit_s)
+            await best_effort(release("is released" if is_lost else ""), limit_s)
     finally:
         if steps and persist:
             with suppress(RuntimeError, OSError):  # no thread can start, so the session expires

@@ -114,7 +114,7 @@ async def test_lost_lock_is_released_when_the_cluster_returns(
     await let_time_pass()
     assert isinstance(releasing.exception(), LockLost)
     network.state = "up"
-    await until(lambda: "is released" in caplog.text, timeout_s=3)
+    await until(lambda: "is released after retries" in caplog.text, timeout_s=3)
     assert await kv.sessions() == await kv.keys() == ()
     assert await kv.lock("job", limit=limit).acquire(blocking=False)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import traceback
 from pathlib import Path
 
 import pytest
@@ -60,6 +61,16 @@ def test_client_names_no_option_of_the_command_line() -> None:
     messages = set(strings_in("client/**/*.py")) - {advice for _, advice in ADVICE.values()}
     options = [message for message in messages if re.search(r" --[a-z]", message)]
     assert options == ["kvnode kv list --limit"], "a part of an advice"
+
+
+@pytest.mark.parametrize(
+    ("permission", "notes"), [("key:write", ["the token lacks key:write\n"]), ("", [])]
+)
+def test_traceback_names_the_missing_permission(permission: str, notes: list[str]) -> None:
+    headers = {"X-Kvnode-Node": "n1", "X-Kvnode-Lacks": permission}
+    error = error_from_response(URL("http://node/v1/kv/a"), 403, headers, b"Permission denied")
+    assert str(error) == "Permission denied"
+    assert traceback.format_exception_only(error)[1:] == notes
 
 
 def message_of(sent: str, headers: dict[str, str] | None = None) -> str:
