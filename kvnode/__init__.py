@@ -3,4 +3,4 @@
 PYTEST_DONT_REWRITE: otherwise pytest, which loads kvnode's plugin, warns if this package is already imported.
 """
 
-__version__ = "0.7.0-dev"
+__version__ = "0.8.0-dev"

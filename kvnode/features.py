@@ -21,6 +21,7 @@ RELEASES: Final = {
     4: "0.5.0",
     5: "0.6.0",
     6: "0.7.0",
+    7: "0.8.0",
 }
 """The first release that supports each level."""
 

@@ -17,4 +17,4 @@ labels:
 images:
   - name: kvnode
     newName: kvnode
-    newTag: 0.7.0-dev
+    newTag: 0.8.0-dev
