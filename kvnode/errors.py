@@ -37,6 +37,7 @@
         │   ├── VolumeRolledBack    the volume was replaced by an older copy (RC-54)
         │   └── StateDiverged       the data differs from that of the other members (RC-74)
         ├── DirectoryInUse          another process owns the data directory (RC-52)
+        ├── CopiedDirectory         the directory is a copy of a running node's (RC-52)
         ├── ForeignDirectory        the directory belongs to another cluster or format
         │   └── DirectoryTooNew     a newer version has written to it
         ├── Removed                 the cluster removed this incarnation (RC-47)
@@ -436,6 +437,10 @@ class StateDiverged(CorruptLog):
 
 class DirectoryInUse(MustStop):
     """Another process holds, or has taken over, the data directory (RC-52)."""
+
+
+class CopiedDirectory(MustStop):
+    """The data directory is a copy of that of a running node (RC-52)."""
 
 
 class ForeignDirectory(MustStop):

@@ -161,6 +161,9 @@ class Feature(Enum):
     MIGRATION = 6, "[migrating](../migrating/consul.md) from a running Consul"
     """A leader of an earlier release would expire sessions that are still renewed at Consul."""
 
+    LATEST_PROCESS_QUERY = 7
+    """A starting node asks the members whether they still hear from an earlier process of it (RC-52)."""
+
 
 def with_table(page: str) -> str:
     """Return the page on versions with a current table of levels."""

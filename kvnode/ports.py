@@ -343,6 +343,10 @@ class Hello(NamedTuple):
     """The node's ACL settings (``kvnode.agent.tasks.acl_bypasses``). Empty before 0.3.0; older nodes skip the
     field.
     """
+    may_be_copy: bool = False
+    """Whether no member has confirmed yet that this node runs nowhere else. Such a process does not displace
+    one that is still connected (RC-52).
+    """
 
 
 class TransportHandler(Protocol):

@@ -33,6 +33,7 @@ from kvnode.agent.settings import (
     volume_bytes,
 )
 from kvnode.agent.startup.bootstrap import BootstrapDecision, decide_bootstrap
+from kvnode.agent.startup.copy_check import CopyCheck
 from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.startup.heal_corruption import heal
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
@@ -152,8 +153,10 @@ class Agent:
         self._started = asyncio.Event()
         self._activity: deque[dict[str, Any]] = deque(maxlen=SAMPLES_MAX)
 
-    async def run(self) -> int:
+    async def run(self, *, has_adopted_name: bool = False) -> int:
         """Run the node until it is told to stop, and return the exit code.
+
+        ``has_adopted_name`` is True if the node's name comes from its data directory.
 
         Raises:
             MustStop: The data directory cannot be used.
@@ -170,9 +173,22 @@ class Agent:
             if self._process.stop.is_set():
                 return 0
             disk, recovered = await self._open_disk(progress)
+            copy_check = CopyCheck(
+                self._config,
+                self._security,
+                disk.data_dir,
+                recovered,
+                self._discovery.lookup,
+                has_adopted_name=has_adopted_name,
+            )
+            self._stack.push_async_callback(self._discovery.close)
+            progress("checking that this node runs nowhere else")
+            may_be_copy = await copy_check.run()
+            progress("opening the state")
             bootstrap = self._decide_bootstrap(disk.data_dir)
             files = file_bounds(raise_file_limit())
             transport = self._build_transport(disk, recovered, files, bootstrap.expect)
+            transport.hello = transport.hello._replace(may_be_copy=may_be_copy)
             api = self._build_kubernetes_client()
             replica = self._build_replica(disk, recovered, transport, api, bootstrap)
             del recovered  # it would keep the log's entries in memory after their compaction
@@ -184,6 +200,8 @@ class Agent:
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
             await self._start(replica, transport, http, probes)
+            searches = copy_check.run_until_admitted(replica, self._process.fail)
+            await self._keep_running(searches, "copy check")
             await self._start_dns(replica)
             await self._start_monitors(monitors)
             await self._keep_running(
@@ -232,7 +250,6 @@ class Agent:
             await self._keep_running(watch, "epoch")
         progress("reading the log")
         core, recovered = data_dir.open_journal()
-        progress("opening the state")
         snapshots = ReportingSnapshotStore(data_dir.snapshots_path, progress)
         journal = ThreadJournal(core, loop)
         stack.callback(journal.close)
@@ -269,7 +286,6 @@ class Agent:
             settings=TransportSettings(accepted_max=files.peers, handshakes_max=files.handshakes),
         )
         self._stack.push_async_callback(transport.close)
-        self._stack.push_async_callback(self._discovery.close)
         return transport
 
     def _build_kubernetes_client(self) -> ApiServer | None:

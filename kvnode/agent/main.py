@@ -22,7 +22,7 @@ import structlog
 from kvnode.agent.agent import Agent, Observer
 from kvnode.agent.failure.advice import advice
 from kvnode.agent.process import Process
-from kvnode.agent.startup.stored_name import check_not_running_elsewhere, stored_record
+from kvnode.agent.startup.stored_name import stored_record
 from kvnode.config import SETTINGS, Config, LoadedConfig, SettingError
 from kvnode.errors import BadRequest, CorruptLog, MustStop
 from kvnode.process.allocator import tuned_allocator
@@ -56,6 +56,7 @@ def run_agent(
     with tuned_allocator(), _directory(loaded.config) as config:
         stored, host_name = stored_record(config), socket.gethostname()
         config = replace(config, node_name=stored.name if stored else config.node_name or host_name)
+        has_adopted_name = stored is not None and stored.name != host_name
         logs = Logs(
             config.node_name,
             level=config.log_level,
@@ -72,12 +73,10 @@ def run_agent(
                 _pid_file(config.pid_file),
                 asyncio.Runner(loop_factory=loop_factory()) as runner,
             ):
-                if stored and stored.name != host_name:
-                    runner.run(check_not_running_elsewhere(config, stored))
                 process = Process(config, logs, control)
                 agent = Agent(config, process, logs, read_again, loaded.definitions, observer)
                 try:
-                    return runner.run(agent.run())
+                    return runner.run(agent.run(has_adopted_name=has_adopted_name))
                 except CorruptLog as error:
                     if not config.heal_corruption or not runner.run(agent.heal(error)):
                         raise

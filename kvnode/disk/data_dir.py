@@ -12,6 +12,7 @@ configured-services.json
 registrations   the other services and checks of this node; see ``registration_file``
 peer-addresses.json
                 where the peers were last reached; see ``agent.tasks.address_hints``
+COPY            where the original of this directory was found; see ``agent.startup.copy_check``
 DAMAGED         records corruption that was found at run time; see ``quarantine``
 set-aside-…/    quarantined data of a removed or corrupt node; never read again
 """
@@ -143,6 +144,15 @@ class DataDir:
     def record(self) -> IdentityRecord:
         """The node's identity at the time of ``open``."""
         return self._identity.record
+
+    def forget_start(self) -> None:
+        """Undo the increment of the boot number. No peer may have seen it, and the process must exit.
+
+        A restart loop would otherwise displace the stored runs, which show that a volume is outdated (RC-54).
+        """
+        record = self.record._replace(boot=self.record.boot - 1, runs=self.record.runs[1:])
+        with suppress(KvnodeError):
+            write_identity(self._fs, self.path, self._identity._replace(record=record))
 
     def check_epoch(self) -> None:
         """Raise ``DirectoryInUse`` if another process has taken over the directory. Thread-safe."""

@@ -168,6 +168,8 @@ class BootTracker:
         elif hello.boot < seen.boot:
             return RejectReason.OLD_BOOT, f"boot {hello.boot}, seen boot {seen.boot}"
         elif hello.boot > seen.boot:
+            if hello.may_be_copy and seen.open:
+                return RejectReason.UNCONFIRMED, f"this node is still connected from {seen.address}"
             seen = self._seen[hello.node_id] = _LatestBoot(hello)
         elif hello.address != seen.address:
             if seen.open:

@@ -29,7 +29,7 @@ RUNS_MAX: Final = 64
 _FIELDS_MIN: Final = 11
 """Number of ``Hello`` fields in version 0.1.0. Later fields have defaults."""
 _FIELD_TYPES: Final = (
-    int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str,
+    int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str, bool,
 )  # fmt: skip
 
 
@@ -65,6 +65,8 @@ class RejectReason(Enum):
     """The node has been seen with newer data, so its volume is an old copy (RC-52, RC-54)."""
     DUPLICATE = "duplicate"
     """The same node id and boot number appear at two addresses: a cloned data directory (RC-52)."""
+    UNCONFIRMED = "unconfirmed"
+    """The process may run on a copy, and an earlier one with its node id is still connected (RC-52)."""
     SECRET = "secret"
     """The proof of the peer secret is missing or wrong."""
     CERTIFICATE = "certificate"

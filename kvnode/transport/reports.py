@@ -27,8 +27,9 @@ _IDENTITY_CONFLICTS: Final = (
     RejectReason.OLD_BOOT,
     RejectReason.ROLLED_BACK,
 )
-"""A copy of a running node has a higher boot number, so its peers take it for a restart. They notice the
-conflict only when the original reconnects, and cannot tell that from a restored volume.
+"""A copy that did not find its original at startup has a higher boot number, so its peers take it for a
+restart. They notice the conflict only when the original reconnects, and cannot tell that from a restored
+volume.
 """
 
 

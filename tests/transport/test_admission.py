@@ -81,6 +81,19 @@ def test_same_boot_at_two_addresses_is_rejected_while_both_are_connected():
     assert boots.enter(clone) is not None
 
 
+def test_possible_copy_displaces_no_connected_process():
+    """RC-52. It is admitted once it has confirmed that it is a restart, or the connections have ended."""
+    restarted = THEIRS._replace(boot=3, may_be_copy=True)
+    boots = BootTracker()
+    assert boots.enter(THEIRS) is None
+    assert boots.enter(restarted)[0] is RejectReason.UNCONFIRMED
+    assert not boots.is_outdated(THEIRS)
+    boots.leave(THEIRS)
+    assert boots.enter(restarted) is None
+    assert boots.enter(restarted) is None  # its second lane
+    assert boots.is_outdated(THEIRS)
+
+
 def test_number_of_tracked_boot_numbers_is_limited():
     """RC-67: any client can send new node ids. Connected nodes are evicted last."""
     boots = BootTracker()

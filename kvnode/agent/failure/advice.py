@@ -8,6 +8,7 @@ import os
 from kvnode.config import Config
 from kvnode.errors import (
     ClusterReplaced,
+    CopiedDirectory,
     CorruptLog,
     DirectoryInUse,
     DirectoryTooNew,
@@ -60,6 +61,13 @@ def advice(error: MustStop, config: Config) -> str:
             )
         case DirectoryInUse():
             return f"stop the other process, or give this one a --data-dir other than {config.data_dir}"
+        case CopiedDirectory():
+            return (
+                "the running cluster is not affected. If this node is a copy, stop it for good, and see Make "
+                "a staging copy in docs/operations/backup.md. If it replaces the other process, stop that "
+                f"one, and start this node again; it then needs an empty {config.data_dir} if the other "
+                "process has newer data"
+            )
         case DirectoryTooNew() | VersionTooOld():
             return (
                 "start the version of kvnode that the other nodes run. The cluster uses features that this "

@@ -18,6 +18,7 @@ import asyncio
 import structlog
 
 from kvnode.agent.startup.visitor import discovered_addresses, query_all, visitor_transport
+from kvnode.agent.tasks.security import Security
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
@@ -63,7 +64,7 @@ async def _confirmed_leader(config: Config, cluster_id: str) -> Hello | str:
 async def _find_leader(config: Config, cluster_id: str) -> Hello | str:
     """Query every discovered address for its leadership."""
     addresses = await discovered_addresses(config)
-    async with visitor_transport(config) as transport:
+    async with visitor_transport(config, Security(config)) as transport:
         responses = await query_all(transport, addresses, LEAD, None)
     leaders = [
         (hello, term)

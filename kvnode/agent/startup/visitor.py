@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Final
 
 from kvnode.agent.settings import discovery, peer_address, resolver
 from kvnode.agent.tasks.security import Security
 from kvnode.config import Config
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, PeerUnreachable
+from kvnode.net.addresses import Address
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.futures import wait_for
@@ -25,8 +26,13 @@ ADDRESSES_MAX: Final = 64
 
 
 @asynccontextmanager
-async def visitor_transport(config: Config) -> AsyncIterator[TcpTransport]:
-    """Provide a transport with this node's name and credentials, but without a cluster or a known ID."""
+async def visitor_transport(
+    config: Config, security: Security, hints: Mapping[str, str] | None = None
+) -> AsyncIterator[TcpTransport]:
+    """Provide a transport with this node's name and credentials, but without a cluster or a known ID.
+
+    ``hints`` has the IP addresses to try for host names that do not resolve.
+    """
     hello = Hello(
         protocol=PROTOCOL,
         cluster_id="",
@@ -37,9 +43,18 @@ async def visitor_transport(config: Config) -> AsyncIterator[TcpTransport]:
         http_address="",
         expect=0,
     )
-    security = Security(config)
+    lookup = resolver(config)
+
+    async def resolve(address: Address) -> list[Address]:
+        try:
+            return await lookup(address)
+        except PeerUnreachable:
+            if hints and address.host in hints:
+                return [address._replace(host=hints[address.host])]
+            raise
+
     transport = TcpTransport(
-        hello, resolve=resolver(config), tls=security.peers, secrets=lambda: security.secrets
+        hello, resolve=resolve, tls=security.peers, secrets=lambda: security.secrets
     )
     try:
         yield transport
@@ -56,6 +71,21 @@ async def discovered_addresses(config: Config) -> list[str]:
         await seeds.close()
 
 
+async def query(
+    transport: TcpTransport, address: str, method: PeerMethod[Request, Response], request: Request
+) -> tuple[Hello, Response] | None:
+    """Call a method at an address. Return None if the call fails."""
+
+    def start(done: Done[tuple[Hello, Response]]) -> None:
+        call_address(transport, address, method, request, QUERY_TIMEOUT_S, done)
+
+    try:
+        async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
+            return await wait_for(start)
+    except (KvnodeError, TimeoutError):
+        return None
+
+
 async def query_all(
     transport: TcpTransport,
     addresses: list[str],
@@ -63,16 +93,7 @@ async def query_all(
     request: Request,
 ) -> list[tuple[Hello, Response]]:
     """Call a method at all addresses concurrently, and return the successful responses."""
-
-    async def query(address: str) -> tuple[Hello, Response] | None:
-        def start(done: Done[tuple[Hello, Response]]) -> None:
-            call_address(transport, address, method, request, QUERY_TIMEOUT_S, done)
-
-        try:
-            async with asyncio.timeout(2 * QUERY_TIMEOUT_S):
-                return await wait_for(start)
-        except (KvnodeError, TimeoutError):
-            return None
-
-    responses = await asyncio.gather(*map(query, dict.fromkeys(addresses)))
+    responses = await asyncio.gather(
+        *(query(transport, address, method, request) for address in dict.fromkeys(addresses))
+    )
     return [response for response in responses if response is not None]

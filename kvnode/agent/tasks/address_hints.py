@@ -22,7 +22,7 @@ _FILE_BYTES_MAX: Final = 1 << 20
 
 async def persist_hints(hints: AddressHints, directory: str) -> None:
     """Load the hints from the data directory, and save each change until cancelled."""
-    hints.ips = await asyncio.to_thread(_load, directory) | hints.ips
+    hints.ips = await asyncio.to_thread(load_hints, directory) | hints.ips
     while True:
         await hints.changed.wait()
         hints.changed.clear()
@@ -31,7 +31,8 @@ async def persist_hints(hints: AddressHints, directory: str) -> None:
             await asyncio.to_thread(write_atomically, OsFileSystem(), directory, FILE, content)
 
 
-def _load(directory: str) -> dict[str, str]:
+def load_hints(directory: str) -> dict[str, str]:
+    """Return the last IP address of each host name. A missing or malformed file has none."""
     try:
         stored = json.loads(read_bounded(OsFileSystem(), f"{directory}/{FILE}", _FILE_BYTES_MAX))
     except (KvnodeError, ValueError, RecursionError):

@@ -23,7 +23,7 @@ WARNINGS: Final = frozenset({
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
     "state_discarded", "old_data_not_removed", "space_not_reclaimed",
-    "autopilot_settings_overridden", "node_not_invited",
+    "autopilot_settings_overridden", "node_not_invited", "copy_seen",
 })  # fmt: skip
 _RETRIED: Final = frozenset({
     "became_candidate", "became_pre_candidate", "cluster_awaited", "joining_as_agent",
@@ -37,6 +37,8 @@ _DETAILS: Final = {
     "became_pre_candidate": "no leader is known, so this node asks the voters for an election",
     "cluster_superseded": "this node has stopped serving in favor of a second cluster, and keeps its "
     "data; see Two clusters in docs/operations/disaster-recovery.md",
+    "copy_seen": "a process at this address is starting on a copy of a running member's volume; stop it "
+    "for good, and see Make a staging copy in docs/operations/backup.md",
     "joining_as_agent": "server is not set, so this node does not vote, like a Consul client agent; set "
     "server = true to make it a voter",
     "joining_as_server": "server is not set, but this node has the name of a voter, or the cluster runs "

@@ -74,7 +74,7 @@ class Members:
             wall_clock=wall_clock,
             write_first=self._bootstrap,
         )
-        self.rollback = RollbackDetector(node)
+        self.rollback = RollbackDetector(node, book)
         self.yield_decision = YieldDecision(node)
         self.outage = OutageReport(node, requests.contact)
         leadership = self.leadership = Leadership(node)

@@ -14,17 +14,22 @@ A member of its cluster rejects the node with that reason, and the node stops. A
 further starts until an operator empties the directory or ``--heal-corruption`` quarantines it (decision
 0008). A read replica cannot stop a server. If a majority of the voters was rolled back, it rejoins instead.
 
+A copy of a node that still runs is stopped earlier, by ``agent.startup.copy_check``.
+
 One case goes undetected here: a copy taken during the node's latest run, if the node has acknowledged no
 newer entries to the current leader. If that loses committed entries, ``state.fork_check`` notices.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
-from kvnode.errors import VolumeRolledBack
-from kvnode.ports import Hello, PeerBoot
+from kvnode.errors import KvnodeError, VolumeRolledBack
+from kvnode.features import Feature
+from kvnode.ports import Done, Hello, PeerBoot
 from kvnode.raft.types import NodeId
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.methods import POD, Audience, PeerMethod, PodSummary
 from kvnode.replica.node import NodeContext
 
 KNOWN_MAX: Final = 1024
@@ -35,19 +40,67 @@ ROLLED_BACK: Final = (
     "bring the right volume back and remove the file DAMAGED"
 )
 
+PROBE_TIMEOUT_S: Final = 1.0
+
+
+class LatestProcess(NamedTuple):
+    """The latest process of a node that a member has admitted."""
+
+    boot: int
+    run: int
+    is_running: bool = False
+    """Whether the process has just responded to the member. Only then are the next fields set."""
+    address: str = ""
+    applied_index: int = 0
+
+
+LATEST_PROCESS: Final = PeerMethod(
+    "latest_process",
+    Audience.NEWCOMERS,
+    NodeId,
+    LatestProcess | None,
+    feature=Feature.LATEST_PROCESS_QUERY,
+)
+
 
 class RollbackDetector:
     """Tracks the latest run of each peer, and stops this node if its own volume is an old copy."""
 
-    def __init__(self, node: NodeContext) -> None:
+    def __init__(self, node: NodeContext, book: AddressBook) -> None:
         """Load the peers' runs from the identity record."""
         self._node = node
+        self._book = book
         self._known: dict[NodeId, PeerBoot] = {
             peer.node_id: peer for peer in node.identity.record.peers
         }
         self._saving = False
         self._rejected: frozenset[NodeId] = frozenset()
         """The voters whose latest handshake came from an old copy."""
+        node.serve(LATEST_PROCESS, self.serve_latest_process)
+
+    def serve_latest_process(
+        self, sender: Hello, node_id: NodeId, done: Done[LatestProcess | None]
+    ) -> None:
+        """Tell a starting node whether an earlier process of it runs; see ``agent.startup.copy_check``.
+
+        The process is called, because a connection outlasts a machine that has lost power.
+        """
+
+        def on_response(summary: PodSummary | None, _error: KvnodeError | None) -> None:
+            known, hello = self._known.get(node_id), self._book.hello_of(node_id)
+            if known is None:
+                done(None, None)
+            elif summary is None or hello is None:
+                done(LatestProcess(known.boot, known.run), None)
+            else:
+                if sender.address != hello.address:
+                    self._node.trace("copy_seen", {"member": node_id, "address": sender.address})
+                running = LatestProcess(
+                    known.boot, known.run, True, hello.address, summary.applied_index
+                )
+                done(running, None)
+
+        self._node.peers.call(node_id, POD, None, PROBE_TIMEOUT_S, on_response)
 
     def is_rolled_back(self, hello: Hello) -> bool:
         """Whether the sender of ``hello`` runs on an old copy of its volume."""

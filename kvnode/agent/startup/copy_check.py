@@ -1,0 +1,241 @@
+"""Stops a node that starts on a copy of a running node's volume (RC-52).
+
+To the members, such a copy looks like a restart. They would admit it, and stop the original as outdated
+(RC-54). Before a process uses its identity, it therefore looks for another process that has it. It queries
+the stored and the discovered addresses, asks each member whether it still hears from that node, and
+follows the address that the member knows.
+
+| Result of the search | The process |
+|---|---|
+| Another process runs, and no member has admitted a later one from this volume | exits |
+| Another process runs, but a member has admitted a later one from this volume | starts; it is the successor |
+| Nodes of the cluster respond, and none knows of another process | starts |
+| No node of the cluster responds | starts with ``Hello.may_be_copy``, and searches until it is admitted |
+
+A supervisor keeps restarting a copy, which would sooner or later pass while its original restarts. If the
+original has applied entries that the volume lacks, the file ``COPY`` therefore records where its cluster was
+found. Later starts fail while one of those addresses responds. The volume of a force-deleted pod lacks no
+such entry, so its successor starts as soon as the old process has gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from kvnode.agent.startup.visitor import ADDRESSES_MAX, query, visitor_transport
+from kvnode.agent.tasks.address_hints import load_hints
+from kvnode.agent.tasks.security import Security
+from kvnode.config import Config
+from kvnode.disk.atomic_file import read_bounded, write_atomically
+from kvnode.disk.data_dir import DataDir
+from kvnode.disk.files import OsFileSystem
+from kvnode.errors import CopiedDirectory, KvnodeError, MustStop
+from kvnode.ports import Hello, Recovered
+from kvnode.raft.types import EntryKind, Membership, NodeId
+from kvnode.replica.membership.joining.namesake import NAMESAKE
+from kvnode.replica.membership.joining.rollback import LATEST_PROCESS
+from kvnode.replica.methods import POD
+from kvnode.replica.replica import Replica
+from kvnode.transport.tcp import TcpTransport
+
+MARKER: Final = "COPY"
+_MARKER_BYTES_MAX: Final = 1 << 20
+STORED_ADDRESSES_MAX: Final = 16
+RETRY_S: Final = 1.0
+"""The pause between the searches of a process that no member has admitted yet."""
+
+
+class _Original(NamedTuple):
+    """Another running process with this node's identity."""
+
+    address: str
+    boot: int
+    applied_index: int
+    reported_at: str
+    """The address of the node that reported it, which may be the process itself."""
+
+
+@dataclass(slots=True)
+class _Findings:
+    """The result of one search."""
+
+    queried: set[str] = field(default_factory=set)
+    responded: set[str] = field(default_factory=set)
+    """The addresses at which another process of this node's cluster responded."""
+    originals: list[_Original] = field(default_factory=list)
+    admitted_boot: int = 0
+    """The latest boot of this volume that a member has admitted."""
+
+
+class CopyCheck:
+    """Searches for another process with the identity in this node's data directory."""
+
+    def __init__(
+        self,
+        config: Config,
+        security: Security,
+        data_dir: DataDir,
+        log: Recovered,
+        discover: Callable[[], Awaitable[list[str]]],
+        *,
+        has_adopted_name: bool,
+    ) -> None:
+        """With ``has_adopted_name``, any member with the stored name is the original; see ``stored_name``."""
+        self._config = config
+        self._security = security
+        self._data_dir = data_dir
+        self._record = record = data_dir.record
+        self._discover = discover
+        self._has_adopted_name = has_adopted_name
+        self._stored = _stored_addresses(record.node_id, log)
+        self._last_index = log.base.last.index + len(log.entries)
+        self._marked = _read_marker(config.data_dir)
+        self._hints = load_hints(config.data_dir)
+
+    async def run(self) -> bool:
+        """Search once, and return whether this node may still be a copy, because no member responded.
+
+        Raises:
+            CopiedDirectory: The directory is a copy.
+        """
+        if not self._record.cluster_id:
+            return False
+        findings = await self._search()
+        try:
+            self._reject_copy(findings)
+        except CopiedDirectory:
+            self._data_dir.forget_start()
+            raise
+        return not findings.responded
+
+    async def run_until_admitted(self, replica: Replica, fail: Callable[[MustStop], None]) -> None:
+        """Repeat the search while it finds no member, in case the network comes up late."""
+        transport = replica.transport
+        while transport.hello.may_be_copy:
+            await asyncio.sleep(RETRY_S)
+            findings = _Findings() if _is_admitted(replica) else await self._search()
+            if not _is_admitted(replica):
+                try:
+                    self._reject_copy(findings)
+                except CopiedDirectory as error:
+                    fail(error)
+                    return
+            if findings.responded or _is_admitted(replica):
+                transport.hello = transport.hello._replace(may_be_copy=False)
+        if self._marked:
+            with suppress(KvnodeError):
+                OsFileSystem().unlink(f"{self._config.data_dir}/{MARKER}")
+
+    def _reject_copy(self, findings: _Findings) -> None:
+        directory, name = self._config.data_dir, self._record.name
+        originals = [each for each in findings.originals if each.boot >= findings.admitted_boot]
+        if originals:
+            if any(each.applied_index > self._last_index for each in originals):
+                _write_marker(directory, self._marked | {each.reported_at for each in originals})
+            raise CopiedDirectory(
+                f"{directory} belongs to the node named {name!r}, which is running at "
+                f"{originals[0].address}, so it is probably a copy of that node's volume"
+            )
+        if reached := sorted(findings.responded & self._marked):
+            raise CopiedDirectory(
+                f"{directory} is an outdated copy of the volume of the node named {name!r}, whose cluster "
+                f"is running at {reached[0]}. An earlier start recorded that in the file {MARKER}"
+            )
+
+    async def _search(self) -> _Findings:
+        findings = _Findings()
+        async with visitor_transport(self._config, self._security, self._hints) as visitor:
+
+            async def query_all(addresses: list[str]) -> None:
+                await asyncio.gather(*(self._query(visitor, each, findings) for each in addresses))
+
+            async def query_discovered() -> None:
+                await query_all((await self._discover())[:ADDRESSES_MAX])
+
+            await asyncio.gather(query_all([*self._stored, *self._marked]), query_discovered())
+        return findings
+
+    async def _query(self, visitor: TcpTransport, address: str, findings: _Findings) -> None:
+        """Add what the node at an address knows about this node to ``findings``."""
+        if not address or address in findings.queried:
+            return
+        findings.queried.add(address)
+        response = await query(visitor, address, POD, None)
+        if response is None:
+            return
+        hello, summary = response
+        record = self._record
+        if hello.cluster_id != record.cluster_id or hello.runs[:1] == record.runs[:1]:
+            return
+        findings.responded.add(address)
+        applied_index = summary.applied_index if summary else 0
+        if hello.node_id == record.node_id:
+            findings.originals.append(_Original(hello.address, hello.boot, applied_index, address))
+        elif self._has_adopted_name and hello.name == record.name:
+            # That node has replaced this one, so its boot number starts again.
+            findings.originals.append(_Original(hello.address, record.boot, applied_index, address))
+        else:
+            await asyncio.gather(
+                self._ask_member(visitor, hello, address, findings),
+                self._follow_move(visitor, hello, address, findings),
+            )
+
+    async def _ask_member(
+        self, visitor: TcpTransport, member: Hello, address: str, findings: _Findings
+    ) -> None:
+        """Ask a member for the latest process of this node that it has admitted."""
+        if not LATEST_PROCESS.is_known_to(member):
+            return
+        response = await query(visitor, address, LATEST_PROCESS, self._record.node_id)
+        latest = response[1] if response else None
+        if latest is None:
+            return
+        if latest.run in self._record.runs:
+            findings.admitted_boot = max(findings.admitted_boot, latest.boot)
+        if latest.is_running and latest.run != self._record.runs[0]:
+            original = _Original(latest.address, latest.boot, latest.applied_index, address)
+            findings.originals.append(original)
+
+    async def _follow_move(
+        self, visitor: TcpTransport, member: Hello, address: str, findings: _Findings
+    ) -> None:
+        """Query the address at which a member last saw this node. Earlier versions can report only that."""
+        if NAMESAKE.is_known_to(member) and (
+            response := await query(visitor, address, NAMESAKE, None)
+        ):
+            await self._query(visitor, response[1].address, findings)
+
+
+def _is_admitted(replica: Replica) -> bool:
+    return replica.raft.leader_id is not None or any(replica.transport.connected().values())
+
+
+def _stored_addresses(node_id: NodeId, log: Recovered) -> list[str]:
+    """Return the addresses with which this node and its peers joined, those of read replicas last."""
+    changes = [entry for entry in log.entries if entry.kind == EntryKind.MEMBERSHIP]
+    membership = Membership.decode(changes[-1].data) if changes else log.base.membership
+    other_replicas = membership.read_replicas - {node_id}
+    members = sorted(membership.members, key=lambda member: member.node_id in other_replicas)
+    if node_id in membership.read_replicas:  # read replicas do not connect to each other
+        members = [member for member in members if member.node_id not in other_replicas]
+    return [member.address for member in members[:STORED_ADDRESSES_MAX]]
+
+
+def _read_marker(directory: str) -> frozenset[str]:
+    try:
+        stored = json.loads(
+            read_bounded(OsFileSystem(), f"{directory}/{MARKER}", _MARKER_BYTES_MAX)
+        )
+    except (KvnodeError, ValueError, RecursionError):
+        return frozenset()
+    return frozenset(map(str, stored[:ADDRESSES_MAX])) if isinstance(stored, list) else frozenset()
+
+
+def _write_marker(directory: str, addresses: frozenset[str]) -> None:
+    with suppress(KvnodeError):  # the process exits in any case
+        write_atomically(OsFileSystem(), directory, MARKER, json.dumps(sorted(addresses)).encode())

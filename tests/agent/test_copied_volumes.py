@@ -1,0 +1,222 @@
+"""A node on a copy of a running node's volume exits, but a real successor starts (RC-52).
+
+Peer secrets stand in for network rules: a node reaches only those that accept its first secret.
+"""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.support import released
+from tests.support.ports import free_ports
+from tests.support.processes import (
+    Cluster,
+    Node,
+    Writers,
+    check_no_write_lost,
+    cluster_nodes,
+    running,
+)
+
+pytestmark = pytest.mark.slow
+
+
+def set_secrets(node: Node, *names: str) -> None:
+    path = node.directory / "secrets"
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text("".join(f"{name * 32}\n" for name in names))
+    node.environment = node.environment | {"KVNODE_PEER_SECRET_FILE": str(path)}
+
+
+async def reload_secrets(node: Node, *names: str) -> None:
+    set_secrets(node, *names)
+    assert (await node.request("PUT", "/v1/agent/reload")).status == 200
+
+
+def copy_nodes(cluster: Cluster, *originals: Node) -> list[Node]:
+    """Snapshot the nodes' volumes, and return stopped nodes with other ports that list only each other."""
+    ports = free_ports(2 * len(originals))
+    peer_ports = ports[len(originals) :]
+    joins = [f"--retry-join=127.0.0.1:{port}" for port in peer_ports]
+    copies = []
+    for original, http_port, peer_port in zip(originals, ports, peer_ports, strict=False):
+        directory = original.directory.with_name(f"copy-{peer_port}")
+        original.snapshot_volume(directory / "data")
+        copies.append(
+            replace(
+                original, directory=directory, http_port=http_port, peer_port=peer_port, flags=joins,
+                environment={}, process=None,
+            )
+        )  # fmt: skip
+    cluster.nodes += copies
+    return copies
+
+
+async def rejection(copy: Node) -> str:
+    """Start a copy, require that it exits before it serves, and return its error."""
+    since, identity = copy.log_end, (copy.data / "identity.json").read_text()
+    copy.start()
+    assert await copy.exited() == 1
+    assert not copy.events("node_started", since=since)
+    assert (copy.data / "identity.json").read_text() == identity
+    (event,) = copy.events("node_cannot_start", since=since)
+    assert "staging copy" in event["advice"]
+    return event["error"]
+
+
+async def check_unharmed(cluster: Cluster, originals: list[Node]) -> None:
+    for node in originals:
+        await cluster.write(node, "unharmed", node.name)
+        assert not node.events("identity_conflict_seen", "node_must_stop")
+
+
+@pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=pytest.mark.integration)])
+async def test_copies_of_all_volumes_exit_and_the_originals_keep_serving(
+    tmp_path: Path, release: str | None
+) -> None:
+    originals = cluster_nodes(
+        tmp_path, environment=released.environment(release) if release else {}
+    )
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        async with Writers(Cluster(originals, cluster.session), 2, "w", paced=True) as writers:
+            await writers.progress()
+            copies = copy_nodes(cluster, *originals)
+            for copy in copies:
+                copy.start()
+            for copy, original in zip(copies, originals, strict=True):
+                assert await copy.exited() == 1
+                assert not copy.events("node_started")
+                (event,) = copy.events("node_cannot_start")
+                assert f"is running at 127.0.0.1:{original.peer_port}" in event["error"]
+            await writers.progress()
+        check_no_write_lost(writers, await cluster.dump(originals[0], "w/"))
+        await check_unharmed(cluster, originals)
+        assert release or cluster.events("copy_seen")
+
+
+async def test_copy_finds_an_original_that_has_moved_and_does_not_replace_it_later(
+    tmp_path: Path,
+) -> None:
+    originals = cluster_nodes(tmp_path)
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        original = originals[2]
+        (copy,) = copy_nodes(cluster, original)
+        original.kill()
+        (original.peer_port,) = free_ports(1)
+        original.start()
+        await cluster.write(original, "k", "newer than the copy")
+        await cluster.ready()
+        assert await cluster.get(original, "k")
+        assert f"is running at 127.0.0.1:{original.peer_port}" in await rejection(copy)
+
+        original.kill()
+        assert "is an outdated copy" in await rejection(copy)
+        original.start()
+        await check_unharmed(cluster, originals)
+
+
+async def test_copy_that_reaches_only_another_member_exits(tmp_path: Path) -> None:
+    originals = cluster_nodes(tmp_path, 2)
+    member, original = originals
+    set_secrets(member, "a", "b")
+    set_secrets(original, "a")
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        (copy,) = copy_nodes(cluster, original)
+        set_secrets(copy, "b")
+        assert f"is running at 127.0.0.1:{original.peer_port}" in await rejection(copy)
+        await check_unharmed(cluster, originals)
+
+
+async def test_copy_whose_network_comes_up_late_exits(tmp_path: Path) -> None:
+    originals = cluster_nodes(tmp_path, 2)
+    for node in originals:
+        set_secrets(node, "a")
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        (copy,) = copy_nodes(cluster, originals[1])
+        set_secrets(copy, "b")
+        copy.start()
+        await cluster.until(lambda: copy.events("node_started"), "silence lets the copy start")
+        set_secrets(copy, "a")
+        copy.signal(signal.SIGHUP)
+        assert await copy.exited() == 1
+        assert copy.events("node_must_stop")[0]["reason"] == "CopiedDirectory"
+        assert not copy.events("peer_connected", "leader_known")
+        await check_unharmed(cluster, originals)
+
+
+async def test_rejected_copies_run_once_they_are_isolated(tmp_path: Path) -> None:
+    """The same happens when a whole cluster moves."""
+    originals = cluster_nodes(tmp_path, 2)
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        await cluster.write(originals[0], "k", "copied")
+        copies = copy_nodes(cluster, *originals)
+        await cluster.write(originals[0], "k", "later")
+        assert await cluster.get(originals[1], "k") == "later"
+        await rejection(copies[1])
+        marker = copies[1].data / "COPY"
+        assert marker.exists()
+        for original in originals:
+            original.kill()
+        for copy in copies:
+            copy.start()
+        await cluster.ready()
+        assert await cluster.get(copies[1], "k") == "copied"
+        await cluster.until(lambda: not marker.exists(), "the marker is deleted")
+
+
+async def test_successor_starts_once_a_force_deleted_process_has_gone(tmp_path: Path) -> None:
+    async with running(cluster_nodes(tmp_path, 2)) as cluster:
+        await cluster.ready()
+        member, old = cluster.nodes
+        await cluster.write(member, "k", "v")
+        member.kill()  # like a process that has lost its volume, the old one applies nothing more
+        (successor,) = copy_nodes(cluster, old)
+        await rejection(successor)
+        assert not (successor.data / "COPY").exists()
+        old.kill()
+        member.start()
+        successor.start()
+        await cluster.write(successor, "k", "w")
+
+
+async def test_older_process_does_not_keep_an_admitted_successor_from_restarting(
+    tmp_path: Path,
+) -> None:
+    nodes = cluster_nodes(tmp_path)
+    for node in nodes:
+        set_secrets(node, "a", "b")
+    *members, old = nodes
+    async with running(list(nodes)) as cluster:
+        await cluster.ready()
+        await cluster.make_leader(members[0])
+        (successor,) = copy_nodes(cluster, old)
+        old.signal(signal.SIGSTOP)
+        successor.wipe()
+        shutil.copytree(old.data, successor.data)
+        set_secrets(successor, "b")
+        for member in members:
+            await reload_secrets(member, "b")
+        successor.start()
+        await cluster.write(successor, "k", "v")
+
+        # The successor reaches the old process, but the members cannot tell that one to stop.
+        successor.kill()
+        old.signal(signal.SIGCONT)
+        await cluster.until(lambda: cluster.status(old), "the old process responds")
+        successor.start()
+        await cluster.write(successor, "k", "w")
+        assert old.is_running
+
+        await reload_secrets(old, "b")
+        assert await old.exited() == 1
+        await check_unharmed(cluster, [successor])
