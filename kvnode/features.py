@@ -163,6 +163,8 @@ class Feature(Enum):
 
     LATEST_PROCESS_QUERY = 7
     """A starting node asks the members whether they still hear from an earlier process of it (RC-52)."""
+    BOOTSTRAP_REPORTS = 7
+    """A server's handshake tells its agents whether a configured management token closes the bootstrap."""
 
 
 def with_table(page: str) -> str:

@@ -340,13 +340,15 @@ class Hello(NamedTuple):
     stopping: bool = False
     """Whether the node is shutting down. Always False from versions without this field."""
     acl_mode: str = ""
-    """The node's ACL settings (``kvnode.agent.tasks.acl_bypasses``). Empty before 0.3.0; older nodes skip the
+    """The node's ACL settings (``kvnode.auth.restrictions``). Empty before 0.3.0; older nodes skip the
     field.
     """
     may_be_copy: bool = False
     """Whether no member has confirmed yet that this node runs nowhere else. Such a process does not displace
     one that is still connected (RC-52).
     """
+    acl_closes_bootstrap: bool = False
+    """Whether the node rejects an ACL bootstrap because of ``acl_initial_management``. False before 0.8.0."""
 
 
 class TransportHandler(Protocol):

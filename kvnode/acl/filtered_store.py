@@ -380,10 +380,6 @@ class AclFilteredStore(ReadableStore):
         whole = self._whole
         return changes(whole.engine, whole.meta, since, prefix, rows_max, bytes_max, is_visible)
 
-    def reads_all_below(self, prefix: bytes) -> bool:
-        """Whether every key under a prefix is visible."""
-        return self._authorizer.allows_below(prefix, Access.READ)
-
     def as_of(self, key: bytes, index: int) -> KVPair | None:
         """Return a key as it was at an index. Raises ``PermissionDenied`` like ``get``."""
         self._require_read(key)
@@ -407,6 +403,12 @@ def has_permission(source: ReadableStore | View, need: Permission) -> bool:
     """Whether the token behind a store or view has a permission. Always true without ACLs."""
     authorizer = authorizer_of(source)
     return authorizer is None or authorizer.grants(need)
+
+
+def reads_all_below(source: ReadableStore | View, prefix: bytes) -> bool:
+    """Whether the token behind a store or view may read every key under a prefix."""
+    authorizer = authorizer_of(source)
+    return authorizer is None or authorizer.allows_below(prefix, Access.READ)
 
 
 def reads_any_below(source: ReadableStore | View, prefix: bytes) -> bool:

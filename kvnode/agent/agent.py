@@ -38,7 +38,7 @@ from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_
 from kvnode.agent.startup.heal_corruption import heal
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.startup.wait_for_space import wait_for_free_space
-from kvnode.agent.tasks.acl_bypasses import AclBypassMonitor, acl_mode
+from kvnode.agent.tasks.acl_bypasses import AclBypassMonitor
 from kvnode.agent.tasks.address_hints import persist_hints
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
@@ -46,6 +46,7 @@ from kvnode.agent.tasks.catalog_entry import keep_node_meta
 from kvnode.agent.tasks.change_times import ChangeTimes
 from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks, resolve_hosts
 from kvnode.agent.tasks.configured_services import ConfiguredServices
+from kvnode.agent.tasks.inherited_acls import InheritedAcls
 from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.agent.tasks.leader_label import LeaderLabel
 from kvnode.agent.tasks.loop_monitor import LoopMonitor
@@ -58,6 +59,7 @@ from kvnode.agent.tasks.saved_registrations import SavedRegistrations
 from kvnode.agent.tasks.security import Security
 from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.restrictions import Restrictions
 from kvnode.catalog.ownership import Ownership
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.discovery.retry_join import ambiguous_seeds
@@ -192,7 +194,7 @@ class Agent:
             api = self._build_kubernetes_client()
             replica = self._build_replica(disk, recovered, transport, api, bootstrap)
             del recovered  # it would keep the log's entries in memory after their compaction
-            self._access = AccessControl.if_enabled(replica, self._config)
+            await self._build_access(replica, disk.data_dir)
             ownership = Ownership(self._config)
             monitors = self._build_monitors(replica, files)
             http = self._build_http(disk, replica, transport, files, monitors, ownership)
@@ -274,7 +276,8 @@ class Agent:
             level=LEVEL,
             cluster_level=record.level,
             version=__version__,
-            acl_mode=acl_mode(config),
+            acl_mode=Restrictions.of(config).mode,
+            acl_closes_bootstrap=bool(config.acl_initial_management),
         )
         transport = TcpTransport(
             hello,
@@ -357,6 +360,11 @@ class Agent:
         self._logs.name_nodes_with(partial(_name_of, replica))
         return replica
 
+    async def _build_access(self, replica: Replica, data_dir: DataDir) -> None:
+        acls = InheritedAcls(replica, self._config, data_dir.path)
+        self._access = acls.access
+        await self._keep_running(acls.run(), "inherited ACLs")
+
     def _build_monitors(self, replica: Replica, files: FileBounds) -> _Monitors:
         config = self._config
         return _Monitors(
@@ -367,6 +375,7 @@ class Agent:
                 lambda: self._security.secrets,
                 lambda: replica.status().members,
                 lambda: replica.store.level(),
+                self._access,
             ),
             CheckRunner(replica, config.node_name, files.probes),
             CatalogCounter(lambda: replica.store),

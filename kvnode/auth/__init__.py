@@ -9,6 +9,7 @@ login needs no token, so each of its steps has a limit (``kvnode.limits``).
 
 =================  =============================================================================
 ``enforcer``       resolves the token of each request and authorizes the request
+``restrictions``   the settings that restrict access, and how an agent takes them from its servers
 ``audit``          the audit log: which token did what, from which address and through which route
 ``freshness``      how long a node without a leader may authorize stale reads with its local ACLs
 ``scope``          which requests share a namespace of idempotency keys

@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 from typing import Final
 
+from kvnode.auth.restrictions import STRICTEST, inherit
 from kvnode.config import Config
 from kvnode.disk.atomic_file import write_atomically
 from kvnode.disk.files import OsFileSystem
@@ -27,7 +28,8 @@ class AgentTokens:
         Raises:
             SettingError: The file cannot be read. Ignoring it could grant requests another token.
         """
-        is_persistent = config.acl_enabled and config.acl_enable_token_persistence
+        may_enforce = inherit(config, [STRICTEST] if config.read_replica else []).acl_enabled
+        is_persistent = may_enforce and config.acl_enable_token_persistence
         self._directory = config.data_dir if is_persistent else ""
         self._persisted = _read(Path(self._directory, FILE)) if self._directory else {}
         self._saving = asyncio.Lock()

@@ -31,10 +31,11 @@ from kvnode.acl.session_protection import authorize_sessions
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
+from kvnode.auth.restrictions import Restrictions
 from kvnode.auth.revocation import any_changed, row_versions
 from kvnode.auth.scope import idempotency_scope
 from kvnode.config import Config
-from kvnode.errors import BadRequest, PermissionDenied
+from kvnode.errors import BadRequest, NoLeader, PermissionDenied, Reason, cannot_serve
 from kvnode.features import Feature
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.ports import Done
@@ -48,6 +49,7 @@ from kvnode.store.commands.permissions import Permission
 from kvnode.store.commands.txn import Txn, Verb
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX, NAME_BYTES_MAX
 from kvnode.store.encoding.records import named
+from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
@@ -81,7 +83,11 @@ class _Resolved:
 
 
 class AccessControl:
-    """The cluster's ACLs, as one node enforces them."""
+    """The cluster's ACLs, as one node enforces them.
+
+    An agent's restrictions change while it runs. While they disable ACLs, no secret names a token, and
+    ``store`` and ``allows`` restrict nothing. The other methods are for requests that ``is_enabled`` covers.
+    """
 
     def __init__(
         self,
@@ -90,12 +96,20 @@ class AccessControl:
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._replica = replica
-        self._default_policy = settings.acl_default_policy
+        self.restrictions = Restrictions.of(settings)
+        self.is_enabled = settings.acl_enabled
+        self.denies = self.restrictions.denies
+        self.is_known = True
+        """False while an agent has yet to learn its servers' restrictions. It then serves no data."""
+        self.has_managed_server = False
+        """Whether a server of this agent has, or may have, a management token in its settings."""
+        self.on_restricted: list[Callable[[], None]] = []
+        """Called after each change of ``restrictions``."""
         self._datacenter = settings.datacenter
-        self._requires_list = settings.acl_enable_key_list_policy
-        self._protects_sessions = settings.acl_protect_sessions
+        self._limits_stale_reads = not settings.acl_unlimited_stale_reads
         self.audit = AuditLog(settings.acl_audit, self._person)
         self.freshness = AclFreshness(replica, clock)
+        self.freshness.is_needed = self.is_enabled and self._limits_stale_reads
         self.agent_tokens = AgentTokens(settings)
         management = settings.acl_initial_management
         self._management = hashed(management) if management else ""
@@ -107,7 +121,8 @@ class AccessControl:
         self._own_front = {settings.node_name: False} if settings.cluster_hosts else {}
         self._front_nodes: list[str] = []
         """The nodes whose rules also apply to the cluster's node."""
-        self._front_changes = 0
+        self._generation = 0
+        """Counts the changes that affect every token without changing the ACL index."""
         self._checked_meta: object = None
         """The store's meta record at which ``_as_of`` was read. Every change replaces that record."""
 
@@ -115,6 +130,34 @@ class AccessControl:
     def if_enabled(replica: ReplicaFacade, settings: Config) -> AccessControl | None:
         """Return the ACLs of a node, or None if its settings disable them."""
         return AccessControl(replica, settings) if settings.acl_enabled else None
+
+    def restrict(self, restrictions: Restrictions) -> None:
+        """Enforce other restrictions, also on cached responses and on requests that are waiting."""
+        if restrictions == self.restrictions:
+            return
+        self.restrictions = restrictions
+        self.is_enabled = restrictions.acl_enabled
+        self.denies = restrictions.denies
+        self.freshness.is_needed = self.is_enabled and self._limits_stale_reads
+        self._forget_tokens()
+        for listener in self.on_restricted:
+            listener()
+
+    def _forget_tokens(self) -> None:
+        self._generation += 1
+        self._token_cache.clear()
+        self._unverified.clear()
+
+    def require_known(self) -> None:
+        """Raise ``NoLeader`` unless this node knows its restrictions."""
+        if not self.is_known:
+            message = cannot_serve("this node has not received the servers' ACL settings yet")
+            raise NoLeader(message, reason=Reason.AWAITING_DATA)
+
+    @property
+    def is_bootstrap_closed(self) -> bool:
+        """Whether a configured management token, here or on this agent's servers, counts as a bootstrap."""
+        return bool(self._management) or self.has_managed_server
 
     # -- authentication -------------------------------------------------------------------------------
 
@@ -128,12 +171,12 @@ class AccessControl:
 
     def author(self, secret: str) -> str:
         """Return the ID under which the history records a token's writes. Raises like ``token``."""
-        return self._find(secret).author.decode("utf-8", "replace")
+        return self._find(secret).author.decode("utf-8", "replace") if self.is_enabled else ""
 
     def find_token(self, secret: str) -> Token | None:
         """Return the token that has this secret, or None if it is unknown or has expired."""
         try:
-            return self._find(secret).token
+            return self._find(secret).token if self.is_enabled else None
         except PermissionDenied:
             return None
 
@@ -167,9 +210,7 @@ class AccessControl:
             front_nodes = sorted(read_front_nodes(store.engine.get) | self._own_front)
             if front_nodes != self._front_nodes:
                 self._front_nodes = front_nodes
-                self._front_changes += 1
-                self._token_cache.clear()
-                self._unverified.clear()
+                self._forget_tokens()
             self._as_of, self._checked_meta = as_of, meta
         secret = secret or self._default_secret()
         found = self._token_cache.get(secret)
@@ -197,17 +238,17 @@ class AccessControl:
         # A discarded store has lost the rules that restrict the anonymous token.
         if token is None or (store.is_discarded and key != self._management):
             raise acl_not_found()
-        warns = self._default_policy == "warn"
-        allows = self._default_policy != "deny"
+        warns = self.restrictions.acl_default_policy == "warn"
+        allows = self.restrictions.acl_default_policy != "deny"
         rules = rules_of(store.engine, token, self._datacenter)
         authorizer = Authorizer(
             with_cluster_node(rules, self._front_nodes, default_allow=allows),
             default_allow=allows,
             note=partial(self.audit.allowed_by_default, public_id_of(token)) if warns else None,
-            requires_list=self._requires_list,
+            requires_list=self.restrictions.acl_enable_key_list_policy,
         )
         # The ACL index is part of the cache key, so new rules invalidate cached responses.
-        viewer = f"{token.row_id}@{self._as_of}.{self._front_changes}"
+        viewer = f"{token.row_id}@{self._as_of}.{self._generation}"
         filtered = AclFilteredStore(store, authorizer, viewer)
         return _Resolved(token, authorizer, filtered, row_versions(store.engine, token))
 
@@ -216,9 +257,9 @@ class AccessControl:
 
         The token in the node's own settings cannot have been deleted, so it needs no confirmation.
         """
-        return (
-            self.freshness.is_fresh or hashed(secret or self._default_secret()) == self._management
-        )
+        if not self._limits_stale_reads or self.freshness.is_fresh:
+            return True
+        return hashed(secret or self._default_secret()) == self._management
 
     def is_management(self, secret: str) -> bool:
         """Whether a token has the global-management policy in the local ACLs, directly or by a role."""
@@ -230,12 +271,13 @@ class AccessControl:
 
     # -- authorization --------------------------------------------------------------------------------
 
-    def store(self, secret: str) -> AclFilteredStore:
+    def store(self, secret: str) -> ReadableStore:
         """Return the store, filtered by the ACLs of the token with this secret."""
-        return self._find(secret).store
+        return self._find(secret).store if self.is_enabled else self._replica.store
 
-    def dns_store(self) -> AclFilteredStore:
+    def dns_store(self) -> ReadableStore:
         """Return the store, filtered by the ACLs of the DNS token or else the default token."""
+        self.require_known()
         return self.store(self.agent_tokens.secrets[DNS])
 
     def check(
@@ -255,7 +297,7 @@ class AccessControl:
 
     def allows(self, secret: str, need: Permission) -> bool:
         """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
-        return self._find(secret).authorizer.grants(need)
+        return not self.is_enabled or self._find(secret).authorizer.grants(need)
 
     def permit(
         self, caller: Caller, command: Command, *, is_caught_up: bool
@@ -298,7 +340,8 @@ class AccessControl:
         if declared.registrations and store.level() >= Feature.ID_CONFLICTS.level:
             owners = writable_owners(used)
         write_bounds: tuple[bytes, ...] = ()
-        if self._protects_sessions and declared.uses_sessions and declared.uses_sessions(inner):
+        protects_sessions = self.restrictions.acl_protect_sessions
+        if protects_sessions and declared.uses_sessions and declared.uses_sessions(inner):
             write_bounds = self._authorize_sessions(
                 found.authorizer, inner, is_caught_up=is_caught_up
             )
@@ -363,6 +406,11 @@ class AccessControl:
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
         """Write a final denial to the audit log."""
         self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
+
+
+def enforced(access: AccessControl | None) -> AccessControl | None:
+    """Return a node's ACLs if they are enabled at the moment. Do not keep the result."""
+    return access if access is not None and access.is_enabled else None
 
 
 def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:

@@ -29,7 +29,8 @@ class StaleAcls(NoLeader):
         """Start the message with the words that Consul's clients match on."""
         super().__init__(
             f"No cluster leader has confirmed this node's ACLs for more than {OUTAGE_S:g} s, so it rejects "
-            "stale reads too. A token with the global-management policy can still save a stale snapshot"
+            "stale reads too (see acl_unlimited_stale_reads). A token with the global-management policy can "
+            "still save a stale snapshot"
         )
 
 
@@ -44,6 +45,8 @@ class AclFreshness:
         self._timer: Timer | None = None
         self._scheduler: Scheduler | None = None
         """None unless the background confirmations are running."""
+        self.is_needed = True
+        """If False, the background confirmations pause, so that they cost the leader nothing."""
 
     @property
     def is_fresh(self) -> bool:
@@ -80,7 +83,7 @@ class AclFreshness:
 
     def _confirm_if_leader_known(self, view: ReadView | None, _error: KvnodeError | None) -> None:
         # Without a leader the read would only wait, and a node that is shutting down waits for pending reads.
-        if self._scheduler is not None and view is not None and view.known_leader:
+        if self.is_needed and self._scheduler is not None and view and view.known_leader:
             self.confirm(self._schedule)
         else:
             self._schedule(None, None)

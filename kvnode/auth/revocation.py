@@ -65,6 +65,11 @@ class Revocations:
         if watched is not None:
             watched.callbacks.pop(subscriber, None)
 
+    def invalidate(self) -> None:
+        """Notify every subscriber at the next check, because the node's restrictions have changed."""
+        for watched in self._watched.values():
+            watched.as_of, watched.token = -1, None
+
     def _check_all(self) -> None:
         self._check_some(list(self._watched))
 

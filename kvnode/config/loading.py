@@ -121,6 +121,7 @@ def load_with_errors(
         _check_https_port(config, keys)
         _report_implied_tls(config, given, findings)
     check_protections(config, findings)
+    _report_down_policy(config, findings)
     _report_unknown(config, findings)
     loaded = LoadedConfig(
         config, tuple(dict.fromkeys(notices)), frozenset(given), tuple(definitions)
@@ -261,7 +262,7 @@ def _with_implied_defaults(given: Mapping[str, Any]) -> Config:
     if values.get("node_failure_s", 0) > SETTINGS["node_failure_s"].default:
         # An operator who tolerates long silences does not expect services to leave within seconds.
         values.setdefault("node_unreachable_s", values["node_failure_s"])
-    return Config(**values)
+    return Config(**values, given=tuple(sorted(given)))
 
 
 def _stands_in_for_consul(
@@ -370,6 +371,20 @@ def _report_implied_tls(config: Config, given: Mapping[str, Value], findings: Fi
     if config.tls_verify_clients and "dns_port" not in given:
         detail = "DNS is off, because HTTP clients need a certificate; set --dns-port to serve it"
         notices.append(Notice("dns_not_served", detail))
+
+
+def _report_down_policy(config: Config, findings: Findings) -> None:
+    """Warn if Consul's ``down_policy`` promises stale reads for the whole of an outage."""
+    may_inherit = config.read_replica and "acl_enabled" not in config.given
+    if config.acl_unlimited_stale_reads or not (config.acl_enabled or may_inherit):
+        return
+    for given in filter(None, map(findings.keys.get, ("acl.down_policy", "acl_down_policy"))):
+        if str(given.value).lower() in ("extend-cache", "async-cache", "allow"):
+            detail = (
+                f"{given.place}: {given.value} has no effect, so with ACLs a node without a leader rejects "
+                "stale reads after 30 s; set acl_unlimited_stale_reads to keep serving them"
+            )
+            findings.notices.append(Notice("member_ignored", detail))
 
 
 def _tls_conflicts(config: Config) -> Iterator[str]:

@@ -116,7 +116,7 @@ _TLS_VERSION: Final = _Requirement(
 _DOWN_POLICY: Final = _Requirement(
     lambda config, value: not config.acl_enabled or str(value).lower() != "deny",
     "deny is not supported, because a partitioned node serves DNS and its own agent endpoints with its "
-    "cached ACLs; use extend-cache",
+    "cached ACLs; remove this key",
 )
 _PRIMARY: Final = _Requirement(
     _is_local_primary,

@@ -556,7 +556,9 @@ class Config:
 
     acl_enabled: bool = _security(
         False,
-        "Enforce ACLs on every request. Use the same value on all nodes.",
+        "Enforce ACLs on every request. Use the same value on all servers. An agent or read replica "
+        "takes this setting, --acl-default-policy, --acl-enable-key-list-policy and "
+        "--acl-protect-sessions from its servers, except those that it sets itself.",
         consul_json=("acl.enabled", "acl_datacenter"),
     )
     acl_default_policy: str = _security(
@@ -608,7 +610,13 @@ class Config:
     acl_protect_sessions: bool = _security(
         False,
         "Require write permission on all keys that a session holds to destroy it or to acquire another "
-        "key with it. If off, `session:write` on its node allows destroying it. Set it on every node.",
+        "key with it. If off, `session:write` on its node allows destroying it. Set it on every server.",
+    )
+    acl_unlimited_stale_reads: bool = _security(
+        False,
+        "Serve stale reads with this node's local ACLs for as long as it has no leader, instead of "
+        "30 s. A token that is deleted meanwhile can still read on this node, until it expires. "
+        "Agents do not take this setting from their servers.",
     )
 
     log_level: str = _logs(
@@ -923,6 +931,8 @@ class Config:
     """Whether ``read_replica`` is on only because that is Consul's default. Such a node is a server if it
     has joined as one, or replaces one.
     """
+    given: tuple[str, ...] = ()
+    """The names of the settings that were set explicitly, even if to their defaults."""
 
     @classmethod
     def of(cls, config: Config, **own: Any) -> Self:

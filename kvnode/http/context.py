@@ -10,6 +10,7 @@ from typing import Final
 from prometheus_client.registry import Collector
 
 from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.restrictions import Restrictions
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.catalog.ownership import Ownership
 from kvnode.config import Config
@@ -83,11 +84,6 @@ class HttpSettings(Config):
         return self.tls_verify_clients and self.tls_http
 
     @property
-    def denies(self) -> bool:
-        """Whether ACLs are enabled with the default policy ``deny``."""
-        return self.acl_enabled and self.acl_default_policy == "deny"
-
-    @property
     def session_ttl_min_ns(self) -> int:
         """``session_ttl_min_s`` in nanoseconds, the unit of Consul's API."""
         return round(self.session_ttl_min_s * 10**9)
@@ -138,3 +134,7 @@ class HttpContext:
     """Shared with the handover of this node's registrations. By default the server builds its own."""
     collectors: tuple[Collector, ...] = field(default=())
     """Additional metric collectors, which are read on each scrape."""
+
+    def restrictions(self) -> Restrictions:
+        """Return the ACL settings in effect, which an agent may have taken from its servers."""
+        return self.access.restrictions if self.access else Restrictions.of(self.settings)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvnode.acl.filtered_store import reads_all_below
 from kvnode.auth.enforcer import AccessControl
 from kvnode.http.operations import ChangedSince, Listing, WatchCondition
 from kvnode.store.readable import ReadableStore
@@ -15,7 +16,7 @@ def filtered_watch(access: AccessControl, secret: str, watch: WatchCondition) ->
 
         def visibly_changed_since(index: int, prefix: bytes) -> bool | None:
             """Return None (unknown) if the prefix has hidden keys, because their changes must not count."""
-            return changed_since(index, prefix) if store.reads_all_below(prefix) else None
+            return changed_since(index, prefix) if reads_all_below(store, prefix) else None
 
         return watch.has_changed(store, visibly_changed_since)
 

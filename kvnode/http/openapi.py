@@ -47,8 +47,6 @@ def with_openapi_route(routes: tuple[Route, ...]) -> tuple[Route, ...]:
         """Read the OpenAPI description of this API."""
         return respond()
 
-    added = (
-        *routes,
-        Route("GET", "/openapi.json", handler, needs=no_permission, group=Group.OPERATIONS),
-    )
+    own = Route("GET", "/openapi.json", handler, needs=no_permission, group=Group.OPERATIONS)
+    added = (*routes, own._replace(before_acls=True))
     return added

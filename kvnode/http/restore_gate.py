@@ -7,12 +7,8 @@ through the same Service, and because Helm and Argo CD start the restore only wh
 
 from __future__ import annotations
 
-from inspect import iscoroutinefunction
-from typing import Any
-
-from kvnode.http.openapi import summary_of
-from kvnode.http.operations import Request
-from kvnode.http.router import HandlerResult, Route
+from kvnode.http.route_checks import with_check
+from kvnode.http.router import Route
 from kvnode.replica.facade import ReplicaFacade
 
 
@@ -20,16 +16,4 @@ def gated(route: Route, replica: ReplicaFacade) -> Route:
     """Return a route that fails until the store has been restored, unless the restore may need it."""
     if route.before_restore:
         return route
-    handler: Any = route.handler
-
-    def handle(request: Request) -> HandlerResult:
-        replica.store.require_restore()
-        return route.handler(request)
-
-    async def handle_in_task(request: Request) -> Any:
-        replica.store.require_restore()
-        return await handler(request)
-
-    # The router lets only a coroutine function stream its response.
-    wrapper = handle_in_task if iscoroutinefunction(handler) else handle
-    return route._replace(handler=wrapper, summary=summary_of(route))
+    return with_check(route, lambda: replica.store.require_restore())

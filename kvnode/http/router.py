@@ -112,6 +112,10 @@ class Route(NamedTuple):
     """True if a management token may read stale data even if the node cannot confirm its ACLs."""
     before_restore: bool = False
     """True if the route operates or observes the cluster, so that it does not wait with ``await_restore``."""
+    before_acls: bool = False
+    """True if the route serves no data, so that a new agent serves it before it knows the servers' ACL
+    settings.
+    """
     warning: Callable[[bytes, bytes], str] | None = None
     """Returns the ``X-Kvnode-Warning`` for a path that ends in a slash or has a query, or an empty string.
 

@@ -16,7 +16,7 @@ from kvnode.acl.filtered_store import require_permissions, unreadable_prefix
 from kvnode.acl.permissions import Permission, visible
 from kvnode.acl.rules import Access
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
-from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.auth.revocation import Revocations
 from kvnode.auth.users import identity_of
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
@@ -102,7 +102,7 @@ class Runner:
         self._blocking = blocking
         self._settings = settings
         self._access = access
-        """None if ACLs are disabled."""
+        """None if ACLs are disabled for good. On an agent, they can be enabled during a request."""
         self._revocations = revocations
         self._memory = memory or FairBudget(settings.pending_bytes_max)
         self._long_responses = WorkQueue(settings.list_budget_s)
@@ -135,7 +135,10 @@ class Runner:
         """
         _check_namespace(route, request)
         access = self._access
-        if access is not None and self._try_authorize(access, route, request) is not None:
+        if access is not None and (
+            _awaits_restrictions(access, route)
+            or self._try_authorize(access, route, request) is not None
+        ):
             return asyncio.create_task(self.run(route, request))
         operation = self._call_handler(route, request)
         if isinstance(operation, Response):
@@ -204,8 +207,9 @@ class Runner:
 
     def _audit_denial(self, route: Route, request: Request, denied: PermissionDenied) -> None:
         # A login logs its own failure.
-        if self._access is not None and route.needs is not no_permission:
-            self._access.refused(request.caller, denied)
+        access = enforced(self._access)
+        if access is not None and route.needs is not no_permission:
+            access.refused(request.caller, denied)
 
     def _audit_task(
         self, route: Route, request: Request, task: asyncio.Task[Response | Stream]
@@ -286,10 +290,16 @@ class Runner:
         Raises:
             PermissionDenied: A permission is missing, or the route has no ``needs``.
             StaleAcls: The read is stale, and the node's ACLs have not been confirmed for too long.
+            NoLeader: This node is an agent that does not know its servers' restrictions yet.
         """
         access = self._access
         if access is None:
             return
+        if _awaits_restrictions(access, route):
+            # An agent that has caught up knows them. A stale read does not wait for an election.
+            is_stale = parse_options(request.query).consistency is _STALE
+            await wait_for(partial(self._replica.read, _STALE if is_stale else Consistency.DEFAULT))
+            access.require_known()
         catch_up = self._try_authorize(access, route, request, is_audited=is_audited)
         if catch_up is not None:
             await wait_for(catch_up)
@@ -304,7 +314,7 @@ class Runner:
         ``is_caught_up`` means that this read has completed, so that a denial is final and is raised.
         """
         needs = route.needs
-        if needs is no_permission:
+        if needs is no_permission or not access.is_enabled:
             return None
         if needs is None:
             raise PermissionDenied
@@ -348,10 +358,11 @@ class Runner:
         options: QueryOptions,
     ) -> Any:
         assert route.needs is not None, "a route without needs is denied earlier"
-        require_permissions(store, route.needs(request, self._replica.store))
+        access = enforced(self._access)
+        if access is not None:
+            require_permissions(store, route.needs(request, self._replica.store))
         result = read.build_response(store, view, options)
         if isinstance(result, Write) and result.retry is not None:
-            access = self._access
             if access is not None and route.needs is no_permission:  # bootstrap and logout
                 action = route.path.rpartition("/")[2]
                 access.audit.performed(request.caller, access.accessor(request.secret), action)
@@ -374,11 +385,12 @@ class Runner:
             The handle of a blocking query, otherwise None. Pass it to ``cancel`` if the client
             disconnects; ``respond`` is then not called.
         """
+        access = enforced(self._access)
         if isinstance(operation, Read):
             watch = operation.watch
             if watch is not None:
-                if self._access is not None:
-                    watch = filtered_watch(self._access, caller.secret, watch)
+                if access is not None:
+                    watch = filtered_watch(access, caller.secret, watch)
                 response = Cancellable(respond)
                 done = self._read_callback(operation, response.send, caller)
                 query = self._blocking.start(
@@ -391,12 +403,10 @@ class Runner:
             )
         elif isinstance(operation, Write):
             command = operation.command if stamp is None else stamp(operation.command)
-            if self._access is not None and operation.retry is None:
-                self._write(self._access, caller, operation, command, respond)
-            elif self._access is not None:
-                self._access.propose(
-                    caller, command, self._result_callback(operation, respond, caller)
-                )
+            if access is not None and operation.retry is None:
+                self._write(access, caller, operation, command, respond)
+            elif access is not None:
+                access.propose(caller, command, self._result_callback(operation, respond, caller))
             else:
                 self._replica.write(command, self._result_callback(operation, respond, caller))
         else:
@@ -478,7 +488,7 @@ class Runner:
         try:
             if view is None:
                 view = value_or_raise(view, error)
-            access = self._access
+            access = enforced(self._access)
             if access is not None and _is_stale(options) and not access.is_current(caller.secret):
                 access.freshness.confirm(self._read_callback(read, respond, caller))
                 return
@@ -602,6 +612,10 @@ class Runner:
         except Exception as failure:  # noqa: BLE001
             response = errors.error_response(failure, v1=operation.v1, write=writes)
         respond(response)
+
+
+def _awaits_restrictions(access: AccessControl, route: Route) -> bool:
+    return not access.is_known and not route.before_acls
 
 
 def _check_namespace(route: Route, request: Request) -> None:

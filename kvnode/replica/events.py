@@ -1,7 +1,7 @@
 """The events that a node's components announce without knowing who listens.
 
-Listeners run synchronously, in the order of their list. ``Replica._subscribe`` fills all lists, so the order
-of effects can be read in one place.
+Listeners run synchronously, in the order of their list. ``Replica._subscribe`` fills the lists, so the order
+of effects can be read in one place. Only ``Replica.watch_members`` appends to them.
 """
 
 from __future__ import annotations
@@ -23,6 +23,8 @@ class NodeEvents:
         """A cycle has changed the leader, the term or this node's role. The argument is the leader."""
         self.membership_changed: list[Callable[[], None]] = []
         """The log's latest membership has changed, also by truncation. It may be uncommitted."""
+        self.peer_changed: list[Callable[[], None]] = []
+        """The address book has recorded a ``Hello`` that differs from that peer's previous one."""
         self.snapshot_received: list[Callable[[InstallSnapshot], None]] = []
         """A snapshot is complete and durable. The core accepts or ignores it during this event."""
         self.snapshot_accepted: list[Callable[[SnapshotMeta], None]] = []

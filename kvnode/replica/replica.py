@@ -364,6 +364,14 @@ class Replica:
         """The disk space that must stay free (RC-70)."""
         return self.node.volume.thresholds.reserve
 
+    def watch_members(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` whenever the leader, the membership or a peer's ``Hello`` may have changed."""
+        events = self.node.events
+        events.peer_changed.append(listener)
+        events.membership_changed.append(listener)
+        events.leader_changed.append(lambda _leader: listener())
+        events.snapshot_accepted.append(lambda _snapshot: listener())
+
     def leader_address(self) -> str:
         """Return the leader's peer address, or an empty string if no leader is known."""
         raft = self.node.raft

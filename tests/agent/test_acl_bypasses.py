@@ -99,11 +99,11 @@ def test_each_finding_is_logged_once() -> None:
 
 
 @pytest.mark.integration
-async def test_server_reports_an_agent_without_acls_and_stays_ready(tmp_path: Path) -> None:
+async def test_server_reports_an_agent_that_disables_acls_and_stays_ready(tmp_path: Path) -> None:
     ports = free_ports(4)
     legacy = 'acl_datacenter = "dc1"\nacl_default_policy = "deny"\nacl_master_token = "root"'
     server = Node("server", tmp_path / "s", ports[0], ports[1], ["--bootstrap", f"-hcl={legacy}"])
-    joins = ["--server=false", f"--retry-join=127.0.0.1:{ports[1]}"]
+    joins = ["--server=false", "--acl-enabled=false", f"--retry-join=127.0.0.1:{ports[1]}"]
     agent = Node("agent", tmp_path / "a", ports[2], ports[3], joins)
     async with running([server, agent]) as nodes:
 

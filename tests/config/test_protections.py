@@ -172,6 +172,17 @@ def test_key_that_leaves_access_unchanged_is_a_warning(key: str, value: Any) -> 
     assert notice.detail.startswith(f"{key} in -hcl")
 
 
+@pytest.mark.parametrize("node", [{"acl.enabled": True}, {"server": False}])
+@pytest.mark.parametrize("key", ["acl.down_policy", "acl_down_policy"])
+def test_extend_cache_names_the_setting_that_has_its_effect(key: str, node: dict[str, Any]) -> None:
+    keys = {key: "extend-cache", **node}
+    (notice,) = configured(keys).notices
+    assert notice.detail.startswith(f"{key} in -hcl: extend-cache has no effect")
+    assert "set acl_unlimited_stale_reads" in notice.detail
+    assert configured(keys, flags=("--acl-unlimited-stale-reads",)).notices == ()
+    assert configured(keys, flags=("--acl-enabled=false",)).notices == ()
+
+
 @pytest.mark.parametrize(
     ("key", "value", "flags"),
     [

@@ -14,6 +14,8 @@ import structlog
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.restrictions import POLICIES, Restrictions
 from kvnode.conditions import Conditions, Severity, declare
 from kvnode.config import Config
 from kvnode.features import RELEASES, Feature
@@ -23,8 +25,6 @@ from kvnode.transport.secret import PeerSecrets
 _LOG = structlog.get_logger("kvnode.agent")
 
 POLL_S: Final = 2.0
-_POLICIES: Final = {"off": 0, "allow": 1, "warn": 1, "deny": 2}
-"""The strictness of each default policy. ``warn`` allows the same requests as ``allow``."""
 _PARTIAL_PROTECTION: Final = (
     "acl_protect_sessions does not yet cover a lock that is acquired while the request to destroy or use its "
     "session is in flight; upgrade all members and finalize the upgrade"
@@ -72,22 +72,6 @@ _ACL_UNKNOWN: Final = declare(
 )
 
 
-def acl_mode(config: Config) -> str:
-    """Summarize a node's ACL settings for its peers: ``off``, or the default policy and its options."""
-    if not config.acl_enabled:
-        return "off"
-    key_list = "+key-list" if config.acl_enable_key_list_policy else ""
-    sessions = "+sessions" if config.acl_protect_sessions else ""
-    return config.acl_default_policy + key_list + sessions
-
-
-def is_weaker(mode: str, own: str) -> bool:
-    """Whether a node with ``mode`` allows a request that a node with ``own`` denies."""
-    policy, *options = mode.split("+")
-    own_policy, *own_options = own.split("+")
-    return _POLICIES[policy] < _POLICIES[own_policy] or not set(own_options) <= set(options)
-
-
 class Bypasses(NamedTuple):
     """The current findings. All are empty on a node without ACLs."""
 
@@ -109,23 +93,29 @@ class AclBypassMonitor(Collector):
         secrets: Callable[[], PeerSecrets],
         members: Callable[[], Sequence[MemberStatus]],
         level: Callable[[], int],
+        access: AccessControl | None = None,
     ) -> None:
+        """The restrictions of ``access`` replace those of ``config``, because an agent inherits some."""
+        self._access = access
         self._config = config
         self._secrets = secrets
         self._members = members
         self._level = level
         self._logged = Bypasses()
 
+    def _own(self) -> Restrictions:
+        return self._access.restrictions if self._access else Restrictions.of(self._config)
+
     def find(self) -> Bypasses:
         """Evaluate the current peer secret and members. Members that were never connected are skipped."""
-        config = self._config
-        if not config.acl_enabled:
+        config, own = self._config, self._own()
+        if not own.acl_enabled:
             return Bypasses()
-        own, weaker, unknown = acl_mode(config), [], []
+        weaker, unknown = [], []
         for member in self._members():
             mode = "off" if member.version == RELEASES[0] else member.acl_mode  # 0.1.0 has no ACLs
-            if mode.partition("+")[0] in _POLICIES:
-                if is_weaker(mode, own):
+            if mode.partition("+")[0] in ("off", *POLICIES):
+                if Restrictions.from_mode(mode).is_weaker_than(own):
                     weaker.append((member.name, mode))
             elif member.version:
                 unknown.append((member.name, member.version))
@@ -133,7 +123,7 @@ class AclBypassMonitor(Collector):
         is_port_open = not has_tls and self._secrets().none_accepted
         # A node is at level 0 until it has joined, and a cluster at that level has no tokens to keep apart.
         is_partial = (
-            config.acl_protect_sessions and 0 < self._level() < Feature.SESSION_PROTECTION.level
+            own.acl_protect_sessions and 0 < self._level() < Feature.SESSION_PROTECTION.level
         )
         return Bypasses(is_port_open, tuple(weaker), tuple(unknown), is_partial)
 
@@ -160,7 +150,7 @@ class AclBypassMonitor(Collector):
                 "member_acl_weaker",
                 member=name,
                 member_acl=mode,
-                own_acl=acl_mode(self._config),
+                own_acl=self._own().mode,
                 advice="its clients bypass this node's ACLs; give every member the same ACL settings",
             )
         for name, version in sorted({*bypasses.unknown} - {*before.unknown}):
@@ -173,7 +163,7 @@ class AclBypassMonitor(Collector):
 
     async def run(self) -> None:
         """Log new findings until cancelled."""
-        while self._config.acl_enabled:
+        while self._access is not None:
             self.log_changes()
             await asyncio.sleep(POLL_S)
 

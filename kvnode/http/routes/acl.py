@@ -46,9 +46,9 @@ from kvnode.gocompat.go_text import quote
 from kvnode.http.conditions import reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, json_response
-from kvnode.http.openapi import summary_of
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, FLAG, WRITING, Parameter
+from kvnode.http.route_checks import with_check
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Priority, Route, declare
 from kvnode.http.routes import acl_requests
@@ -66,7 +66,7 @@ from kvnode.http.routes.acl_crud import (
 from kvnode.http.routes.acl_serializers import expansion_json, policy_json, role_json, token_json
 from kvnode.http.routes.login import LoginRoutes
 from kvnode.http.routes.templated_policies import TemplateRoutes
-from kvnode.http.routes.unsupported import disabled
+from kvnode.http.routes.unsupported import require_acls
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps
@@ -75,6 +75,10 @@ from kvnode.store.engine import Engine
 from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
+_ASK_A_SERVER: Final = (
+    "; a server has acl_initial_management, or runs a version before 0.8.0 that does not report it, so send "
+    "this request to a server"
+)
 _BUILT_IN_NAMES: Final = {policy.row_id: policy.name for policy in (MANAGEMENT, READ_ONLY)}
 _TOKEN_FILTERS: Final = (
     Parameter("policy", "Only tokens that link the policy with this ID."),
@@ -107,18 +111,13 @@ class AclRoutes:
         """The handlers read the unfiltered store, because each route declares the permission that it
         requires.
 
-        If ``access`` is None, ACLs are disabled and every route returns Consul's 401 error.
+        While ACLs are disabled, every route returns Consul's 401 error.
         """
         self._rows = AclRows(replica, access)
         self._replica = replica
-        self._is_on = access is not None
         self._access = access or AccessControl(replica, settings)
         self._login = LoginRoutes(replica, self._access, settings).routes()
-        self._agent_json = {
-            "AgentACLDefaultPolicy": "deny" if settings.acl_default_policy == "deny" else "allow",
-            "AgentACLDownPolicy": "deny",
-            "ResolvedByAgent": settings.node_name,
-        }
+        self._node_name = settings.node_name
         self._reset_file = Path(settings.data_dir or ".") / "acl-bootstrap-reset"
         """To bootstrap again, the operator writes the reset index from the error message to this file."""
 
@@ -153,11 +152,15 @@ class AclRoutes:
             *self._login,
             *TemplateRoutes(self._replica, self._rows).routes(),
         )
-        if not self._is_on:
-            declared = tuple(
-                [route._replace(handler=disabled, summary=summary_of(route)) for route in declared]
-            )
-        return declare(declared, namespaced=True)
+        check = partial(require_acls, self._access)
+        return declare(tuple([with_check(route, check) for route in declared]), namespaced=True)
+
+    def _agent_json(self) -> dict[str, str]:
+        return {
+            "AgentACLDefaultPolicy": "deny" if self._access.denies else "allow",
+            "AgentACLDownPolicy": "deny",
+            "ResolvedByAgent": self._node_name,
+        }
 
     # -- tokens ---------------------------------------------------------------------------------------
 
@@ -173,11 +176,11 @@ class AclRoutes:
         def plan(engine: Engine) -> AclChange:
             done = read_acl_row(engine.get, *BOOTSTRAP)
             index = 0 if done is None else done.modify_index
-            # A configured management token counts as a bootstrap.
-            is_done = done is not None or len(self._access.built_in()) > 1
-            if is_done and not self._is_reset(index):
+            access = self._access
+            if (done is not None or access.is_bootstrap_closed) and not self._is_reset(index):
+                advice = _ASK_A_SERVER if done is None and access.has_managed_server else ""
                 raise PermissionDenied(
-                    f"Permission denied: ACL bootstrap no longer allowed (reset index: {index})",
+                    f"Permission denied: ACL bootstrap no longer allowed (reset index: {index}){advice}",
                     reason=Reason.ALREADY_BOOTSTRAPPED,
                 )
             self._check_unused(engine, token.row_id, secret)
@@ -235,7 +238,7 @@ class AclRoutes:
         def to_json(engine: Engine, token: Token) -> dict[str, Any]:
             document = token_json(engine, token)
             if _EXPANDED.is_given(request.options):
-                document |= expansion_json(engine, token) | self._agent_json
+                document |= expansion_json(engine, token) | self._agent_json()
             return document
 
         return self._rows.read(request, lambda engine: self._find_token(engine, accessor), to_json)

@@ -35,7 +35,7 @@ from kvnode.acl.models import (
     hashed,
     put,
 )
-from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, dump_json, json_response
 from kvnode.http.operations import (
@@ -222,7 +222,7 @@ class AclRows:
                     else await slices.run(self._while_unchanged(found, replica.store.engine, as_of))
                 )
             if change is not None:
-                access = self._access
+                access = enforced(self._access)
                 write = replica.write if access is None else partial(access.propose, request.caller)
                 result: Result = await wait_for(partial(write, change.command(as_of)))
                 if not isinstance(result.value, Refused):

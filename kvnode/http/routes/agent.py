@@ -98,8 +98,9 @@ class AgentRoutes:
         mode.
         """
         agent, node = "/v1/agent/", self._settings.node_name
-        read = partial(operator_route, "GET", needs=route_permissions.agent(Access.READ, node))
-        write = partial(operator_route, "PUT", needs=route_permissions.agent(Access.WRITE, node))
+        route = partial(operator_route, before_acls=True)
+        read = partial(route, "GET", needs=route_permissions.agent(Access.READ, node))
+        write = partial(route, "PUT", needs=route_permissions.agent(Access.WRITE, node))
         status = partial(read, needs=no_permission, priority=Priority.ESSENTIAL)
         scrape = partial(read, priority=Priority.METRICS, consul_path=agent + "metrics")
         # Version 0.2.0 required operator:read for the log.
@@ -107,7 +108,7 @@ class AgentRoutes:
         partition = frozenset({"partition"})
         members = read(agent + "members", self.members, (_WAN, _SEGMENT, FILTER), rejects=partition)
         monitor = read(agent + "monitor", self.monitor, (_RECENT, _LEVEL, _JSON))
-        force_leave = write(agent + "force-leave/", self.force_leave, (_PRUNE,))
+        force_leave = write(agent + "force-leave/", self.force_leave, (_PRUNE,), before_acls=False)
         return (
             status("/v1/status/leader", self.leader, (DC,)),
             status("/v1/status/peers", self.peers, (DC,)),
@@ -183,13 +184,13 @@ class AgentRoutes:
     def _debug_config(self) -> dict[str, Any]:
         """Return the part of Consul's runtime configuration that clients such as Nomad read."""
         settings, dns = self._settings, self._context.dns_addresses()
-        access = self._context.access
+        access, restrictions = self._context.access, self._context.restrictions()
         return {
             "KvnodeVersion": __version__,
             "KvnodeCompiled": is_compiled(),
             "KvnodeDefaultAccessorID": access.default_token_id() if access else "",
-            "ACLEnableKeyListPolicy": settings.acl_enable_key_list_policy,
-            "ACLsEnabled": settings.acl_enabled,
+            "ACLEnableKeyListPolicy": restrictions.acl_enable_key_list_policy,
+            "ACLsEnabled": restrictions.acl_enabled,
             "BootstrapExpect": settings.bootstrap_expect,
             "ConnectEnabled": False,
             "Datacenter": settings.datacenter,
@@ -354,7 +355,8 @@ class AgentRoutes:
         """
         if member.acl_mode:
             return "0" if member.acl_mode == "off" else "1"
-        return "1" if self._settings.acl_enabled and member.version != RELEASES[0] else "0"
+        is_enabled = self._context.restrictions().acl_enabled
+        return "1" if is_enabled and member.version != RELEASES[0] else "0"
 
     def _known_members(self, status: Status) -> tuple[MemberStatus, ...]:
         """Return the members, or this node alone before it has joined a cluster, as in Consul."""
@@ -387,7 +389,7 @@ class AgentRoutes:
                 "version": CONSUL_VERSION,
             },
             "consul": {
-                "acl": "enabled" if settings.acl_enabled else "disabled",
+                "acl": "enabled" if self._context.restrictions().acl_enabled else "disabled",
                 "bootstrap": "true" if settings.bootstrap_expect == 1 else "false",
                 "known_datacenters": "1",
                 "leader": "true" if leading else "false",

@@ -9,14 +9,15 @@ import structlog
 
 from kvnode import limits
 from kvnode.acl.rules import Access
-from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
+from kvnode.auth.agent_tokens import DEFAULT, DNS
+from kvnode.auth.enforcer import AccessControl
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import quote
 from kvnode.http import route_permissions
 from kvnode.http.messages import VARY, Response
 from kvnode.http.operations import Request
 from kvnode.http.router import Route
-from kvnode.http.routes.unsupported import disabled
+from kvnode.http.routes.unsupported import require_acls
 from kvnode.net.api_error import ApiError
 
 _LOG = structlog.get_logger("kvnode.http")
@@ -37,16 +38,18 @@ _UNUSED: Final = frozenset(
 """Consul's other kinds. A node needs no token for its own work, but provisioning scripts set them."""
 
 
-def routes(node: str, tokens: AgentTokens | None) -> tuple[Route, ...]:
-    """Return the route that replaces a token of this node. ``tokens`` is None if ACLs are disabled."""
+def routes(node: str, access: AccessControl | None) -> tuple[Route, ...]:
+    """Return the route that replaces a token of this node."""
     needs = route_permissions.agent(Access.WRITE, node)
-    return (Route("PUT", "/v1/agent/token/", partial(_update, tokens), needs=needs),)
+    update = partial(_update, access)
+    # Provisioning scripts set the tokens before an agent joins, which needs acl_enabled on the agent.
+    is_early = access is not None and access.is_enabled
+    return (Route("PUT", "/v1/agent/token/", update, needs=needs, before_acls=is_early),)
 
 
-async def _update(tokens: AgentTokens | None, request: Request) -> Response:
+async def _update(access: AccessControl | None, request: Request) -> Response:
     """Set this node's token for DNS queries, or for requests without a token."""
-    if tokens is None:
-        return disabled(request)
+    tokens = require_acls(access).agent_tokens
     secret, name = _secret(request.body), request.name
     if name in _KINDS:
         await tokens.override(_KINDS[name], secret)

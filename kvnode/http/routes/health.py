@@ -61,6 +61,7 @@ class HealthRoutes:
     def __init__(self, context: HttpContext) -> None:
         self._replica = context.replica
         self._is_quorum_lost = context.is_quorum_lost
+        self._access = context.access
         self._awaits_restore = context.settings.await_restore
         self._leader_grace_ms = max(
             _GRACE_MIN_MS, _GRACE_ELECTIONS * context.settings.election_timeout_ms
@@ -94,6 +95,8 @@ class HealthRoutes:
         if not leader.passed and self._is_quorum_lost() and _STALE.is_given(request.options):
             leader = ProbeCheck("leader", None, f"{leader.detail}; only stale reads work")
         checks = [_running(status), leader, _caught_up(status)]
+        if status.catch_up_index and self._access is not None and not self._access.is_known:
+            checks.append(ProbeCheck("acls", False, "the servers' ACL settings are not known yet"))
         if self._awaits_restore and self._replica.store.is_new:
             checks.append(ProbeCheck("restore", None, "clients are rejected until a restore"))
         notes = self._replica.conditions.public_messages(Severity.WARNING)

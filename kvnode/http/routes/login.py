@@ -72,7 +72,7 @@ class LoginRoutes:
         self._replica = replica
         self._rows = AclRows(replica, access)
         self._access = access
-        self._issuer = TokenIssuer(replica, access.audit, settings)
+        self._issuer = TokenIssuer(replica, access, settings)
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes that this class handles."""

@@ -11,7 +11,7 @@ from typing import Any, Final
 from kvnode.acl.filtered_store import has_permission
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
-from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.catalog.prepared_queries import (
     Get,
     PreparedQuery,
@@ -77,7 +77,6 @@ class QueryRoutes:
     def __init__(
         self, replica: ReplicaFacade, access: AccessControl | None, settings: HttpSettings
     ) -> None:
-        """``access`` is None if ACLs are disabled."""
         self._replica = replica
         self._rows = AclRows(replica, access, are_queries=True)
         self._access = access
@@ -118,7 +117,7 @@ class QueryRoutes:
             response = {"ID": query.query_id} if is_new else _DONE
             return AclChange(puts, rows_to_remove(engine.get, removed, puts), lambda _: response)
 
-        if self._access is not None and query.definition["Token"]:
+        if enforced(self._access) and query.definition["Token"]:
             reason = "Token is not supported, because a query runs with the caller's permissions"
             raise ApiError(400, f"Invalid prepared query: {reason}")
         return self._rows.change(plan)

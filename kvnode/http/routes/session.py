@@ -11,6 +11,7 @@ from typing import Any, Final
 from kvnode import limits
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.catalog import advice
 from kvnode.catalog.field_rules import SESSION, FieldChecker
 from kvnode.catalog.ownership import Addressee
@@ -78,7 +79,10 @@ _SUMMARIES: Final = {
 class SessionRoutes:
     """The handlers for sessions."""
 
-    def __init__(self, settings: HttpSettings, agent: AgentRequests) -> None:
+    def __init__(
+        self, settings: HttpSettings, agent: AgentRequests, access: AccessControl | None
+    ) -> None:
+        self._access = access
         self._settings = settings
         self._agent = agent
 
@@ -137,7 +141,7 @@ class SessionRoutes:
         """Renew a session's TTL. Returns 404 if the session no longer exists."""
         session_id, raw_id = _id_in_path(request)
         renewal = _renewal(session_id, raw_id)
-        if self._settings.acl_enabled and not _is_known(request, session_id):
+        if enforced(self._access) and not _is_known(request, session_id):
             # The leader may know a session that this node does not, so authorize again after catching up.
             return Read(NO_OPTIONS, lambda *_: renewal)
         return renewal

@@ -121,6 +121,7 @@ class SnapshotRoutes:
     def __init__(self, context: HttpContext, registry: CollectorRegistry) -> None:
         self._replica = context.replica
         self._settings = context.settings
+        self._restrictions = context.restrictions
         self._saving = 0
         self._restoring = False
         self._backup_time = BackupTime(context.replica)
@@ -296,7 +297,7 @@ class SnapshotRoutes:
             state = await asyncio.to_thread(open_spool, self._settings.spool_dir)
             try:
                 meta, loaded = await self._load_archive(upload, state)
-                if self._settings.acl_enabled:
+                if self._restrictions().acl_enabled:
                     await catch_up(self._replica)
                     self._authorize_again(request)
                 report = await restore(self._replica, meta, loaded, options)

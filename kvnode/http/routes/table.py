@@ -10,7 +10,7 @@ from kvnode.http import openapi
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
 from kvnode.http.restore_gate import gated
-from kvnode.http.router import Route
+from kvnode.http.router import Route, declare
 from kvnode.http.routes import (
     agent_token,
     pods,
@@ -58,7 +58,7 @@ def build_routes(
     routes = (
         *KeyRoutes(settings).routes(),
         *(feeds or Feeds(replica, settings)).routes(),
-        *SessionRoutes(settings, agent).routes(),
+        *SessionRoutes(settings, agent, access).routes(),
         *TxnRoute(settings).routes(),
         *BatchRoutes(settings).routes(),
         *CatalogRoutes(settings).routes(),
@@ -68,19 +68,19 @@ def build_routes(
         *EventRoutes(settings).routes(),
         *SnapshotRoutes(context, registry).routes(),
         *AgentRoutes(context, registry).routes(),
-        *agent_token.routes(settings.node_name, access.agent_tokens if access else None),
+        *agent_token.routes(settings.node_name, access),
         *OperatorRoutes(replica, settings).routes(),
-        *pods.routes(context),
+        *declare(pods.routes(context), before_acls=True),
         *quotas.routes(settings),
         *usage.routes(context, admission, access),
         *purge.routes(settings),
         *write_log.routes(settings, access),
         *search.routes(settings),
         *times.routes(context.changed_at),
-        *HealthRoutes(context).routes(),
+        *declare(HealthRoutes(context).routes(), before_acls=True),
         *AclRoutes(replica, access, settings).routes(),
-        *unsupported.routes(acl_enabled=access is not None),
-        *ui.routes(ui=settings.ui, root=not settings.root_key),
+        *unsupported.routes(access),
+        *declare(ui.routes(ui=settings.ui, root=not settings.root_key), before_acls=True),
         *(ui_api.routes() if settings.ui else ()),
         *(ui_overview.routes(context) if settings.ui else ()),
         *(RootKeyRoutes(context).routes() if settings.root_key else ()),

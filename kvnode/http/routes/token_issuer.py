@@ -22,8 +22,8 @@ from kvnode.acl.errors import acl_not_found
 from kvnode.acl.lookup import binding_rule_rows, find, rules_of
 from kvnode.acl.models import AuthMethod, BindingRule, Grants, Person, Token, from_row
 from kvnode.auth import bindings, explanation
-from kvnode.auth.audit import AuditLog
 from kvnode.auth.authenticator import Authenticator
+from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.fetch import FetchError
 from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
 from kvnode.errors import PermissionDenied
@@ -74,13 +74,15 @@ class Attempt:
 class TokenIssuer:
     """Turns verified identities into stored tokens, and writes the outcome to the audit log."""
 
-    def __init__(self, replica: ReplicaFacade, audit: AuditLog, settings: HttpSettings) -> None:
+    def __init__(
+        self, replica: ReplicaFacade, access: AccessControl, settings: HttpSettings
+    ) -> None:
         self._replica = replica
-        self._audit = audit
+        self._access = access
+        self._audit = access.audit
         self.authenticator = Authenticator(settings)
         self._tokens = TokenWriter(replica)
         self._datacenter = settings.datacenter
-        self._default_allow = settings.acl_default_policy != "deny"
 
     async def issue(
         self, request: Request, name: str, verify: Callable[[AuthMethod], Awaitable[VerifiedClient]]
@@ -114,7 +116,7 @@ class TokenIssuer:
     def writable_prefixes(self, token: Token) -> list[str]:
         """Return the key prefixes that a token may write. Raises ``PermissionDenied`` if it is unusable."""
         rules = rules_of(self._replica.store.engine, token, self._datacenter)
-        prefixes = Authorizer(rules, default_allow=self._default_allow).writable_prefixes()
+        prefixes = Authorizer(rules, default_allow=not self._access.denies).writable_prefixes()
         return [prefix.decode("utf-8", "replace") for prefix in prefixes]
 
     def _token_json(self, token: Token, secret: str) -> dict[str, Any]:

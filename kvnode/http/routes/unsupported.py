@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import Reason
 from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
@@ -28,14 +29,11 @@ _NO_COORDINATES: Final = json_response(
 )
 
 
-def routes(*, acl_enabled: bool) -> tuple[Route, ...]:
+def routes(access: AccessControl | None) -> tuple[Route, ...]:
     """Return the stub routes."""
     acl, coordinate = ("GET", "PUT", "POST", "DELETE"), "/v1/coordinate/"
     return (
-        *(
-            Route(method, "/v1/acl/", partial(_acl, acl_enabled), needs=no_permission)
-            for method in acl
-        ),
+        *(Route(method, "/v1/acl/", partial(_acl, access), needs=no_permission) for method in acl),
         Route("GET", coordinate + "datacenters", _no_datacenters, needs=no_permission),
         Route("GET", coordinate + "nodes", _no_nodes, _COORDINATES, needs=no_permission),
         Route("GET", coordinate + "node/", _no_node, _COORDINATES, needs=no_permission),
@@ -57,17 +55,18 @@ def _no_node(_request: Request) -> Response:
     return Response(404, VARY)
 
 
-def disabled(_request: Request) -> Response:
-    """Return Consul's "ACL support disabled" error."""
-    raise ApiError(401, "ACL support disabled", reason=Reason.ACLS_DISABLED)
+def require_acls(access: AccessControl | None) -> AccessControl:
+    """Return the node's ACLs, or raise Consul's "ACL support disabled" error."""
+    if access is None or not access.is_enabled:
+        raise ApiError(401, "ACL support disabled", reason=Reason.ACLS_DISABLED)
+    return access
 
 
-def _acl(is_enabled: bool, request: Request) -> Response:
+def _acl(access: AccessControl | None, request: Request) -> Response:
     """Return an error for an ACL endpoint that kvnode does not support."""
     if request.rest.partition(b"/")[0] not in _ACL_PARTS:
         return Response(404, VARY)
-    if is_enabled:
-        raise ApiError(
-            404, "Invalid URL path: not a recognized HTTP API endpoint", reason=Reason.UNKNOWN_ROUTE
-        )
-    return disabled(request)
+    require_acls(access)
+    raise ApiError(
+        404, "Invalid URL path: not a recognized HTTP API endpoint", reason=Reason.UNKNOWN_ROUTE
+    )

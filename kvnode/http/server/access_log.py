@@ -96,6 +96,6 @@ class AccessLog:
         return self._logs_all or (self.is_on and is_error)
 
     def _accessor(self, head: RequestHead) -> str | None:
-        if self._access is None:
+        if self._access is None or not self._access.is_enabled:
             return None
         return self._access.accessor(secret_of(head.query, head.headers.secret))

@@ -182,9 +182,9 @@ class AiohttpHandler:
         return reply
 
     def _headers(self, head: bytes) -> CIMultiDict[str]:
-        headers = CIMultiDict(
-            header_pairs(with_deny_policy(head) if self.settings.denies else head)
-        )
+        access = self._pipeline.access
+        denies = access is not None and access.denies
+        headers = CIMultiDict(header_pairs(with_deny_policy(head) if denies else head))
         headers["X-Kvnode-Node"] = self.settings.node_header
         headers["Server"] = SERVER
         headers.extend(self._configured_headers)

@@ -109,6 +109,8 @@ class HttpServer:
         access = context.access or AccessControl.if_enabled(context.replica, settings)
         loop = asyncio.get_running_loop()
         revocations = Revocations(context.replica, access.find_token, loop) if access else None
+        if access is not None and revocations is not None:
+            access.on_restricted.append(revocations.invalidate)
         self._blocking = BlockingQueryManager(
             context.replica,
             self.admission_control,

@@ -310,6 +310,13 @@ class PendingRequests:
         for request in failed:
             self.finish(request, None, error())
 
+    def fail_queued(self, error: Callable[[], KvnodeError]) -> None:
+        """Fail the requests that are waiting to be proposed, confirmed or forwarded."""
+        queued: list[PendingRequest] = [*self.writes, *self.long_writes, *self.reads]
+        self._keep(lambda _request: False)
+        for request in queued:
+            self.finish(request, None, error())
+
     def _keep(self, wanted: Callable[[PendingRequest], bool]) -> None:
         """Filter the queues, preserving their order."""
         self.writes = deque(filter(wanted, self.writes))

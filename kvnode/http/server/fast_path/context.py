@@ -30,7 +30,7 @@ class FastPathContext:
         self.make_delegate = make_delegate
         self.parser = HeadParser(router)
         self._configured_head = configured_head(settings.http_response_headers)
-        self._denies = settings.denies
+        self._access = pipeline.access
         loop = asyncio.get_running_loop()
         self.time = loop.time
         self.batches = IoBatcher(loop)
@@ -52,7 +52,7 @@ class FastPathContext:
     ) -> bytes:
         """Serialize a response. ``last`` means that the connection closes after it."""
         common = self._common
-        if self._denies:
+        if self._access is not None and self._access.denies:
             response = Response(response.status, with_deny_policy(response.head), response.body)
         serialize = encode if with_body else encode_head
         if is_http10:  # its connections close by default

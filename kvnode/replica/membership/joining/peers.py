@@ -51,6 +51,8 @@ class PeerFinder:
         """Record a peer's ``Hello``, which may contain a new address."""
         if self._book.learn(hello):
             self.refresh()
+            for listener in self._node.events.peer_changed:
+                listener()
 
     def poll(self, now: float) -> None:
         """While a member is unreachable, ask the other members and discovery for addresses (RC-53)."""
