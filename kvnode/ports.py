@@ -349,6 +349,8 @@ class Hello(NamedTuple):
     """
     acl_closes_bootstrap: bool = False
     """Whether the node rejects an ACL bootstrap because of ``acl_initial_management``. False before 0.8.0."""
+    is_unfit: bool = False
+    """Whether the node is cut off or lags (``kvnode.replica.fitness``). Always False before 0.8.0."""
 
 
 class TransportHandler(Protocol):

@@ -300,7 +300,7 @@ class ReplicaFacade(Protocol):
         ...
 
     @property
-    def is_unfit(self) -> bool:
+    def should_shed_clients(self) -> bool:
         """Whether another node could serve clients better. An ordinary election does not count."""
         ...
 

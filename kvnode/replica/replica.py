@@ -338,11 +338,9 @@ class Replica:
         return self.requests.first_catch_up.is_pending
 
     @property
-    def is_unfit(self) -> bool:
-        """Whether the node is cut off, lags, or is not a running member."""
-        lag = self.members.lag
-        is_lagging = not lag.start_index or bool(lag.problem)
-        return is_lagging or self.isolation.is_isolated or not self.node.life.is_running
+    def should_shed_clients(self) -> bool:
+        """Whether the node is unfit, and another one may serve its clients better."""
+        return self.is_new or self.consensus.fitness.should_shed_clients
 
     @property
     def stopped(self) -> bool:

@@ -29,7 +29,7 @@ RUNS_MAX: Final = 64
 _FIELDS_MIN: Final = 11
 """Number of ``Hello`` fields in version 0.1.0. Later fields have defaults."""
 _FIELD_TYPES: Final = (
-    int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str, bool, bool,
+    int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str, bool, bool, bool,
 )  # fmt: skip
 
 

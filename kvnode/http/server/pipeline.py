@@ -274,7 +274,7 @@ class Exchange:
         return (
             response.status >= 500
             and self.head.found.priority is not Priority.PROBE
-            and self._pipeline.replica.is_unfit
+            and self._pipeline.replica.should_shed_clients
         )
 
     def finish(self, response: Response, *, is_sent: bool = True) -> Response:

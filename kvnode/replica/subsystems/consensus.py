@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.replica.driver import Driver
+from kvnode.replica.fitness import Fitness
 from kvnode.replica.isolation import LEADERLESS_MS
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.node import NodeContext
@@ -41,6 +42,7 @@ class Consensus:
         self._members = members
         self._leader_clock = timers.leader_clock
         self._ticked_at = 0.0
+        self.fitness = Fitness(node, members.book, members.lag, watchers.isolation)
         flow = RequestFlow(
             requests.pending,
             dispatch.dispatcher,
@@ -91,6 +93,7 @@ class Consensus:
         self._members.lag.tick(SWEEP_TICKS, stalled_s)
         self._watch_disk(stalled_s)
         self._watch_isolation(stalled_s)
+        self.fitness.announce()
 
     def _watch_loop(self, now: float) -> None:
         """Log an event-loop stall that was long enough to cause a leader election (RC-69).
@@ -105,15 +108,18 @@ class Consensus:
             node.trace("loop_stalled", {"seconds": round(stalled, 3)})
 
     def _watch_disk(self, stalled_s: float) -> None:
-        """Transfer leadership if the disk hangs, because this leader could complete no write (RC-69)."""
-        node = self._node
-        if (
-            stalled_s > node.settings.disk_stall_s
-            and node.is_leader
-            and not node.raft.is_transferring
-        ):
-            node.trace("disk_stalled", {"seconds": round(stalled_s, 3), "term": node.raft.term})
-            self._members.leadership.transfer_here(None, lambda _value, _error: None)
+        """Transfer leadership if the disk hangs, because this leader could complete no write (RC-69).
+
+        An attempt delays reads and renewals, so none is made while every reachable voter is unfit too.
+        """
+        node, raft = self._node, self._node.raft
+        if stalled_s <= node.settings.disk_stall_s or not node.is_leader or raft.is_transferring:
+            return
+        unfit = self.fitness.unfit_voters()
+        if unfit and raft.reachable() & raft.membership.voters <= unfit | {raft.id}:
+            return
+        node.trace("disk_stalled", {"seconds": round(stalled_s, 3), "term": raft.term})
+        self._members.leadership.transfer_here(None, lambda _value, _error: None)
 
     def _watch_isolation(self, stalled_s: float) -> None:
         """Notify blocking queries, change feeds and stale reads when new entries stop reaching the

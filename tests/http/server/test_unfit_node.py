@@ -31,6 +31,11 @@ async def cluster(virtual_time):
     return cluster
 
 
+def announce_http_ports(cluster) -> None:
+    for machine in cluster.machines:
+        machine.transport.hello = machine.transport.hello._replace(http_address="host:8500")
+
+
 def is_closed(response) -> bool:
     return response.headers.get("connection") == "close"
 
@@ -47,6 +52,43 @@ async def test_only_a_failed_request_closes_the_connection(start, cluster, fast_
     for path, status in (("/v1/kv/k?stale", 404), ("/health/ready", 503)):
         response = await node.request("GET", path)
         assert (response.status, is_closed(response)) == (status, False)
+
+
+async def test_connection_is_kept_only_while_all_voters_are_known_to_be_unfit(
+    start, cluster
+) -> None:
+    announce_http_ports(cluster)
+    node = await start(replica=cluster.machines[1].replica)
+
+    async def closes_after(seconds: float) -> bool:
+        cluster.machines[0].write(b"k")
+        await asyncio.sleep(seconds)
+        response = await node.request("GET", "/v1/kv/k?dc=other")
+        assert response.status == 500
+        return is_closed(response)
+
+    cluster.machines[1].journal.hold = True
+    assert await closes_after(10)
+    for machine in cluster.machines:
+        machine.journal.hold = True
+    assert not await closes_after(10)
+    cluster.isolate(cluster.machines[1])
+    assert await closes_after(20)
+
+
+async def test_hung_leader_serves_reads_until_a_voter_can_take_over(start, cluster) -> None:
+    announce_http_ports(cluster)
+    leader, *followers = cluster.machines
+    node = await start(replica=leader.replica)
+    for machine in cluster.machines:
+        machine.journal.hold = True
+    leader.write(b"k")
+    await asyncio.sleep(15)
+    assert (await node.request("GET", "/v1/kv/other")).status == 404
+    for machine in followers:
+        machine.journal.hold = False
+        machine.journal.release()
+    await until(lambda: any(machine.replica.is_leader for machine in followers))
 
 
 async def test_error_during_an_election_keeps_the_connection(start, cluster) -> None:

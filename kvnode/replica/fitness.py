@@ -1,0 +1,55 @@
+"""Decides whether this node's clients would be better served by another node.
+
+Each node announces in its handshake whether it is unfit. If all voters are, a load balancer has no ready
+server left, so a client whose connection is closed could not return for the requests that still work.
+"""
+
+from __future__ import annotations
+
+from kvnode.raft.types import NodeId
+from kvnode.replica.isolation import Isolation
+from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.lag import LagMonitor
+from kvnode.replica.node import NodeContext
+
+
+class Fitness:
+    """Compares this node's ability to serve clients with that of the voters."""
+
+    def __init__(
+        self, node: NodeContext, book: AddressBook, lag: LagMonitor, isolation: Isolation
+    ) -> None:
+        self._node = node
+        self._book = book
+        self._lag = lag
+        self._isolation = isolation
+
+    @property
+    def is_unfit(self) -> bool:
+        """Whether the node is cut off, lags, or is not a running member."""
+        is_lagging = not self._lag.start_index or bool(self._lag.problem)
+        return is_lagging or self._isolation.is_isolated or not self._node.life.is_running
+
+    def announce(self) -> None:
+        """Update the handshake, unless this node has no HTTP port and therefore no clients."""
+        transport = self._node.transport
+        if transport.hello.http_address and transport.hello.is_unfit != self.is_unfit:
+            transport.hello = transport.hello._replace(is_unfit=self.is_unfit)
+
+    def unfit_voters(self) -> set[NodeId]:
+        """Return the other voters that are known to be unfit. An unreachable one may be serving."""
+        connected = self._node.transport.connected()
+        hellos = [self._book.hello_of(v) for v in self._other_voters if connected.get(v)]
+        return {hello.node_id for hello in hellos if hello is not None and hello.is_unfit}
+
+    @property
+    def should_shed_clients(self) -> bool:
+        """Whether this node is unfit, and another one may serve its clients better."""
+        if not self.is_unfit:
+            return False
+        return not self._node.life.is_running or self.unfit_voters() != self._other_voters
+
+    @property
+    def _other_voters(self) -> frozenset[NodeId]:
+        raft = self._node.raft
+        return raft.membership.voters - {raft.id}
