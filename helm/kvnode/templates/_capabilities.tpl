@@ -14,3 +14,11 @@ goes to `kubectl apply`, which treats hooks as ordinary objects.
 {{- define "kvnode.hasGateway" -}}
 {{- if or (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1") (include "kvnode.isOffline" .) -}}true{{- end -}}
 {{- end -}}
+
+{{/*
+Non-empty if `lookup` reaches a cluster. Every namespace has the first object. The list, which needs another permission, serves for
+a namespace that Helm is about to create.
+*/}}
+{{- define "kvnode.canLookUp" -}}
+{{- if or (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") (lookup "v1" "ConfigMap" .Release.Namespace "") -}}true{{- end -}}
+{{- end -}}

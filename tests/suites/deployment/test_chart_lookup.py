@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import threading
 from collections.abc import Iterator, Sequence
@@ -325,24 +326,44 @@ def rolled_out(name: str, state: str) -> Object:
 
 
 DEBUG: dict[str, Any] = {"settings": {"log_level": "debug"}}
-OWN_VOLUME = {"extraVolumes": [{"name": "own", "configMap": {"name": "s-kvnode-settings"}}]}
+VOLUME = {"name": "own", "configMap": {"name": "s-kvnode-settings"}}
+OWN_POD = {
+    "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "pod"},
+    "data": {"mounts": '{{ .Release.Name }}-kvnode-settings'},
+}  # fmt: skip
+
+
+def mounted_settings(api: str, values: dict[str, Any]) -> str | None:
+    """Return the log level that a pod would read from the ConfigMap, "notice", or None without one."""
+    objects = upgraded("helm-4", api, "s", values, "--api-versions=apps/v1/StatefulSet")
+    found = next((o for o in objects if o["metadata"]["name"] == "s-kvnode-settings"), None)
+    if found is None:
+        return None
+    assert ("data" in found) is ("extraVolumes" in values)
+    if "data" in found:
+        text = found["data"]["settings.json"]
+    else:
+        text = base64.b64decode(found["binaryData"]["settings.json"]).decode()
+    return "notice" if "pod annotation" in text else str(json.loads(text)["log_level"])
 
 
 @pytest.mark.parametrize(
-    ("origin", "states", "values", "levels"),
+    ("origin", "states", "values", "content"),
     [
-        ("released", ["old"], DEBUG, ["warn"]),
-        ("released", ["old"], {}, ["warn"]),
-        ("released", ["rolling"], DEBUG, ["warn"]),
-        ("released", ["unobserved"], DEBUG, ["warn"]),
-        ("released", ["done", "rolling"], DEBUG, ["warn"]),
-        ("released", ["done"], DEBUG | {"readReplicas": {"enabled": True}}, ["warn"]),
-        ("released", [], DEBUG, ["warn"]),
-        ("released", ["done"], DEBUG, ["debug"]),
-        ("released", ["done", "done"], {}, []),
-        ("released", ["old"], DEBUG | OWN_VOLUME, ["debug"]),
-        ("copy", ["rolling"], DEBUG, ["debug"]),
-        ("user", ["rolling"], {}, []),
+        ("released", ["old"], DEBUG, "warn"),
+        ("released", ["old"], {}, "warn"),
+        ("released", ["rolling"], DEBUG, "warn"),
+        ("released", ["unobserved"], DEBUG, "warn"),
+        ("released", ["done", "rolling"], DEBUG, "warn"),
+        ("released", ["done"], DEBUG | {"readReplicas": {"enabled": True}}, "warn"),
+        ("released", [], DEBUG, "warn"),
+        ("released", ["done"], DEBUG, "notice"),
+        ("released", ["done", "done"], {}, None),
+        ("released", ["old"], DEBUG | {"extraVolumes": [VOLUME]}, "debug"),
+        ("released", ["done"], DEBUG | {"jobs": {"extraVolumes": [VOLUME]}}, "debug"),
+        ("released", ["done"], DEBUG | {"extraObjects": [OWN_POD]}, "debug"),
+        ("preserved", ["rolling"], DEBUG, "warn"),
+        ("user", ["rolling"], {}, None),
     ],
 )
 def test_settings_config_map_is_preserved_only_while_earlier_pods_may_mount_it(
@@ -351,19 +372,35 @@ def test_settings_config_map_is_preserved_only_while_earlier_pods_may_mount_it(
     origin: str,
     states: list[str],
     values: dict[str, Any],
-    levels: list[str],
+    content: str | None,
 ) -> None:
-    name = "s-kvnode-settings"
-    live = config_map(name, {"kvnode/copy-of": "x"} if origin == "copy" else {})
-    live["data"] = {"settings.json": '{"log_level": "warn"}'}
+    name, text = "s-kvnode-settings", '{"log_level": "warn"}'
+    live = config_map(name, {})
+    if origin == "preserved":
+        live["binaryData"] = {"settings.json": base64.b64encode(text.encode()).decode()}
+    else:
+        live["data"] = {"settings.json": text}
     if origin != "user":
         live["metadata"]["labels"]["app.kubernetes.io/component"] = "server"
     monkeypatch.setitem(Handler.responses, f"{CONFIG_MAPS}/{name}", live)
     for pods, state in zip(("s-kvnode", "s-kvnode-read"), states, strict=False):
         monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/{pods}", rolled_out(pods, state))
-    objects = upgraded("helm-4", api, "s", values, "--api-versions=apps/v1/StatefulSet")
-    files = [o["data"]["settings.json"] for o in objects if o["metadata"]["name"] == name]
-    assert [json.loads(file)["log_level"] for file in files] == levels
+    assert mounted_settings(api, values) == content
+
+
+@pytest.mark.parametrize(
+    ("path", "response"),
+    [
+        (f"{CONFIG_MAPS}/kube-root-ca.crt", config_map("kube-root-ca.crt", {})),
+        (CONFIG_MAPS, {"apiVersion": "v1", "kind": "ConfigMapList", "items": []}),
+    ],
+)
+def test_new_release_gets_no_copy_of_its_settings(
+    api: str, monkeypatch: pytest.MonkeyPatch, path: str, response: Object
+) -> None:
+    assert mounted_settings(api, DEBUG) == "debug"  # as under Argo CD, every lookup is empty
+    monkeypatch.setitem(Handler.responses, path, response)
+    assert mounted_settings(api, DEBUG) == "notice"
 
 
 APPLIED = {"manager": "helm", "operation": "Apply"}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import functools
 import json
@@ -265,9 +266,17 @@ def test_only_the_acl_job_of_kubectl_apply_retries_until_it_succeeds(is_offline:
         assert (job["spec"]["template"]["spec"]["restartPolicy"] == "OnFailure") is persists
 
 
-def test_kubectl_apply_leaves_the_settings_of_earlier_pods_alone() -> None:
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_acl_job_runs_only_with_pods(replicas: int) -> None:
+    objects = render("helm-4", {"acl": {"enabled": True}, "replicas": replicas})
+    jobs = {o["metadata"]["name"] for o in objects if o["kind"] == "Job"}
+    assert ("kvnode-acl" in jobs) is (replicas > 0)
+
+
+def test_kubectl_apply_gives_earlier_pods_their_settings_under_a_key_that_rejects_patches() -> None:
     objects = render("helm-4", {"settings": {"log_level": "debug"}}, crds=())
-    assert "kvnode-settings" not in {o["metadata"]["name"] for o in objects}
+    files = the(objects, "ConfigMap", "kvnode-settings")["binaryData"]
+    assert json.loads(base64.b64decode(files["settings.json"])) == {"log_level": "debug"}
 
 
 def test_own_settings_volume_replaces_the_annotation() -> None:

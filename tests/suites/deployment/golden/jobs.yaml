@@ -312,7 +312,7 @@ metadata:
     cost: '7'
     helm.sh/chart: kvnode-0.1.0
     team: stores
-  name: kvnode-backup-2070
+  name: kvnode-backup-aee4
   namespace: default
 spec:
   backoffLimit: 3

@@ -22,13 +22,12 @@ metadata:
   namespace: default
 ---
 apiVersion: v1
-data:
-  settings.json: "{\n  \"dns_servers\": [\n    \"10.96.0.10\"\n  ],\n  \"log_level\": \"debug\",\n  \"shutdown_s\": \"30s\",\n
-    \ \"uncommitted_bytes_max\": 134217728,\n  \"value_bytes_max\": \"1MiB\"\n}\n"
+binaryData:
+  settings.json: ewogICJkbnNfc2VydmVycyI6IFsKICAgICIxMC45Ni4wLjEwIgogIF0sCiAgImxvZ19sZXZlbCI6ICJkZWJ1ZyIsCiAgInNodXRkb3duX3MiOiAiMzBzIiwKICAidW5jb21taXR0ZWRfYnl0ZXNfbWF4IjogMTM0MjE3NzI4LAogICJ2YWx1ZV9ieXRlc19tYXgiOiAiMU1pQiIKfQ==
 kind: ConfigMap
 metadata:
   annotations:
-    kvnode/copy-of: the pod annotation kvnode/settings, which the nodes read
+    kvnode/notice: The nodes read the pod annotation kvnode/settings, not this ConfigMap; see Settings in docs/operations/kubernetes/maintenance.md
   labels:
     app.kubernetes.io/component: server
     app.kubernetes.io/instance: kvnode

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 
 import pytest
@@ -13,6 +14,7 @@ from tests.suites.deployment.live.cluster import (
     Namespace,
     Writer,
     until,
+    values_in,
 )
 from tests.support import released
 
@@ -45,10 +47,11 @@ def test_wrong_setting_spares_the_pods_of_a_released_chart(kv: Namespace) -> Non
     kv.sh(f"helm install kv {chart} --wait --set settings.value_bytes_max=1MiB")
     writer = Writer(kv)
     config_map = f"configmap {SET}-settings"
-    before = kv.get(config_map)["data"]
+    text = kv.get(config_map)["data"]["settings.json"]
+    before = {"settings.json": base64.b64encode(text.encode()).decode()}
     assert_wrong_setting_costs_one_pod(kv, "--set updateStrategy.partition=2")
     kv.sh(f"{NO_WAIT} --set settings.value_bytes_max=2Gi")
-    assert kv.get(config_map)["data"] == before
+    assert kv.get(config_map)["binaryData"] == before
     kv.sh("helm rollback kv 1 --wait")
     kv.await_members(3)
     assert kv.accepts_value(600_000, f"{SET}-2")
@@ -56,11 +59,40 @@ def test_wrong_setting_spares_the_pods_of_a_released_chart(kv: Namespace) -> Non
     # Even without any settings, the ConfigMap stays until the last earlier pod is gone.
     kv.sh("helm upgrade kv helm/kvnode --reset-values --wait")
     kv.await_members(3)
-    assert kv.get(config_map)["data"] == before
+    assert kv.get(config_map)["binaryData"] == before
     assert not kv.accepts_value(600_000)
     kv.sh(f"kubectl rollout status statefulset {SET}; {UPGRADE}")
     assert "NotFound" in kv.sh(f"kubectl get {config_map}", check=False)
     writer.stop()
+
+
+def test_kustomize_patch_of_the_settings_fails_unless_the_pods_mount_them(kv: Namespace) -> None:
+    """Kustomize silently ignores a patch whose target matches nothing."""
+    patch = {
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": f"{SET}-settings"},
+        "data": {"settings.json": json.dumps({"value_bytes_max": "1MiB"})},
+    }  # fmt: skip
+    target = {"kind": "ConfigMap", "name": f"{SET}-settings"}
+    kustomization = {
+        "resources": ["all.yaml"],
+        "patches": [{"target": target, "patch": json.dumps(patch)}],
+    }
+    (kv.directory / "kustomization.yaml").write_text(json.dumps(kustomization))
+    renderer = kv.directory / "render"
+    renderer.write_text("#!/bin/sh\ncat > all.yaml && kubectl kustomize .\n")
+    renderer.chmod(0o755)
+    release = "kv helm/kvnode -n kv --set replicas=1,settings.log_level=debug"
+    apply = f"helm template {release} | ./render | kubectl apply --dry-run=server -f -"
+    upgrade = f"HELM=helm3; helm upgrade {release} --post-renderer ./render --wait"
+
+    assert "duplicate of key present in binaryData" in kv.sh(apply, check=False)
+    kv.sh(f"helm3 install {release}")
+    (content,) = kv.get(f"configmap {SET}-settings")["binaryData"].values()
+    assert b"debug" not in base64.b64decode(content)
+    assert "duplicate of key present in binaryData" in kv.sh(upgrade, check=False)
+    kv.sh(f"{upgrade} -f -", text=values_in("maintenance", "Settings"))
+    kv.await_members(1)
+    assert kv.accepts_value(600_000)
 
 
 @pytest.mark.parametrize("helm", ["helm", "helm3"])
