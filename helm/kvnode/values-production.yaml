@@ -12,7 +12,7 @@ persistence:
   perPod:
     size: 10Gi
 
-# Try a new image in a Job before any pod is replaced.
+# Try a new image and new settings in a Job before any pod is replaced.
 versionCheck:
   enabled: true
 

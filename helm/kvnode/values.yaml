@@ -526,7 +526,7 @@ updateStrategy:
 
 versionCheck:
   # -- Before an upgrade or a rollback to this revision changes any pod, run a Job with the revision's image. Helm stops if the
-  # image cannot start or is too old for the data.
+  # image cannot start, rejects the settings or is too old for the data.
   enabled: false
 
 # -- Seconds that a pod must be ready before a rollout continues. This gives followers time to catch up.

@@ -11,14 +11,14 @@
 {{- include "kvnode.metadata" (dict "root" .root "name" .name "component" .component "labels" $labels "annotations" $annotations) -}}
 {{- end -}}
 
-{{/* Labels and annotations of a Job pod. Arguments: (dict "root" $ "component" name). */}}
+{{/* Labels and annotations of a Job pod. Arguments: (dict "root" $ "component" name), and optionally "podAnnotations". */}}
 {{- define "kvnode.jobPodMetadata" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 {{- $own := include "kvnode.releaseLabels" .root | fromYaml -}}
 {{- $own = merge $own (dict "app.kubernetes.io/component" .component) -}}
 labels:
   {{- toYaml (merge $own ($jobs.podLabels | default dict) (.root.Values.commonLabels | default dict)) | nindent 2 }}
-{{- with merge (dict) ($jobs.podAnnotations | default dict) (.root.Values.commonAnnotations | default dict) }}
+{{- with merge (dict) (.podAnnotations | default dict) ($jobs.podAnnotations | default dict) (.root.Values.commonAnnotations | default dict) }}
 annotations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
@@ -142,7 +142,7 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{/*
 A hook Job. Arguments: (dict "root" $ "name" name "component" name "hook" events "retries" number "deadline" seconds
 "pod" yaml), and optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure,
-"finalExitCode" for a failure that must not be retried, and "input" for data that it reads from elsewhere.
+"finalExitCode" for a failure that must not be retried, "podAnnotations" map, and "input" for data that it reads from elsewhere.
 
 `kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and are deleted as soon
 as they finish, so that a return to earlier values runs them again. A failure would then leave no trace, so a Job with "persists"

@@ -144,16 +144,19 @@ the chart's token.
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
 {{- $isHidden := or .Values.extraEnvFrom (pick $given "config_file" "config_dir" "CONSUL_CONFIG_DIR") -}}
 {{- if (get $given "CONSUL_LOCAL_CONFIG" | default dict).valueFrom }}{{ $isHidden = true }}{{ end -}}
+{{- if or $isHidden (include "kvnode.replacesSettings" .) -}}true{{- end -}}
+{{- end -}}
+
+{{/* Not empty if the values replace the file that holds `settings`. */}}
+{{- define "kvnode.replacesSettings" -}}
 {{- if .Values.settings -}}
-{{- /* The values can replace the file that holds `settings`. */ -}}
 {{- range tpl (toYaml .Values.extraVolumes) . | fromYamlArray -}}
-{{- if eq (toString .name) "settings" }}{{ $isHidden = true }}{{ end -}}
+{{- if eq (toString .name) "settings" }}true{{ end -}}
 {{- end -}}
 {{- range tpl (toYaml .Values.extraVolumeMounts) . | fromYamlArray -}}
-{{- if hasPrefix "/etc/kvnode/settings/" (printf "%s/" (toString .mountPath)) }}{{ $isHidden = true }}{{ end -}}
+{{- if hasPrefix "/etc/kvnode/settings/" (printf "%s/" (toString .mountPath)) }}true{{ end -}}
 {{- end -}}
 {{- end -}}
-{{- if $isHidden -}}true{{- end -}}
 {{- end -}}
 
 {{/*

@@ -662,7 +662,7 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-backup-7df6
+  name: kvnode-backup-a1cd
   namespace: default
 spec:
   backoffLimit: 3
@@ -839,6 +839,8 @@ spec:
   template:
     metadata:
       annotations:
+        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8500","--peer-port=8300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--tls-cert-file=/etc/kvnode/tls/tls.crt","--tls-key-file=/etc/kvnode/tls/tls.key","--tls-ca-file=/etc/kvnode/tls/ca.crt","--tls-http=true","--tls-verify-clients=false","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"CONSUL_HTTP_ADDR","value":"https://localhost:8500"},{"name":"CONSUL_CACERT","value":"/etc/kvnode/tls/ca.crt"},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
+        kvnode/settings: '{}'
         linkerd.io/inject: disabled
       labels:
         app.kubernetes.io/component: version-check
@@ -851,19 +853,59 @@ spec:
       - command:
         - python3
         - -c
-        - "\"\"\"Fail if this image cannot open the cluster's data. This runs in the image of any release.\"\"\"\n\nimport
-          importlib\nimport json\nimport subprocess\nimport sys\n\nfrom kvnode import __version__\n\n\ndef image_level() ->
-          int:\n    \"\"\"Return the highest feature level that this image supports.\"\"\"\n    for name in (\"kvnode.feature_levels\",
-          \"kvnode.levels\"):  # the second is that of 0.2.0\n        try:\n            return int(importlib.import_module(name).LEVEL)\n
-          \       except ImportError:\n            continue\n    return 0\n\n\ndef main() -> str:\n    \"\"\"Return the reason
-          to stop, or an empty string.\"\"\"\n    command = [\"kvnode\", \"operator\", \"upgrade\", \"status\", \"--output=json\"]\n
-          \   status = subprocess.run(command, stdout=subprocess.PIPE, check=False)\n    if status.returncode:\n        #
-          A rollback or an upgrade may be what repairs the cluster.\n        sys.stderr.write(\"the cluster's feature level
-          is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
-          \   if level <= image_level():\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the
-          data, because feature level {level} is final. \"\n        \"No pod was changed. To go back, restore a snapshot into
-          a new release. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n\n\nsys.exit(main()
-          or 0)\n"
+        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThis runs in the image of any
+          release. Its argument is a directory with the node's ``settings.json``,\nand with the file ``node``, which has the
+          arguments and variables of the node's container.\n\"\"\"\n\nimport importlib\nimport json\nimport os\nimport re\nimport
+          subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import Any, NamedTuple\n\nfrom kvnode import __version__\nfrom
+          kvnode.config import SETTINGS, SettingError, load\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes'
+          reference to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
+          start of a variable's name that may configure a node.\"\"\"\n\n\nclass Node(NamedTuple):\n    \"\"\"The part of
+          a node's configuration that this Job can see.\"\"\"\n\n    arguments: list[str]\n    variables: dict[str, str]\n
+          \   is_complete: bool\n\n\ndef released(name: str, *modules: str) -> Any:\n    \"\"\"Return a name from the first
+          of the modules that has it in this release, or None.\"\"\"\n    for module in modules:\n        try:\n            return
+          getattr(importlib.import_module(f\"kvnode.{module}\"), name)\n        except (ImportError, AttributeError):\n            continue\n
+          \   return None\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand references
+          as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and variables.get(name)
+          is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda match: str(variables[match[1]])
+          if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read the container's description,
+          without the values that come from other objects.\"\"\"\n    container = json.loads((directory / \"node\").read_text())\n
+          \   variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden = each.get(\"valueFrom\")\n
+          \       variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\", \"\"), variables)\n    arguments
+          = [expand(text, variables) for text in container[\"args\"]]\n    known = {name: value for name, value in variables.items()
+          if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name) for name in variables.keys() - known.keys())\n
+          \   is_complete = not (container[\"hasHiddenSettings\"] or hides_variable or None in arguments)\n    return Node([each
+          for each in arguments if each is not None], known, is_complete)\n\n\ndef startup_errors(arguments: list[str], variables:
+          dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with which this image's node would exit. No certificate
+          or secret file is read.\"\"\"\n    invocation = released(\"Invocation\", \"config.invocation\")\n    as_entry_point
+          = [invocation(by_entry_point=True)] if invocation else []\n    try:\n        loaded = load(arguments, variables,
+          *as_entry_point)\n    except SettingError as error:\n        return str(error).splitlines()\n    value_problems
+          = released(\"value_problems\", \"agent.startup.preflight\", \"agent.preflight\")\n    # A node starts with an invalid
+          service or check.\n    return value_problems(loaded._replace(definitions=())) if value_problems else []\n\n\ndef
+          flag_errors(arguments: list[str]) -> list[str]:\n    \"\"\"Return the error of an unknown flag, or of a flag's invalid
+          value.\"\"\"\n    if load_with_errors := released(\"load_with_errors\", \"config.loading\"):\n        try:\n            load_with_errors(arguments,
+          {})  # it returns all other errors\n        except SettingError as error:\n            return str(error).splitlines()\n
+          \   return []\n\n\ndef settings_problem(directory: Path) -> str:\n    \"\"\"Return the reason why a node would certainly
+          not start with its settings, or an empty string.\"\"\"\n    node = read_node(directory)\n    errors = startup_errors(node.arguments,
+          node.variables)\n    # The node also has the image's variables, which cannot be told from this Job's own.\n    with_image
+          = startup_errors(node.arguments, {**os.environ, **node.variables})\n    # An address template depends on the network
+          interfaces of the node's pod.\n    certain = [error for error in errors if error in with_image and \"{{\" not in
+          error]\n    if not node.is_complete:\n        # A hidden setting can resolve a conflict, but a node never accepts
+          an invalid value.\n        sources = tuple(\n            source\n            for name, setting in SETTINGS.items()\n
+          \           for source in (f\"{name} in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags
+          = flag_errors(node.arguments)\n        certain = [error for error in certain if error.startswith(sources) or error
+          in flags]\n    for error in errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning:
+          this depends on what only the node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return
+          \"\\n\".join([f\"kvnode {__version__} would not start with these settings:\", *certain])\n\n\ndef data_problem()
+          -> str:\n    \"\"\"Return the reason why this image cannot open the cluster's data, or an empty string.\"\"\"\n
+          \   command = [\"kvnode\", \"operator\", \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command,
+          stdout=subprocess.PIPE, check=False)\n    if status.returncode:\n        # A rollback or an upgrade may be what
+          repairs the cluster.\n        sys.stderr.write(\"the cluster's feature level is unknown, so it was not checked\\n\")\n
+          \       return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n    if level <= int(released(\"LEVEL\", \"feature_levels\",
+          \"levels\") or 0):\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data, because
+          feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
+          problem := settings_problem(Path(sys.argv[1])) or data_problem():\n    sys.exit(\n        f\"{problem}\\nNo pod
+          was changed. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n"
+        - /etc/kvnode/settings
         env:
         - name: CONSUL_HTTP_ADDR
           value: https://kvnode:8500
@@ -890,6 +932,9 @@ spec:
             - ALL
           readOnlyRootFilesystem: true
         volumeMounts:
+        - mountPath: /etc/kvnode/settings
+          name: kvnode-checked
+          readOnly: true
         - mountPath: /etc/kvnode/tls
           name: tls
           readOnly: true
@@ -902,6 +947,15 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       volumes:
+      - downwardAPI:
+          items:
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/node']
+            path: node
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/settings']
+            path: settings.json
+        name: kvnode-checked
       - name: tls
         secret:
           items:

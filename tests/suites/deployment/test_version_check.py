@@ -1,0 +1,122 @@
+"""The version check's Job rejects the settings that would stop its image's node, and no others."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support import released
+from tests.support.deployment.charts import render, the
+
+pytestmark = pytest.mark.integration
+
+Values = dict[str, Any]
+TOO_LARGE: Values = {"settings": {"value_bytes_max": "1Gi"}}
+CONFLICT: Values = {"settings": {"heartbeat_ms": 5000}}
+"""A longer election timeout from another source would resolve it."""
+SECRET = {"secretKeyRef": {"name": "own", "key": "value"}}
+HIDDEN_SOURCES: list[Values] = [
+    {"extraEnv": [{"name": "CONSUL_CONFIG_DIR", "value": "/own"}]},
+    {"extraEnvFrom": [{"configMapRef": {"name": "own"}}]},
+    {"extraEnv": [{"name": "KVNODE_ELECTION_TIMEOUT_MS", "valueFrom": SECRET}]},
+    {
+        "extraEnv": [{"name": "OWN", "valueFrom": SECRET}],
+        "extraArgs": ["--election-timeout-ms=$(OWN)"],
+    },
+    {"extraVolumeMounts": [{"name": "own", "mountPath": "/consul/config"}]},
+]
+
+
+def check(directory: Path, values: Values, version: str = "", **variables: str) -> tuple[int, str]:
+    """Run the Job's command with a release, against a cluster that has no quorum."""
+    objects = render("helm-4", values | {"versionCheck": {"enabled": True}})
+    pod = the(objects, "Job", "kvnode-version-check")["spec"]["template"]
+    (container,) = pod["spec"]["containers"]
+    *_, script, mount = container["command"]
+    assert "$$" not in script, "the kubelet would reduce it to one dollar sign"
+    for item in pod["spec"]["volumes"][0]["downwardAPI"]["items"]:
+        text = pod["metadata"]["annotations"][item["fieldRef"]["fieldPath"].split("'")[1]]
+        (directory / item["path"]).write_text(text.replace(mount, str(directory)))
+    (directory / "kvnode").write_text("#!/bin/sh\nexit 1\n")
+    (directory / "kvnode").chmod(0o755)
+    environment = released.ambient(version) if version else dict(os.environ)
+    done = subprocess.run(
+        [sys.executable, "-c", script, directory], capture_output=True, text=True, check=False,
+        env=environment | variables | {"PATH": str(directory)},
+    )  # fmt: skip
+    assert "Traceback" not in done.stderr, done.stderr
+    return done.returncode, done.stderr
+
+
+@pytest.mark.parametrize("version", ["", *released.versions()[1:]])
+def test_each_image_validates_the_settings(tmp_path: Path, version: str) -> None:
+    """The first release is omitted, because it rejects a flag that the chart passes by default."""
+    code, output = check(tmp_path, TOO_LARGE, version)
+    assert code == 1
+    assert "value_bytes_max" in output
+    assert "No pod was changed" in output
+    valid = {"settings": {"value_bytes_max": "1MiB"}, "tls": {"enabled": True}}
+    assert check(tmp_path, valid, version)[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        (CONFLICT, "--election-timeout-ms"),
+        (CONFLICT | {"acl": {"enabled": True}, "tls": {"enabled": True}}, "--election-timeout-ms"),
+        ({"extraArgs": ["--log-levle=debug"]}, "no such flag"),
+        ({"extraArgs": ["--log-levle=debug"]} | HIDDEN_SOURCES[0], "no such flag"),
+        ({"extraArgs": ["--retry-join=a:b"]}, "a:b"),
+        ({"extraEnv": [{"name": "KVNODE_LOG_LEVEL", "value": "loud"}]}, "KVNODE_LOG_LEVEL"),
+        (
+            {"extraEnv": [{"name": "OWN", "value": "loud"}], "extraArgs": ["--log-level=$(OWN)"]},
+            "loud",
+        ),
+    ],
+)
+def test_error_in_any_visible_source_is_rejected(
+    tmp_path: Path, values: Values, error: str
+) -> None:
+    code, output = check(tmp_path, values)
+    assert code == 1
+    assert error in output
+
+
+@pytest.mark.parametrize("source", HIDDEN_SOURCES)
+def test_hidden_source_excuses_a_conflict_but_not_an_invalid_value(
+    tmp_path: Path, source: Values
+) -> None:
+    code, output = check(tmp_path, CONFLICT | source)
+    assert code == 0
+    assert "warning" in output
+    assert check(tmp_path, TOO_LARGE | source)[0] == 1
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"acl": {"enabled": True}, "tls": {"enabled": True}, "dnsService": {"enabled": True}},
+        CONFLICT | {"extraArgs": ["--election-timeout-ms=20000"]},
+        TOO_LARGE | {"extraVolumes": [{"name": "settings", "configMap": {"name": "own"}}]},
+        {"extraArgs": ["--peer-secret-file=/own/secret"]},
+        {"extraArgs": ['--hcl=service { port = "no number" }']},
+        {"extraEnv": [{"name": "CONSUL_BIND_INTERFACE", "value": "net1"}]},
+    ],
+)
+def test_settings_with_which_a_node_can_start_pass(tmp_path: Path, values: Values) -> None:
+    code, output = check(tmp_path, values)
+    assert code == 0, output
+
+
+def test_variables_of_the_image_or_the_job_cause_no_rejection(tmp_path: Path) -> None:
+    assert check(tmp_path, CONFLICT, KVNODE_ELECTION_TIMEOUT_MS="20000")[0] == 0
+    assert check(tmp_path, {}, KVNODE_LOG_LEVEL="loud")[0] == 0
+
+
+def test_setting_that_the_image_does_not_know_passes(tmp_path: Path) -> None:
+    assert check(tmp_path, {"settings": {"node_unreachable_s": 60}}, "0.3.0")[0] == 0
