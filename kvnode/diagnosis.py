@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -19,6 +20,7 @@ Pod = dict[str, Any]
 _YIELDED: Final = "cluster_yielded"
 _SECOND_CLUSTER: Final = "second_cluster"
 _SPACE_SHORT: Final = "space_short"
+_POD_ADDRESS: Final = re.compile(r"\.svc[.:]")
 _LAG_MAX: Final = 1000
 _FREE_FRACTION_MIN: Final = 0.1
 _FREE_BYTES_ENOUGH: Final = 10 * 2**30
@@ -58,6 +60,11 @@ class _Cause(NamedTuple):
 FREE_SPACE: Final = (
     "Grow the volume, or remove other programs' files from it. Deleting keys also helps while the volume has "
     "some space left. No restart is needed; see docs/operations/disk-space.md."
+)
+_REPLACE_PODS: Final = (
+    "If the pods crash or cannot pull their image, an upgrade replaces only one of them. Only if they have "
+    "persistent volumes: upgrade with the correction, delete the broken pods together, keep their claims, "
+    "and upgrade again. See Most pods are broken in docs/operations/kubernetes/failures.md."
 )
 _ADDRESS: Final = "Check its --advertise address and the firewall."
 _CAUSES: Final[dict[ContactFailure, _Cause]] = {
@@ -101,7 +108,7 @@ def analyze(pods: Sequence[Pod]) -> Diagnosis:
         others = [p for node in members for p in _node_problems(node, True, has_quorum=False)]
         return Diagnosis(nodes, [conflict._replace(is_outage=not leader), *others], leader)
     problems = [
-        *_quorum_problems(total, voters, leader),
+        *_quorum_problems(total, nodes, voters, leader),
         *(p for node in nodes for p in _node_problems(node, bool(total), has_quorum=has_quorum)),
         *_differences([node for node in members if node["reachable"]]),
     ]
@@ -204,7 +211,17 @@ def _has_quorum(total: int, voters: list[Pod], leader: Pod | None) -> bool:
     return 2 * sum(node["reachable"] or _cause(node) is not _STOPPED for node in voters) > total
 
 
-def _quorum_problems(total: int, voters: list[Pod], leader: str) -> Iterator[Problem]:
+def _has_stopped_pod(nodes: list[Pod]) -> bool:
+    """Whether a node is a Kubernetes pod, judging by its DNS name, in which no process listens."""
+    return any(
+        _POD_ADDRESS.search(node["address"]) and not node["reachable"] and _cause(node) is _STOPPED
+        for node in nodes
+    )
+
+
+def _quorum_problems(
+    total: int, nodes: list[Pod], voters: list[Pod], leader: str
+) -> Iterator[Problem]:
     quorum, up = total // 2 + 1, sum(map(is_up, voters))
     down = [node for node in voters if not is_up(node)]
     running = [node for node in down if node["reachable"] or _cause(node).is_running]
@@ -217,6 +234,8 @@ def _quorum_problems(total: int, voters: list[Pod], leader: str) -> Iterator[Pro
             "Start all --bootstrap-expect nodes. If they run, the log event cluster_awaited says why. "
             "Check --retry-join, the peer port, and that they share the CA and the peer secret."
         )
+        if _has_stopped_pod(nodes) and not any(node.get("cluster_id") for node in nodes):
+            action += f" {_REPLACE_PODS}"
     elif up >= quorum:
         summary = "There is no leader, although a majority of the voters is reachable."
         action = (
@@ -237,6 +256,8 @@ def _quorum_problems(total: int, voters: list[Pod], leader: str) -> Iterator[Pro
                 "they are gone for good, see docs/operations/disaster-recovery.md."
             )
         else:
+            if _has_stopped_pod(down):
+                action += f"{_REPLACE_PODS} "
             action += "If their data is gone for good, see kvnode operator recover --help."
     yield Problem(summary, action, is_outage=True)
 

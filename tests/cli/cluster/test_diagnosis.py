@@ -90,6 +90,29 @@ def test_recovery_is_mentioned_if_the_majority_has_stopped() -> None:
     assert "operator recover" in as_text(analyze(pods({"role": "pre_candidate"}, DOWN, DOWN)))
 
 
+POD = DOWN | {"address": "kv-1.kv-headless.kv.svc.cluster.local:8300"}
+NEW = {"membership": "", "voters": 0, "role": "follower"}
+
+
+@pytest.mark.parametrize(
+    ("found", "is_advised"),
+    [
+        (pods({"role": "pre_candidate"}, POD, POD), True),
+        (pods(NEW, POD | NEW, POD | NEW), True),
+        (pods(NEW, POD | NEW, NEW | {"cluster_id": "running"}), False),
+        (pods({}, POD), False),
+        (pods({"role": "pre_candidate"}, POD), False),
+        (pods({"role": "pre_candidate"}, DOWN, DOWN), False),
+        (pods({"role": "pre_candidate"}, *[POD | {"error": "timed out connecting"}] * 2), False),
+    ],
+)
+def test_deleting_pods_is_advised_only_on_kubernetes_without_a_quorum(
+    found: list[dict[str, Any]], is_advised: bool
+) -> None:
+    advice = "persistent volumes: upgrade with the correction, delete the broken pods together"
+    assert (advice in as_text(analyze(found))) is is_advised
+
+
 def test_voter_that_the_leader_does_not_hear_gives_no_tolerance() -> None:
     text = as_text(
         analyze(pods({"contact": "active"}, {"contact": "active"}, {"contact": "silent"}))
