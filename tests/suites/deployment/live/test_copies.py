@@ -1,0 +1,100 @@
+"""A copy of a running release's volumes, restored into another namespace."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.suites.deployment.live.cluster import SET, Namespace, Writer, until
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
+PODS = [f"{SET}-{ordinal}" for ordinal in range(3)]
+INSTALL = "helm install kv helm/kvnode"
+TAKING_PART = {
+    "node_started",
+    "peer_connected",
+    "became_pre_candidate",
+    "granted_vote",
+    "leader_known",
+}
+"""The log events of a node that serves or votes."""
+
+
+def volume_path(namespace: Namespace, pod: str) -> str:
+    volume = namespace.get(f"pvc data-{pod}")["spec"]["volumeName"]
+    return str(namespace.get(f"pv {volume}")["spec"]["local"]["path"])
+
+
+def restore_volume(source: Namespace, target: Namespace, pod: str) -> None:
+    """Create a pod's claim in ``target``, with a crash-consistent copy of its volume in ``source``."""
+    claim = source.get(f"pvc data-{pod}")
+    # The annotation provisions the volume before a pod needs it.
+    annotations = {"volume.kubernetes.io/selected-node": "node1"}
+    labels = claim["metadata"]["labels"]
+    target.apply({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": f"data-{pod}", "labels": labels, "annotations": annotations},
+        "spec": {key: claim["spec"][key] for key in ("accessModes", "resources")},
+    })  # fmt: skip
+    until(lambda: target.get(f"pvc data-{pod}")["status"]["phase"] == "Bound", "the new volume")
+    original, copy = volume_path(source, pod), volume_path(target, pod)
+    source.sh(
+        f"trap 'fsfreeze --unfreeze {original}' EXIT; fsfreeze --freeze {original}\n"
+        f"cp --archive {original}/. {copy}"
+    )
+
+
+def restarts(namespace: Namespace) -> dict[str, int]:
+    """Return the number of restarts of each pod that has a container, by UID."""
+    return {
+        pod["metadata"]["uid"]: container["restartCount"]
+        for pod in namespace.get("pods")["items"]
+        for container in pod["status"].get("containerStatuses", [])
+    }
+
+
+def test_copies_exit_and_the_original_keeps_serving(kv: Namespace, second: Namespace) -> None:
+    kv.sh(f"{INSTALL} --wait")
+    writer = Writer(kv)
+    until(lambda: kv.kvnode("kv get w/3", check=False) == "x", "the first writes")
+    for pod in PODS:
+        restore_volume(kv, second, pod)
+    # One original has restarted and moved since its snapshot.
+    kv.sh(f"kubectl delete pod {SET}-2")
+    kv.await_members(3)
+    before = restarts(kv)
+
+    second.sh(INSTALL)
+
+    def have_exited_twice() -> bool:
+        assert restarts(kv) == before
+        for pod in second.get("pods")["items"]:
+            if address := pod["status"].get("podIP"):
+                url = f"{address}:8500/v1/kv"
+                requests = f"curl -sf -m 2 -X PUT {url}/by-copy || curl -sf -m 2 '{url}/w/0?stale'"
+                assert second.sh(f"{requests} || echo failed") == "failed\n"
+        counts = restarts(second).values()
+        return len(counts) == 3 and min(counts) >= 2
+
+    until(have_exited_twice, "the exits of the copies")
+    for pod in PODS:
+
+        def last_run(pod: str = pod) -> str:
+            log = second.sh(f"kubectl logs {pod}", check=False)
+            return log if "node_cannot_start" in log else ""
+
+        log = until(last_run, "the log of a copy that has exited")
+        print(log)
+        events = [json.loads(line) for line in log.splitlines()]
+        assert "copy of" in events[-1]["error"]
+        assert not TAKING_PART & {event["event"] for event in events}
+    assert restarts(kv) == before
+    assert kv.kvnode("status").startswith("Healthy")
+    assert "by-copy" not in kv.kvnode("kv export")
+
+    second.sh("helm uninstall kv --wait")
+    kv.sh(f"kubectl delete pod {SET}-1 --force")
+    kv.await_members(3)
+    until(lambda: kv.kvnode("status", check=False).startswith("Healthy"), "a healthy cluster")
+    writer.stop(f"{SET}-1")
