@@ -337,7 +337,7 @@ class Config:
     read_replica_grace_s: float = _cluster(
         3600.0,
         "Time without contact after which the leader removes a read replica. The replica joins "
-        "again when it returns. 0 disables the removal.",
+        "again when it returns. 0 disables the removal. The leader's value applies.",
         bounds=(0, 31_536_000),
     )
     retry_join: tuple[str, ...] = _cluster(
@@ -369,7 +369,7 @@ class Config:
 
     autopilot_cleanup_dead_servers: bool = _autopilot(
         True,
-        "Remove members after --dead-server-grace-s. The autopilot settings are initial values, as "
+        "Remove servers after --dead-server-grace-s. The autopilot settings are initial values, as "
         "in Consul: the first leader that has any stores them for the cluster. Afterwards, change "
         "them with `kvnode operator autopilot set-config`.",
         consul_json=("autopilot.cleanup_dead_servers",),
@@ -833,7 +833,7 @@ class Config:
     )
     dead_server_grace_s: float = _timing(
         86_400.0,
-        "Time without contact after which a member is removed, if autopilot's CleanupDeadServers "
+        "Time without contact after which a server is removed, if autopilot's CleanupDeadServers "
         "is on and no StatefulSet is configured. 0 disables the removal. Fewer than half of the "
         "voters (rounded down) are removed.",
         bounds=(0, 31_536_000),

@@ -191,7 +191,7 @@ def test_removed_node_can_rejoin_in_its_configured_role() -> None:
 
 @pytest.mark.integration
 def test_dead_read_replica_is_removed_after_its_grace_period_but_a_voter_is_not() -> None:
-    cluster, leader, reader = start(read_replica_grace_s=20.0)
+    cluster, leader, reader = start(read_replica_grace_s=20.0, dead_server_grace_s=5.0)
     reader.kill()
     cluster.machines[2].kill()
     cluster.run(15.0)
@@ -203,7 +203,7 @@ def test_dead_read_replica_is_removed_after_its_grace_period_but_a_voter_is_not(
 
 @pytest.mark.integration
 def test_grace_period_of_zero_disables_removal() -> None:
-    cluster, leader, reader = start(read_replica_grace_s=0.0)
+    cluster, leader, reader = start(read_replica_grace_s=0.0, dead_server_grace_s=10.0)
     reader.kill()
     cluster.run(120.0)
     assert leader.replica.raft.membership.read_replicas

@@ -53,7 +53,7 @@ def set_config(
         bool | None,
         typer.Option(
             "--cleanup-dead-servers/--no-cleanup-dead-servers",
-            help="Remove members that have been unreachable for --dead-server-grace-s.",
+            help="Remove servers that have been unreachable for --dead-server-grace-s.",
         ),
     ] = None,
     last_contact_threshold: Annotated[

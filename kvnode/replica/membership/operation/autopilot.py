@@ -6,10 +6,10 @@ have an effect:
 
 - ``LastContactThreshold`` and ``MaxTrailingLogs``: a member that exceeds either is unhealthy.
 - ``ServerStabilizationTime``: how long a learner must keep up before it is promoted (``manager``).
-- ``CleanupDeadServers`` and ``MinQuorum``: members that are unreachable for ``dead_server_grace_s`` are
+- ``CleanupDeadServers`` and ``MinQuorum``: servers that are unreachable for ``dead_server_grace_s`` are
   removed, unless a StatefulSet determines the membership (``scaling``). A voter is removed only while
   fewer than half of the voters, rounded down, are unreachable. A cluster of three therefore removes
-  none until a fourth has joined.
+  none until a fourth has joined. Read replicas have their own grace period (``manager``).
 
 A long partition can cause a live member to be removed. That costs one copy of the data but never the
 data itself: the removed minority could not serve requests anyway, and it rejoins with new node ids
@@ -67,6 +67,7 @@ class Autopilot:
         self._since: dict[NodeId, tuple[bool, float]] = {}
         """For each member, whether it is healthy and the monotonic time when that last changed."""
         self._silent: dict[NodeId, float] = {}
+        """For each unreachable server, the monotonic time when this leader noticed that."""
         self._removing = False
         node.serve(HEALTH, self.serve_health)
 
@@ -91,7 +92,7 @@ class Autopilot:
             healthy = self._is_healthy(node_id, parameters)
             known = since.get(node_id)
             self._since[node_id] = known if known and known[0] == healthy else (healthy, now)
-            if node_id not in reachable:
+            if node_id not in reachable and node_id not in raft.membership.read_replicas:
                 self._silent[node_id] = silent.get(node_id, now)
         if parameters.cleanup_dead_servers and not self._scaling.is_on:
             self._clean_up(parameters, now)
