@@ -165,6 +165,8 @@ class Feature(Enum):
     """A starting node asks the members whether they still hear from an earlier process of it (RC-52)."""
     BOOTSTRAP_REPORTS = 7
     """A server's handshake tells its agents whether a configured management token closes the bootstrap."""
+    MEMBERSHIP_QUERY = 7
+    """A read replica without a leader asks whether it is still a member (RC-47)."""
 
 
 def with_table(page: str) -> str:

@@ -30,6 +30,7 @@ from kvnode.replica.membership.leaving.graceful_shutdown import GracefulShutdown
 from kvnode.replica.membership.leaving.leave_request import LeaveRequest
 from kvnode.replica.membership.leaving.own_removal import OwnRemoval
 from kvnode.replica.membership.leaving.quorum_check import QuorumCheck
+from kvnode.replica.membership.leaving.removal_check import RemovalCheck
 from kvnode.replica.membership.operation.autopilot import Autopilot
 from kvnode.replica.membership.operation.commits import CommitWaiters
 from kvnode.replica.membership.operation.lag import LagMonitor
@@ -92,6 +93,7 @@ class Members:
             requests.first_catch_up.finish,
         )
         self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
+        self.removal_check = RemovalCheck(node, book, requests.contact, requests.intake.read)
         self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
         self.shutdown = GracefulShutdown(
             node, leadership, manager, self.scaling, self.quorum_check, self.removal
@@ -150,6 +152,7 @@ class Members:
         if node.cluster_id and not node.life.is_suspended:
             self.outage.poll()
             self.rollback.poll()
+            self.removal_check.poll(now)
             self.upgrade.run()
             self.manager.run(now)
             self.autopilot.run(now)
