@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
-from kvnode.disk.identity import move_data, read_identity
+from kvnode.disk.identity import IDENTITY_NAME, move_data, read_identity
 from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
 
 MARK_NAME = "DAMAGED"
@@ -79,6 +79,14 @@ def has_quarantined_data(fs: FileSystem, directory: str) -> bool:
     cluster.
     """
     return any(name.startswith(QUARANTINE_PREFIX) for name in fs.listdir(directory))
+
+
+def intact_copies(fs: FileSystem, directory: str) -> tuple[str, ...]:
+    """Return the quarantine directories that hold complete data not known to be corrupt, newest first."""
+    names = [name for name in fs.listdir(directory) if name.startswith(QUARANTINE_PREFIX)]
+    paths = [f"{directory}/{name}" for name in names if name != TARGET_NAME]
+    copies = [path for path in paths if fs.exists(f"{path}/{IDENTITY_NAME}")]
+    return tuple(sorted(copies, key=fs.modified_at, reverse=True))
 
 
 def known_cluster(fs: FileSystem, directory: str) -> str:

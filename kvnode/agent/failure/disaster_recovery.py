@@ -27,13 +27,13 @@ from kvnode.disk.files import FileSystem, OsFileSystem
 from kvnode.disk.identity import IDENTITY_NAME, StoredIdentity, read_identity, write_identity
 from kvnode.disk.journal import Compact, JournalCore, Reset, Roll, Save, open_journal
 from kvnode.disk.lock import DirectoryLock
-from kvnode.disk.quarantine import check_corruption_marker
+from kvnode.disk.quarantine import check_corruption_marker, intact_copies
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.snapshots import FileSnapshotStore
 from kvnode.errors import BadRequest, KvnodeError
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import new_successor_id, predecessor_of
-from kvnode.ports import IdentityRecord, LogBase
+from kvnode.ports import NEVER_CAUGHT_UP, IdentityRecord, LogBase
 from kvnode.raft.types import Entry, EntryKind, HardState, Index, LogId, Member, Membership, Term
 from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.settings import ReplicaSettings
@@ -72,6 +72,10 @@ class SurvivorReport(NamedTuple):
     agents: tuple[str, ...]
     is_interrupted: bool
     """An earlier recovery of this directory did not finish."""
+    has_caught_up: bool
+    """Whether the node has ever held all of the cluster's data. Otherwise its state can be of any age."""
+    quarantined_copies: tuple[str, ...]
+    """The directories that hold the node's data from earlier memberships, newest first."""
 
 
 class RecoveredCluster(NamedTuple):
@@ -92,16 +96,14 @@ def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]
         MustStop: A node runs on it, or it is corrupt or of a newer version.
     """
     path, files = os.path.abspath(path), fs or OsFileSystem()
-    _check_directory(path)
+    _check_directory(files, path)
     with ExitStack() as stack:
         lock = DirectoryLock.take(path)
         stack.callback(lock.release)
         check_corruption_marker(files, path)
         identity = read_identity(files, path)
         if identity is None or not identity.record.cluster_id:
-            raise BadRequest(
-                f"the node of {path} never joined a cluster: it has nothing to recover"
-            )
+            raise _no_data(files, path, "never joined a cluster: it has nothing to recover")
         journal, log = open_journal(files, f"{path}/raft", fresh=False, check=lock.check)
         stack.callback(journal.close)
         engines = RocksEngineFactory(Path(path, "state"), fit_to_volume(Config(data_dir=path)))
@@ -116,14 +118,31 @@ def open_survivor(path: str, fs: FileSystem | None = None) -> Iterator[Survivor]
             term = found.hard_state.term
             stack.callback(store.close)
             if store.is_discarded:
-                raise BadRequest(
-                    f"the node of {path} discarded its outdated data to make space for the leader's: "
-                    "recover another node, or restore a backup"
+                raise _no_data(
+                    files,
+                    path,
+                    "discarded its outdated data to make space for the leader's: "
+                    "recover another node, or restore a backup",
                 )
             snapshots.discard()
         if not base.last.index and not entries:
-            raise BadRequest(f"the node of {path} has not received any data from its cluster yet")
+            raise _no_data(files, path, "has not received any data from its cluster yet")
         yield Survivor(files, path, identity, journal, engines, store, term, base, entries)
+
+
+def describe_copies(copies: Sequence[str]) -> str:
+    """Return a sentence that directs the operator to quarantined data."""
+    return (
+        f"The node's earlier data is quarantined in {', '.join(copies)}. To inspect or recover it, see "
+        "Recover a quarantined copy in docs/operations/disaster-recovery.md"
+    )
+
+
+def _no_data(fs: FileSystem, path: str, reason: str) -> BadRequest:
+    """Return the error for a directory without current data. A quarantined copy replaces the reason."""
+    if copies := intact_copies(fs, path):
+        return BadRequest(f"the node of {path} has no current data. {describe_copies(copies)}")
+    return BadRequest(f"the node of {path} {reason}")
 
 
 class Survivor:
@@ -159,6 +178,7 @@ class Survivor:
         record, membership, meta = self._identity.record, self.membership, self._store.meta
         others = [member for member in membership.members if member.name != record.name]
         agents = {member.name for member in others if member.node_id in membership.read_replicas}
+        caught_up_at = record.first_catch_up_index
         return SurvivorReport(
             name=record.name,
             cluster_id=record.cluster_id,
@@ -172,6 +192,8 @@ class Survivor:
             other_servers=tuple(sorted({member.name for member in others} - agents)),
             agents=tuple(sorted(agents)),
             is_interrupted=bool(self._identity.recovery_index),
+            has_caught_up=caught_up_at != NEVER_CAUGHT_UP and caught_up_at <= self._last.index,
+            quarantined_copies=intact_copies(self._fs, self._path),
         )
 
     def recover(self, bump_index: int, *, is_forced: bool = False) -> RecoveredCluster:
@@ -296,11 +318,14 @@ class Survivor:
         )
 
 
-def _check_directory(path: str) -> None:
+def _check_directory(fs: FileSystem, path: str) -> None:
     try:
         owner = os.stat(f"{path}/{IDENTITY_NAME}").st_uid
     except (FileNotFoundError, NotADirectoryError):
-        raise BadRequest(f"{path} is not a data directory: it has no {IDENTITY_NAME}") from None
+        message = f"{path} is not a data directory: it has no {IDENTITY_NAME}"
+        if os.path.isdir(path) and (copies := intact_copies(fs, path)):
+            message += f". {describe_copies(copies)}"
+        raise BadRequest(message) from None
     if os.geteuid() == 0 and owner != 0:
         raise BadRequest(
             f"{path} belongs to user {owner}, who could not use files that root creates: "

@@ -19,6 +19,9 @@ BUMP_INDEX: Final = 10**12
 """More than a cluster writes in 100 days at 100,000 writes per second."""
 BUMP_INDEX_MAX: Final = 10**15
 """Keeps indexes below 2^53, the largest integer that JavaScript clients read exactly."""
+_NEVER_CAUGHT_UP: Final = """
+Warning: this node never caught up with its cluster, so it may lack any amount of the data.
+Compare it with the other nodes, their quarantined copies and your latest backup before you recover it."""
 
 
 def recover(
@@ -58,18 +61,26 @@ def recover(
     Examples: kvnode operator recover --data-dir /var/lib/kvnode --dry-run ·
     kvnode operator recover --data-dir /var/lib/kvnode
     """  # noqa: E501
-    from kvnode.agent.failure.disaster_recovery import open_survivor  # loads RocksDB
+    from kvnode.agent.failure.disaster_recovery import (  # loads RocksDB
+        describe_copies,
+        open_survivor,
+    )
 
     is_json = output is Output.json
     with open_survivor(str(path(data_dir))) as survivor:
         found = survivor.findings()
-        if dry_run and is_json:
+        if not dry_run:
+            print_message(_describe(found))
+        elif is_json:
             emit_json({"survivor": found._asdict()})
-            return
-        if dry_run:
+        else:
             emit(f"{_describe(found)}\n".encode())
+        if not found.has_caught_up and not found.is_interrupted:
+            print_message(_NEVER_CAUGHT_UP)
+        if found.quarantined_copies:
+            print_message(f"\n{describe_copies(found.quarantined_copies)}.")
+        if dry_run:
             return
-        print_message(_describe(found))
         if not yes:
             confirm(found.name, "recover", "recovery")
         if not force and not found.is_interrupted:

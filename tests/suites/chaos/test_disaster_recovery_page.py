@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+import signal
 import ssl
 from functools import partial
 from pathlib import Path
@@ -18,6 +19,7 @@ import pytest
 from tests.support.examples import Ended, run_example
 from tests.support.ports import free_ports
 from tests.support.processes import Cluster, Node, running
+from tests.support.timers import SHORT_S, SHORT_TIMERS
 
 pytestmark = pytest.mark.integration
 
@@ -25,13 +27,20 @@ PAGE: Final = (Path(__file__).parents[3] / "docs/operations/disaster-recovery.md
 MANAGEMENT: Final = "00000000-0000-4000-8000-00000000000a"
 _COMMAND: Final = re.compile(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ |```).*\n)*)", re.MULTILINE)
 """The machine, the command, and the output that the page shows."""
+with_both_timers = pytest.mark.parametrize(
+    "timers",
+    [
+        pytest.param({}, id="default timers"),
+        pytest.param(SHORT_TIMERS, id="short timers", marks=pytest.mark.soak),
+    ],
+)
 
 
 def steps(heading: str) -> list[tuple[str, str, str]]:
     return _COMMAND.findall(PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0])
 
 
-def machines(directory: Path) -> list[Node]:
+def machines(directory: Path, timers: dict[str, int]) -> list[Node]:
     for command in ("kvnode tls ca create", "kvnode tls cert create"):
         assert run_example(command, {}, directory).code == 0
     ports = free_ports(8)
@@ -49,6 +58,7 @@ def machines(directory: Path) -> list[Node]:
         "--request-timeout-s=30",
         "--shutdown-s=0.5",
         "--discovery-interval-s=0.1",
+        *(f"--{name.replace('_', '-')}={seconds}" for name, seconds in timers.items()),
     ]
     return [
         Node(
@@ -90,10 +100,26 @@ class Operator:
                 for line in shown.splitlines():
                     assert re.search(re.sub(r"\b\d+\b", r"\\d+", re.escape(line)), output), output
 
+    async def recover(self, commands: list[tuple[str, str, str]], *, is_slow: bool) -> None:
+        """Follow a recovery of n1. If ``is_slow``, the others return only after it has removed them."""
+        n1, a1 = self.nodes["n1"], self.nodes["a1"]
+        if not is_slow:
+            await self.follow(commands)
+            return
+        end = commands.index(("n1", "sudo systemctl start kvnode", "")) + 1
+        since = n1.log_end
+        a1.signal(signal.SIGSTOP)
+        await self.follow(commands[:end])
+        removals = partial(n1.events, "dead_member_removed", "read_replica_removed", since=since)
+        await self.cluster.until(lambda: len(removals()) == 3, "the grace periods have passed")
+        a1.signal(signal.SIGCONT)
+        await self.follow(commands[end:])
+
     def type(self, node: Node, command: str, typed: str) -> Ended:
         command = re.sub(r"^sudo (-u kvnode /opt/kvnode/bin/)?", "", command)
         command = command.replace("/var/lib/kvnode", "data")
-        assert re.fullmatch(r"(kvnode|cp|mv) [\w .-]+", command), "unsafe command"
+        assert re.fullmatch(r"(kvnode|cp|mv) [\w ./-]+", command), "unsafe command"
+        assert " /" not in command, "unsafe path"
         environment = {
             "KVNODE_HTTP_ADDR": node.url,
             "KVNODE_CACERT": str(self.directory / "ca.crt"),
@@ -148,8 +174,11 @@ class Operator:
         assert [each["Node"]["Node"] for each in found] == ["a1"]
 
 
-async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -> None:
-    nodes = n1, n2, n3, a1 = machines(tmp_path)
+@with_both_timers
+async def test_page_recovers_from_a_survivor_and_from_a_backup(
+    tmp_path: Path, timers: dict[str, int]
+) -> None:
+    nodes = n1, n2, n3, a1 = machines(tmp_path, timers)
     async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as cluster:
         operator = Operator(cluster, tmp_path)
         call = operator.call
@@ -176,7 +205,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         n1.start()
         await cluster.until(lambda: cluster.status(n1), "n1 runs")
 
-        await operator.follow(steps("Recover from a survivor"))
+        await operator.recover(steps("Recover from a survivor"), is_slow=bool(timers))
         await operator.check_data(token["SecretID"])
         assert a1.events("cluster_replaced")
         assert not n1.events("other_cluster_found"), "the survivor must not be told to start again"
@@ -212,8 +241,11 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(tmp_path: Path) -
         assert await operator.fencing_token("a1", "other-lock") > lost_token
 
 
-async def test_page_restores_a_volume_snapshot_while_the_agent_runs(tmp_path: Path) -> None:
-    nodes = n1, _, _, a1 = machines(tmp_path)
+@with_both_timers
+async def test_page_restores_a_volume_snapshot_while_the_agent_runs(
+    tmp_path: Path, timers: dict[str, int]
+) -> None:
+    nodes = n1, _, _, a1 = machines(tmp_path, timers)
     async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as cluster:
         operator = Operator(cluster, tmp_path)
         await operator.complete()
@@ -223,6 +255,41 @@ async def test_page_restores_a_volume_snapshot_while_the_agent_runs(tmp_path: Pa
         await cluster.write(a1, "key", "undone")
         undone_token = await operator.fencing_token("a1", "lock")
 
-        await operator.follow(steps("Restore a volume snapshot"))
+        await operator.recover(steps("Restore a volume snapshot"), is_slow=bool(timers))
         assert [await cluster.get(node, "key") for node in nodes] == ["kept"] * 4
         assert await operator.fencing_token("a1", "lock") > undone_token
+
+
+async def test_page_recovers_the_quarantined_copy_of_an_agent(tmp_path: Path) -> None:
+    nodes = *servers, a1 = machines(tmp_path, {"read_replica_grace_s": SHORT_S})
+    async with running(nodes, ssl.create_default_context(cafile=tmp_path / "ca.crt")) as cluster:
+        operator = Operator(cluster, tmp_path)
+        await operator.complete()
+        await cluster.write(a1, "key", "kept")
+        a1.stop()
+        copy = f"set-aside-{a1.node_id}"
+        await cluster.until(lambda: cluster.events("read_replica_removed"), "a1 is removed")
+
+        # The agent learns of its removal, but the servers are lost before it can join again.
+        a1.flags = [flag for flag in a1.flags if not flag.startswith("--retry-join")]
+        a1.flags.append(f"--retry-join=127.0.0.1:{free_ports(1)[0]}")
+        since = a1.log_end
+        a1.start()
+        await cluster.until(partial(a1.events, "cluster_awaited", since=since), "a1 is empty")
+        for node in (*servers, a1):
+            node.kill()
+        recover = "kvnode operator recover --data-dir data --yes"
+        rejected = await asyncio.to_thread(operator.type, a1, recover, "")
+        assert rejected.code
+        assert str(a1.data / copy) in rejected.stderr
+
+        commands = [
+            (machine, command.replace("set-aside-ID", copy), shown)
+            for machine, command, shown in steps("Recover a quarantined copy")
+        ]
+        await operator.follow(commands)
+        assert (await asyncio.to_thread(operator.type, a1, recover, "")).code == 0
+        a1.flags[a1.flags.index("--server=false")] = "--server"
+        a1.start()
+        await cluster.ready()
+        assert await cluster.get(a1, "key") == "kept"
