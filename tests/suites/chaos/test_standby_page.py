@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import os
 import re
 import shutil
@@ -21,10 +22,12 @@ import aiohttp
 import pytest
 import yaml
 
+from kvnode.gocompat.go_text import parse_duration_ns
 from tests.support.chaos.machines import SUBNET, Sandbox, lacks_machines, open_sandbox
 from tests.support.chaos.netswitch import Link
 from tests.support.chaos.sandbox_cluster import SandboxCluster, SandboxNode, node_on
 from tests.support.deployment.charts import run
+from tests.support.timers import SHORT_S, SHORT_TIMERS
 from tests.support.waiting import HANG_S, until
 
 pytestmark = [
@@ -58,6 +61,8 @@ class Sites:
             self.nodes[name].scheme = "https"
         self.first = [self.nodes[name] for name in NAMES[:3]]
         self.second = [self.nodes[name] for name in NAMES[3:]]
+        self.cut_off: list[SandboxNode] = []
+        """The nodes that run, but that the operator has given up."""
         self._exports: list[str] = []
 
     def link(self, link: Link) -> None:
@@ -122,6 +127,7 @@ class Sites:
         async def is_shown() -> bool:
             outputs.append(output := await self.shell("admin", "kvnode status", check=False))
             running = {name for name, node in self.nodes.items() if node.is_running}
+            running -= {node.name for node in self.cut_off}
             listed = set(re.findall(r"^([ns]\d) ", output, re.MULTILINE))
             return bool(re.match(pattern, output)) and listed == running
 
@@ -142,8 +148,8 @@ async def metric(cluster: SandboxCluster, node: SandboxNode, series: str) -> flo
     return float(text.partition(f"\n{series} ")[2].split()[0])
 
 
-async def lose_first_site(sites: Sites, cluster: SandboxCluster) -> None:
-    """Cut the link before the servers fail, which the metrics of the alerts must show."""
+async def cut_off_first_site(sites: Sites, cluster: SandboxCluster) -> None:
+    """Cut the link, which the metrics of the alerts must show."""
     leader, s1 = await cluster.leader(), sites.second[0]
 
     async def is_disconnected() -> bool:
@@ -158,16 +164,56 @@ async def lose_first_site(sites: Sites, cluster: SandboxCluster) -> None:
     leader = await cluster.leader()
     assert await metric(cluster, leader, 'kvnode_raft_follower_lag{member="s1"}') >= 20
     await cluster.until(is_disconnected, "the standby reports that it has no leader")
-    for node in sites.first:
-        node.kill()
 
 
-async def fail_over_and_back(sites: Sites, cluster: SandboxCluster, steps: list[str]) -> None:
+async def outlast_timers(sites: Sites, cluster: SandboxCluster) -> None:
+    """Wait until the leader has missed the standby for longer than every grace period."""
+
+    async def have_passed() -> bool:
+        state = json.loads(await cluster.read(sites.first[0], "/v1/operator/autopilot/state"))
+        contacts = {each["Name"]: each["LastContact"] for each in state["Servers"].values()}
+        assert sorted(contacts) == list(NAMES), "the standby was removed"
+        return parse_duration_ns(contacts["s1"]) > 1.5 * SHORT_S * 10**9
+
+    await cluster.until(have_passed, "the grace periods have passed")
+
+
+async def survive_long_outage(sites: Sites, cluster: SandboxCluster) -> None:
+    node_ids = [node.node_id for node in sites.second]
+    sites.link(Link(cut=True))
+    await outlast_timers(sites, cluster)
+    sites.link(ONE_WAY)
+    await sites.follow("admin$ kvnode status\nHealthy\n")
+    assert [node.node_id for node in sites.second] == node_ids
+
+
+async def promote_late(sites: Sites, cluster: SandboxCluster, steps: list[str]) -> None:
+    """Promote the standby while the first site is only cut off, and let each grace period pass."""
+    *recover, finish = steps
+    await outlast_timers(sites, cluster)
+    sites.cut_off = sites.first
+    for block in recover:
+        await sites.follow(block)
+    s1 = sites.second[0]
+    await cluster.until(lambda: len(s1.events("dead_member_removed")) == 3, "autopilot cleans up")
+    await sites.follow(re.sub(r".* remove-peer .*\n", "", finish))
+
+
+async def fail_over_and_back(
+    sites: Sites, cluster: SandboxCluster, steps: list[str], *, has_short_timers: bool
+) -> None:
     *promote, grow, move_aside, add_first_site, demote = steps
     await await_voters(cluster, sites.first)
-    await lose_first_site(sites, cluster)
-    for block in promote:
-        await sites.follow(block)
+    if has_short_timers:
+        await survive_long_outage(sites, cluster)
+        await cut_off_first_site(sites, cluster)
+        await promote_late(sites, cluster, promote)
+    else:
+        await cut_off_first_site(sites, cluster)
+        for node in sites.first:
+            node.kill()
+        for block in promote:
+            await sites.follow(block)
     for node in sites.second:
         assert await cluster.dump(node, "shop/") == {"shop/kept": b"1"}
     assert all(node.events("cluster_replaced") for node in sites.second[1:])
@@ -183,11 +229,13 @@ async def fail_over_and_back(sites: Sites, cluster: SandboxCluster, steps: list[
     await follow_while_writing(grow, sites.second[0])
     await await_voters(cluster, sites.second)
     sites.link(ONE_WAY)
-    for node in sites.first:  # as if the service started at boot
-        node.start()
+    if not has_short_timers:
+        for node in sites.first:  # as if the service started at boot
+            node.start()
     for node in sites.first:
         assert await node.exited() == 1
         assert node.events("node_must_stop")[-1]["reason"] == "ClusterReplaced"
+    sites.cut_off = []
     await sites.follow(move_aside)
     await follow_while_writing(add_first_site, sites.second[0])
     await await_voters(cluster, sites.first + sites.second)
@@ -195,16 +243,22 @@ async def fail_over_and_back(sites: Sites, cluster: SandboxCluster, steps: list[
     await await_voters(cluster, sites.first)
     for node in cluster.nodes:
         assert await cluster.dump(node, "shop/") == written
+        assert "read_replica_grace_s = 0" in (node.directory / "config/kvnode.toml").read_text()
 
 
 @pytest.mark.timeout(600)
-async def test_page_promotes_the_standby_and_moves_back(tmp_path: Path) -> None:
+@pytest.mark.parametrize("timers", [{}, SHORT_TIMERS], ids=["default timers", "short timers"])
+async def test_page_promotes_the_standby_and_moves_back(
+    tmp_path: Path, timers: dict[str, int]
+) -> None:
     configure, _, create_tokens = blocks((DOCS / "hosts.md").read_text(), "sh")
     configure_standby, prepare_first_site, *steps = blocks(PAGE)
     with open_sandbox(tmp_path, len(NAMES)) as sandbox:
         sites = Sites(sandbox)
         sites.link(ONE_WAY)
         await sites.shell("admin", configure)
+        with (sites.workstation / "config/kvnode.toml").open("a") as file:
+            file.writelines(f"{name} = {seconds}\n" for name, seconds in timers.items())
         context = ssl.create_default_context(cafile=sites.workstation / "ca/ca.crt")
         connector = aiohttp.TCPConnector(socket_factory=sandbox.clients.socket, ssl=context)
         async with aiohttp.ClientSession(connector=connector) as session:
@@ -218,7 +272,7 @@ async def test_page_promotes_the_standby_and_moves_back(tmp_path: Path) -> None:
                 await sites.follow(configure_standby)
                 sites.install("config-standby", sites.second)
                 await sites.follow(prepare_first_site)
-                await fail_over_and_back(sites, cluster, steps)
+                await fail_over_and_back(sites, cluster, steps, has_short_timers=bool(timers))
             finally:
                 for node in cluster.nodes:
                     node.kill()
