@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from kvnode.errors import SettingError
-from kvnode.tls.names import certificate_names
+from kvnode.tls.names import Certificate, certificate_names
 from kvnode.tls.pem import detect_non_pem_format
 from kvnode.tls.ssl_context import client_context, server_context
 
@@ -48,7 +48,7 @@ class Leaf(NamedTuple):
     """Unix time in seconds, like the other dates."""
     not_after: float
     ca_not_after: float
-    """The latest expiry among the CA certificates; infinity without a CA."""
+    """When the CAs that issued the certificate stop vouching for it; infinity if peers do not use it."""
     serial: str
 
 
@@ -175,11 +175,8 @@ def _trial_handshake(files: TlsFiles) -> Leaf:
         SettingError: Peers would reject the certificate.
     """
     server, client = _server(files, verify=files.peers), _client(files)
-    client.check_hostname = False  # peers check it against the name that they dial
-    for context in (server, client):
-        context.verify_flags |= _NO_CHECK_TIME
     try:
-        certificate = _handshake(server, client)
+        certificate: Certificate = _handshake(server, client).getpeercert() or {}
     except ssl.SSLCertVerificationError as error:
         raise SettingError(
             f"--tls-cert-file: {files.cert} cannot be verified with --tls-ca-file {files.ca}: "
@@ -191,12 +188,16 @@ def _trial_handshake(files: TlsFiles) -> Leaf:
         names=certificate_names(certificate),
         not_before=ssl.cert_time_to_seconds(certificate["notBefore"]),
         not_after=ssl.cert_time_to_seconds(certificate["notAfter"]),
-        ca_not_after=_ca_not_after(client) if files.peers else float("inf"),
+        ca_not_after=_ca_not_after(files, client) if files.peers else float("inf"),
         serial=str(certificate.get("serialNumber", "")),
     )
 
 
-def _handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> Mapping[str, Any]:
+def _handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
+    """Connect the contexts without checking dates or the host name, and return the client's end."""
+    client.check_hostname = False  # peers check it against the name that they dial
+    for context in (server, client):
+        context.verify_flags |= _NO_CHECK_TIME
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = [
         client.wrap_bio(to_client, to_server, server_hostname="kvnode"),
@@ -211,10 +212,23 @@ def _handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> Mapping[str, A
             except ssl.SSLWantReadError:
                 continue
         if len(done) == 2:
-            return ends[0].getpeercert() or {}
+            return ends[0]
     raise AssertionError("the in-memory handshake did not finish")
 
 
-def _ca_not_after(context: ssl.SSLContext) -> float:
-    ends = [ssl.cert_time_to_seconds(str(ca["notAfter"])) for ca in context.get_ca_certs()]
+def _ca_not_after(files: TlsFiles, trusting: ssl.SSLContext) -> float:
+    """Return when the last chain from the node's certificate to a CA of ``trusting`` expires.
+
+    A chain lasts as long as its shortest-lived CA. Each trusted CA is tried alone, because the file may hold
+    unrelated ones, even under the issuer's name, or a renewal of the issuer with the same key.
+    """
+    server, ends = _server(files, verify=False), []
+    for authority in trusting.get_ca_certs(binary_form=True):
+        client = client_context()
+        client.load_verify_locations(cadata=authority)
+        with suppress(ssl.SSLError):
+            connection: Any = _handshake(server, client)
+            # The public method needs Python 3.13, and returns the certificates without their dates.
+            chain = [each.get_info() for each in connection._sslobj.get_verified_chain()]
+            ends.append(min(ssl.cert_time_to_seconds(ca["notAfter"]) for ca in chain[1:] or chain))
     return max(ends, default=float("inf"))

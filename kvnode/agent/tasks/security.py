@@ -187,7 +187,7 @@ class Security(Collector):
             if self._config.tls_ca_file:
                 yield GaugeMetricFamily(
                     "kvnode_tls_ca_expiry_seconds",
-                    "Seconds until the last certificate of the CA file expires.",
+                    "Seconds until a CA in the chain of the node's certificate expires.",
                     value=leaf.ca_not_after - now,
                 )
             yield CounterMetricFamily(
