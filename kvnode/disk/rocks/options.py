@@ -69,6 +69,8 @@ def engine_options(config: Config, *, create: bool) -> Options:
     options.set_blob_gc_force_threshold(0.0)
     # RocksDB's own log files and preallocations would fill a tiny volume.
     options.set_manifest_preallocation_size(min(buffer // 4, 4 * 1024 * 1024))
+    # Every flush and compaction appends to the manifest, which by default is rewritten only at 1 GiB.
+    options.set_max_manifest_file_size(file_bytes(config))
     options.set_max_log_file_size(min(max(buffer // 4, 32 * 1024), 1024 * 1024))
     options.set_keep_log_file_num(2)
     options.set_stats_dump_period_sec(0)

@@ -83,3 +83,16 @@ def test_restore_may_close_the_engine_before_the_merge(aged):
     aged.close()
     job()
     assert aged.plan_file_merge(AMPLE) is None
+
+
+def test_manifest_does_not_grow_with_the_number_of_flushes(tmp_path):
+    buffer = 256 * 1024
+    key = b"k" * 8000  # the manifest records the first and the last key of each file
+    factory = RocksEngineFactory(tmp_path, Config(write_buffer_bytes=buffer))
+    with closing(factory.open_current()) as engine:
+        for number in range(150):
+            engine.write([(key, b"%d" % number)])
+            sweep(engine)
+        assert max(path.stat().st_size for path in engine.path.glob("MANIFEST-*")) < 2 * buffer
+    with closing(factory.open_current()) as engine:
+        assert engine.get(key) == b"149"
