@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Container
 from dataclasses import dataclass, field
 
 from kvnode.raft.types import NodeId
@@ -51,13 +52,18 @@ class TransportMetrics:
     snapshots_received: int = 0
     peers: dict[NodeId, PeerCounters] = field(default_factory=dict)
     """Counters of configured peers and of nodes that have connected; at most ``PEERS_MAX``."""
+    configured: Container[NodeId] = ()
+    """The peers that the transport stays connected to."""
 
     def peer(self, node_id: NodeId) -> PeerCounters:
-        """Return a peer's counters, creating them on first use. At ``PEERS_MAX`` the oldest are dropped."""
+        """Return a peer's counters, creating them on first use.
+
+        At ``PEERS_MAX``, the oldest are dropped, and those of configured peers last.
+        """
         counters = self.peers.get(node_id)
         if counters is None:
             if len(self.peers) >= PEERS_MAX:
-                self.peers.pop(next(iter(self.peers)))
+                del self.peers[min(self.peers, key=self.configured.__contains__)]
             counters = self.peers[node_id] = PeerCounters()
         return counters
 

@@ -206,6 +206,7 @@ class TcpTransport:
 
     def set_peers(self, peers: Mapping[NodeId, tuple[str, ...]]) -> None:
         """Set the peers to stay connected to, ignoring this node's id; see ``kvnode.ports.Transport``."""
+        self.metrics.configured = frozenset(peers)
         for node_id in [n for n in self._peers if n not in peers]:
             _ = self.spawn(self._peers.pop(node_id).close(), f"close {node_id}")
         for node_id, addresses in peers.items():

@@ -25,3 +25,11 @@ def test_number_of_peer_counters_is_limited():
         metrics.peer(f"p{n}").dropped += 1
     assert len(metrics.peers) == PEERS_MAX
     assert metrics.peer(f"p{PEERS_MAX + 9}").dropped == 1
+
+
+def test_departed_peers_do_not_displace_the_counters_of_a_configured_one():
+    metrics = TransportMetrics(configured={"oldest"})
+    metrics.peer("oldest").dropped += 1
+    for n in range(PEERS_MAX + 10):
+        metrics.peer(f"p{n}")
+    assert metrics.peer("oldest").dropped == 1

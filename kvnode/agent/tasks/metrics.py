@@ -164,11 +164,13 @@ class NodeCollector(Collector):
         return _filled(memory, parts.items())
 
     def _peers(self) -> Iterator[Metric]:
-        """Yield the totals and the per-peer metrics of the transport."""
+        """Yield the totals of the transport, and its metrics for each current member."""
         for name, text in _TOTALS:
             value = float(getattr(self.transport, name))
             yield CounterMetricFamily(f"kvnode_peers_{name}", text, value=value)
-        peers = sorted(self.transport.peers.items())
+        counters = self.transport.peers
+        members = self.replica.raft.membership.nodes()
+        peers = [(node, counters[node]) for node in members if node in counters]
         for name, text in _PER_PEER:
             family = CounterMetricFamily(f"kvnode_peer_{name}", text, labels=("peer",))
             yield _filled(family, ((node, getattr(found, name)) for node, found in peers))
