@@ -57,6 +57,9 @@ _TYPE: Final = "AutopilotConfiguration"
 _STALE: Final = Parameter(
     "stale", "Read this node's local state without contacting the leader.", FLAG
 )
+_SERVERS_ONLY: Final = Parameter(
+    "servers-only", "Leave out agents and other read replicas (a kvnode extension).", FLAG
+)
 _CAS: Final = Number(
     "cas",
     "Compare-and-set: write only if the ModifyIndex equals this.",
@@ -103,7 +106,7 @@ class OperatorRoutes:
             transfer._replace(method="PUT", rejects=SELECTORS, listed=False),
             read(autopilot + "configuration", self.autopilot, (_STALE, DC)),
             write("PUT", autopilot + "configuration", self.set_autopilot, (_CAS, DC)),
-            read(autopilot + "health", self.health, (DC,)),
+            read(autopilot + "health", self.health, (_SERVERS_ONLY, DC)),
             read(autopilot + "state", self.state, (DC,)),
             read("/upgrade", self.upgrade),
             write("POST", "/upgrade/finalize", self.finalize_upgrade),
@@ -220,6 +223,8 @@ class OperatorRoutes:
         """Read the health of the members as the leader sees it. Returns 429 if any is unhealthy."""
 
         def respond(found: ClusterHealth) -> Response:
+            if _SERVERS_ONLY.is_on(request.options):
+                found = _servers_only(found, self._replica.status())
             servers = [
                 {
                     "ID": server.node_id,
@@ -364,6 +369,13 @@ def _read_health(request: Request, build_response: Callable[[ClusterHealth], Res
     """
     call = ReplicaCall(lambda replica, done: replica.health(done), build_response)
     return Read(request.options.validated().fresh(), lambda *_: call)
+
+
+def _servers_only(health: ClusterHealth, status: Status) -> ClusterHealth:
+    """Return the health of the voters and learners."""
+    learners = {member.node_id for member in status.members if not member.read_replica}
+    servers = tuple(each for each in health.servers if each.voter or each.node_id in learners)
+    return health._replace(healthy=all(each.healthy for each in servers), servers=servers)
 
 
 def _parse_autopilot(body: bytes) -> AutopilotSet:

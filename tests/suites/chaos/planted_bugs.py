@@ -15,7 +15,7 @@ from kvnode.cli.main import main
 from kvnode.disk import files
 from kvnode.errors import RemoteProtocolError
 from kvnode.http import errors as http_errors
-from kvnode.raft import read_index, replication
+from kvnode.raft import read_index, replication, types
 from kvnode.raft.core import Core
 from kvnode.raft.types import Index, NodeId
 from kvnode.transport import connection, framing
@@ -90,6 +90,7 @@ BUGS: dict[str, Callable[[], object]] = {
     "confirm_alone": _set(read_index, "confirm_rounds", _confirm_alone),
     "commit_alone": _set(replication, "majority_index", _any_one),
     "deny_unknown": _set(http_errors, "_describe", _deny_unknown),
+    "list_one_removal": _set(types, "REMOVED_MAX", 1),
     "refuse_poison": _set(connection, "unpack_frame", _refuse_poison),
     "refuse_poison_and_snapshots": _set(connection, "unpack_frame", _refuse_poison_and_snapshots),
 }
