@@ -149,6 +149,8 @@ class Author:
         self._cluster = cluster
         self._node = node
         self.exchanges: list[Exchange] = []
+        self.synced_sizes: dict[Path, int] = {}
+        """The part of each of the storage engine's log files that a power failure would leave."""
         """The idempotent writes followed by all reads, each with its response."""
 
     async def _send(

@@ -29,6 +29,8 @@ class LevelThreeAuthor(LevelTwoAuthor):
             return bool(self._node.events("purge_compacted"))
 
         await self._cluster.until(is_flushed, "the purge has flushed the store")
+        journals = self._node.data.glob("state/*/*.log")
+        self.synced_sizes = {journal: journal.stat().st_size for journal in journals}
         await self._send("PUT", "/quotas/late/?keys=5")
         for number in range(3):
             await self._send("PUT", f"/v1/kv/late/{number}?acquire={sessions[0]}", "replayed")

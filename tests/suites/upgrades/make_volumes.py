@@ -20,6 +20,7 @@ from tests.suites.upgrades.compare import differences
 from tests.suites.upgrades.level_five import LevelFiveAuthor
 from tests.suites.upgrades.level_four import LevelFourAuthor
 from tests.suites.upgrades.level_one import LevelOneAuthor
+from tests.suites.upgrades.level_six import LevelSixAuthor
 from tests.suites.upgrades.level_three import LevelThreeAuthor
 from tests.suites.upgrades.level_two import LevelTwoAuthor
 from tests.support import released
@@ -42,6 +43,7 @@ AUTHORS = {
     "0.4.0": LevelThreeAuthor,
     "0.5.0": LevelFourAuthor,
     "0.6.0": LevelFiveAuthor,
+    "0.7.0": LevelSixAuthor,
 }
 _INTERRUPTED_RECOVERY = """
 import os, sys
@@ -93,7 +95,7 @@ async def make(
                 assert node.process is not None
                 node.process.wait(60)
         if kind == "power-cut":
-            discard_unsynced_data(cluster.nodes[0])
+            discard_unsynced_data(cluster.nodes[0], author.synced_sizes)
         archive(cluster.nodes, name)
     await drop_unstable_headers(name, record)
     record.save(name)
@@ -172,10 +174,10 @@ async def _logged(node: Node, event: str) -> bool:
     return bool(node.events(event))
 
 
-def discard_unsynced_data(node: Node) -> None:
-    """Empty the storage engine's unsynced write-ahead log, so that the Raft log is replayed."""
+def discard_unsynced_data(node: Node, synced_sizes: dict[Path, int]) -> None:
+    """Cut off the unsynced end of the storage engine's write-ahead log, so that the Raft log is replayed."""
     for journal in node.data.glob("state/*/*.log"):
-        journal.write_bytes(b"")
+        journal.write_bytes(journal.read_bytes()[: synced_sizes.get(journal, 0)])
 
 
 def archive(nodes: Sequence[Node], name: str) -> None:

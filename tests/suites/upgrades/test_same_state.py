@@ -221,6 +221,22 @@ def level_five(seed: int) -> Log:
     return log
 
 
+def level_six(seed: int) -> Log:
+    """Return a random log at feature level 6, with the owners of IDs and a queue of folders."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(6))]
+    for index, command in level_five(seed)[1:]:
+        chosen = command
+        if isinstance(command, Register) and rng.random() < 0.5:
+            owners = (("service", b"web-%d" % rng.randrange(3)),)
+            chosen = Permitted(index - 1, command, owners=owners)
+        elif index > 3 and rng.random() < 0.15:
+            folder = b"runs/%d/" % rng.randrange(30)
+            chosen = rng.choice((KvSet(folder + b"state", b"to do"), KvDeleteTree(folder)))
+        log.append((index, chosen))
+    return log
+
+
 def large_release(keys: int, history_bytes: int) -> Log:
     """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
     session = f"{1:036}"
@@ -266,8 +282,9 @@ def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     ]
     fifth = [(f"level 4, seed {seed}", sizes, level_four(seed)) for seed in range(SEEDS // 2)]
     sixth = [(f"level 5, seed {seed}", sizes, level_five(seed)) for seed in range(SEEDS // 2)]
+    seventh = [(f"level 6, seed {seed}", sizes, level_six(seed)) for seed in range(SEEDS // 2)]
     files = []
-    for level, chosen in enumerate((first, second, third, fourth, fifth, sixth)):
+    for level, chosen in enumerate((first, second, third, fourth, fifth, sixth, seventh)):
         packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
         files.append(tmp_path_factory.mktemp("logs") / "logs")
         files[level].write_bytes(msgpack.packb(packed))

@@ -20,6 +20,7 @@ RELEASED_DIGESTS = {
     3: "96a3c61dbca312ef",
     4: "4890ec056da1d301",
     5: "0c95faecd35e6d6c",
+    6: "a1fe831987b919cc",
 }
 """The digest of the lines of each released feature level. These lines never change."""
 
