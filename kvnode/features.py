@@ -24,6 +24,7 @@ RELEASES: Final = {
     7: "0.8.0",
 }
 """The first release that supports each level."""
+_NOTHING: Final = "nothing that clients notice"
 
 
 class Feature(Enum):
@@ -174,7 +175,7 @@ def with_table(page: str) -> str:
     rows = ["| Level | Release | Enables |\n|---|---|---|\n"]
     for level in sorted({feature.level for feature in Feature}):
         summaries = [each.summary for each in Feature if each.level == level and each.summary]
-        rows.append(f"| {level} | {RELEASES[level]} | {'; '.join(summaries)} |\n")
+        rows.append(f"| {level} | {RELEASES[level]} | {'; '.join(summaries) or _NOTHING} |\n")
     return re.sub(r"\| Level \| Release .*\n(\|.*\n)+", lambda _table: "".join(rows), page)
 
 
