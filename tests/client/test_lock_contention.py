@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from kvnode.client import KvnodeClient
 from kvnode.client.holding import LockBusy
 from kvnode.client.locks import LOCK_DELAY_PAUSE_S, LOCK_FLAGS, Lease, Mutex
+from kvnode.client.network.requester import Requester
 from kvnode.errors import BadRequest, Timeout
 from kvnode.replica.locks import queues
 from kvnode.store.commands.sessions import KvPut
@@ -159,6 +161,51 @@ async def test_waiter_writes_to_an_earlier_server_only_once(start) -> None:
         node.replica.commands.clear()
         assert not await kv.lock("job", wait_s=30).acquire()
         assert sum(isinstance(command, KvPut) for command in node.replica.commands) == 1
+
+
+async def rush(node, name: str, rate: float, wait_s: float) -> tuple[int, bool]:
+    """Start callers at a fixed rate for 2 s. Return their turns, and whether a patient one had a turn."""
+    turns, end = 0, asyncio.get_running_loop().time() + 2
+
+    async def call(wait_s: float) -> bool:
+        nonlocal turns
+        with suppress(LockBusy):
+            async with kv.lock(name, wait_s=wait_s):
+                is_in_time = asyncio.get_running_loop().time() < end
+                turns += is_in_time
+                return is_in_time
+        return False
+
+    async with KvnodeClient([node.url]) as kv, asyncio.TaskGroup() as callers:
+        await kv.leader()
+        for number in range(int(2 * rate)):
+            callers.create_task(call(wait_s))
+            if number == int(rate / 2):
+                patient = callers.create_task(call(30))
+            await asyncio.sleep(1 / rate)
+    return turns, patient.result()
+
+
+@pytest.mark.slow
+@pytest.mark.interpreted
+@pytest.mark.parametrize(("rate", "wait_s"), [(40, 0.3), (200, 0.3), (200, 0.02)])
+async def test_queue_is_no_slower_than_a_race_if_callers_give_up(
+    start, monkeypatch, rate, wait_s
+) -> None:
+    node, send = await start(), Requester._once
+
+    async def send_from_afar(*args):
+        await asyncio.sleep(0.01)
+        reply = await send(*args)
+        await asyncio.sleep(0.01)
+        return reply
+
+    monkeypatch.setattr(Requester, "_once", send_from_afar)
+    queued, is_patient_served = await rush(node, "queued", rate, wait_s)
+    monkeypatch.setattr(Mutex, "_may_queue", False)  # as in 0.6.0
+    raced, _ = await rush(node, "raced", rate, wait_s)
+    assert queued >= raced
+    assert is_patient_served
 
 
 async def test_waiter_without_a_place_gets_one_later(start, monkeypatch) -> None:

@@ -88,15 +88,20 @@ async def test_release_wakes_only_the_first_waiter_and_gives_it_nothing(servers,
     assert await waits[1] == TURN
 
 
-async def test_turn_waits_for_a_client_between_two_requests(line):
+async def test_client_between_two_requests_delays_nobody_and_gets_the_next_turn(line):
     holder, first, second = line
     short, long = await first.waiting("1s"), await second.waiting()
     assert await short == WAITING
     await holder.release()
-    await asyncio.sleep(0.5)
+    async with asyncio.timeout(queues.TURN_S / 2):
+        assert await long == TURN
+    assert await second.request() == HELD
+    later, again = await holder.waiting(), await first.waiting()
+    await second.release()
+    assert await again == TURN
     assert await first.request() == HELD
     await first.release()
-    assert await long == TURN
+    assert await later == TURN
 
 
 async def test_unused_turn_passes_on_within_a_second_and_loses_the_place(servers, line):

@@ -82,9 +82,8 @@ class _Place:
     ticket: int
     node_id: NodeId
     """The node that received the latest request."""
-    waits_until: float = 0.0
     absent_from: float = 0.0
-    """The next request is expected between ``waits_until`` and this time."""
+    """The next request is expected before this time."""
     is_in_line: bool = False
 
 
@@ -164,8 +163,8 @@ class LockQueues:
         queue.knows_of_turn |= has_turn
         wait_s = 0.0 if has_turn else request.wait_s
         place.node_id = node_id
-        end, error_s = self._node.scheduler.time() + wait_s, wait_s / 16  # another node times it
-        place.waits_until, place.absent_from = end - error_s, end + error_s + TURN_S
+        # Another node times the wait, and may extend it by a sixteenth.
+        place.absent_from = self._node.scheduler.time() + wait_s * 17 / 16 + TURN_S
         return QueueStatus.TURN if has_turn else QueueStatus.WAITING
 
     def holder_of(self, key: bytes) -> str:
@@ -271,8 +270,9 @@ class LockQueues:
         if queue.turn is not place:
             return
         queue.knows_of_turn |= bool(was_waiting)
-        is_between_requests = place.waits_until <= self._node.scheduler.time() < place.absent_from
-        if not queue.knows_of_turn and not is_between_requests:
+        if (
+            not queue.knows_of_turn
+        ):  # a client between two requests looks like one that has given up
             queue.skip(place)
             self._advance(queue)
 
