@@ -43,6 +43,8 @@ SHORTEST_WAIT_S: Final = 0.01
 """A wait of 0 would mean the default to the server, and no limit to aiohttp."""
 LOCK_DELAY_PAUSE_S: Final = 1.0
 """The retry interval while a key is free but cannot be acquired because of its lock-delay."""
+_RELEASE_TRY_S: Final = 2.0
+"""How long a release waits for one of several nodes. Its successor waits meanwhile."""
 _WATCHING: Final[set[Lease]] = set()
 """The leases with a pending read, each of which uses a connection."""
 _Outcome = Literal["held", "taken", "queued", "written", "refused", "failed"]
@@ -368,7 +370,19 @@ class Mutex(Held):
             await self._client.delete(self.key, cas=pair.modify_index)
 
     async def _commit(self, body: bytes) -> None:
-        await self._client.requester.request("PUT", "/v1/txn", body=body, retry=False)
+        """Try each address once, because further retries would keep a blocked release from its fallback.
+
+        A repetition is safe, because the transaction fails once the session no longer holds the key.
+        """
+        requester = self._client.requester
+        send = partial(
+            requester.request, "PUT", "/v1/txn", body=body, retry=False, try_s=_RELEASE_TRY_S
+        )
+        for _ in requester.bases[1:]:
+            with suppress(NotNow):
+                await send()
+                return
+        await send()
 
 
 class Semaphore(Held):

@@ -34,6 +34,16 @@ async def test_reads_and_writes_fail_over_from_a_frozen_node(address: str) -> No
             assert all(await asyncio.gather(reader.get("stalls/a"), reader.get("stalls/a")))
 
 
+async def test_release_fails_over_from_a_frozen_node(address: str) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        addresses = [address, f"127.0.0.1:{frozen.getsockname()[1]}"]
+        async with KvnodeClient(addresses) as holder, KvnodeClient(address) as successor:
+            async with holder.lock("stalls/job"):
+                holder.requester._preferred = 1
+            async with successor.lock("stalls/job", wait_s=0):
+                pass
+
+
 @pytest.mark.parametrize("is_listening", [True, False])
 async def test_slow_request_is_not_abandoned(is_listening: bool) -> None:
     probed, reply = asyncio.Semaphore(0), Reply(200, {}, b"")
