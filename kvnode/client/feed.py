@@ -81,7 +81,7 @@ class ChangeFeed:
                 return pool
             from kvnode.client.network.connections import Connections
 
-            return Connections(pool, ssl, server_name, connect_timeout_s)
+            return Connections(pool, lambda: ssl, server_name, connect_timeout_s)
 
         self._connect = connect
         self._path = "/v1/watch/" + quote(prefix, safe="/", errors="surrogateescape")

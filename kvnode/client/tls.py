@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import ssl
-from dataclasses import dataclass
+import time
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Final
 
 from kvnode.errors import BadRequest
+
+_CHECK_S: Final = 1.0
+"""The shortest interval between two checks for changed files."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +58,47 @@ class ClientTls:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
         return context
+
+
+class ReloadingContext:
+    """Provides the SSL context for new connections, and reads the files again when they have changed."""
+
+    def __init__(self, tls: ClientTls) -> None:
+        """Read the files. Raises like ``ClientTls.context``."""
+        self._files = [
+            name and os.path.abspath(name) for name in (tls.ca_file, tls.cert_file, tls.key_file)
+        ]
+        ca, cert, key = self._files  # the application may change its directory
+        self._tls = replace(tls, ca_file=ca, cert_file=cert, key_file=key)
+        self._versions = self._read_versions()
+        self._context = tls.context()
+        self._checked_at = time.monotonic()
+
+    def __call__(self) -> ssl.SSLContext:
+        """Return the context of the latest files that were complete and matched."""
+        now = time.monotonic()
+        if now >= self._checked_at + _CHECK_S:
+            self._checked_at = now
+            versions = self._read_versions()
+            if versions != self._versions:
+                self._versions = versions
+                with suppress(
+                    BadRequest
+                ):  # a rotation is in progress, and will change the files again
+                    self._context = self._tls.context()
+        return self._context
+
+    def _read_versions(self) -> list[tuple[int, int, int] | None]:
+        return [_version_of(name) for name in self._files if name]
+
+
+def _version_of(path: str) -> tuple[int, int, int] | None:
+    """Return values that change with a file's content or permissions, or None if it is missing."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    return status.st_ino, status.st_size, status.st_ctime_ns
 
 
 def _no_password() -> str:

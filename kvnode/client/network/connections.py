@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import socket
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -45,8 +45,8 @@ class Connections:
 
     pool: aiohttp.ClientSession
     """The session from ``open_pool``."""
-    ssl: SSLContext | bool
-    """The ``ssl`` argument for aiohttp."""
+    tls: Callable[[], SSLContext | bool] | None
+    """Returns the ``ssl`` argument for aiohttp. None selects its default."""
     server_name: str | None
     """The name to verify certificates against. None means the host in the address."""
     connect_timeout_s: float
@@ -72,7 +72,7 @@ class Connections:
                 sock_read=_finite(silence_s),
             ),
             allow_redirects=False,
-            ssl=self.ssl,
+            ssl=self.tls() if self.tls else True,
             server_hostname=self.server_name if url.scheme == "https" else None,
         )
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -21,7 +21,7 @@ from kvnode.client.concurrency import runtime
 from kvnode.client.failures import error_from_response, reject_foreign_success
 from kvnode.client.origin import is_success
 from kvnode.client.results import parse_token
-from kvnode.client.routes import Outgoing, Reply
+from kvnode.client.routes import Outgoing, Reply, route_url
 from kvnode.errors import BadRequest, KvnodeError, NotNow, PermissionDenied, Reason
 from kvnode.text.decoding import decode_text
 
@@ -36,17 +36,23 @@ class Login:
     """Provides the ACL token for a client's requests."""
 
     def __init__(
-        self, method: str, token_file: str, send: Callable[[Outgoing, float], Awaitable[Reply]]
+        self,
+        method: str,
+        token_file: str,
+        bases: Sequence[URL],
+        send: Callable[[Outgoing, float], Awaitable[Reply]],
     ) -> None:
         """Prepare the login without reading the file.
 
         Args:
             method: The name of the auth method.
             token_file: The file with the bearer token.
+            bases: The nodes' addresses, each with the path under which a proxy serves the API.
             send: Sends a request without a token.
         """
         self._method = method
         self._token_file = token_file
+        self._bases = bases
         self._renewing = runtime.OneAtATime()
         self._send = send
         self._secret = ""
@@ -105,7 +111,7 @@ class Login:
 
     async def _post(self, node: URL, what: str, body: bytes, secret: str = "") -> bytes:
         """Send a login or logout to the node of the URL ``node``."""
-        url = _sibling_url(node, f"/v1/acl/{what}")
+        url = route_url(self._base_of(node), f"/v1/acl/{what}")
         headers = {"X-Consul-Token": secret} if secret else {}
         try:
             reply = await self._send(Outgoing("POST", url, body, headers), TIMEOUT_S)
@@ -124,7 +130,12 @@ class Login:
             failure.took_effect = "no"  # the caller's request was not sent
         raise failure
 
-
-def _sibling_url(url: URL, path: str) -> URL:
-    """Return the URL of another route on the same node."""
-    return url.with_path(url.raw_path.partition("/v1/")[0] + path, encoded=True)
+    def _base_of(self, url: URL) -> URL:
+        """Return the address that a request's URL was built from, or else the first one."""
+        matching = [
+            base
+            for base in self._bases
+            if (base.scheme, base.host, base.port) == (url.scheme, url.host, url.port)
+            and url.raw_path.startswith(base.raw_path.rstrip("/") + "/")
+        ]
+        return max(matching, key=lambda base: len(base.raw_path), default=self._bases[0])

@@ -13,7 +13,7 @@ import time
 import weakref
 from base64 import b64encode
 from collections import deque
-from collections.abc import AsyncIterable, AsyncIterator, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import SimpleNamespace
 from typing import Any, Final
@@ -45,7 +45,7 @@ class PlainPool:
 
     def __init__(
         self,
-        context: ssl.SSLContext | bool,
+        tls: Callable[[], ssl.SSLContext] | None,
         server_name: str | None,
         connect_timeout_s: float,
         token: str = "",
@@ -53,7 +53,7 @@ class PlainPool:
         *,
         keep_alive: bool,
     ) -> None:
-        self._context, self._server_name = context, server_name
+        self._tls, self._server_name = tls, server_name
         self._connect_timeout_s = connect_timeout_s or math.inf
         self._token, self._login = token, login
         self._keep_alive = keep_alive
@@ -149,8 +149,10 @@ class PlainPool:
         return None
 
     async def _connect(self, url: URL, origin: str) -> Channel:
-        context = self._context if url.scheme == "https" else None
-        assert not isinstance(context, bool), "https:// has a context"
+        context = None
+        if url.scheme == "https":
+            assert self._tls is not None, "https:// has a context"
+            context = self._tls()
         name = self._server_name or (url.raw_host or "").rstrip(".")
         try:
             return await connect(await resolve(url), self._connect_timeout_s, context, name)

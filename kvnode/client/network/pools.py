@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from importlib import import_module
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Final
@@ -14,6 +14,7 @@ from kvnode.client.network.destination import Destination
 from kvnode.client.network.login import Login
 from kvnode.client.network.plain import PlainPool
 from kvnode.client.network.transport import Transport
+from kvnode.client.routes import base_url
 
 if TYPE_CHECKING:  # slow to import
     from kvnode.client.network.connections import Connections
@@ -33,15 +34,18 @@ class Pools:
     def __init__(
         self,
         destination: Destination,
-        ssl: SSLContext | bool,
+        tls: Callable[[], SSLContext] | None,
         server_name: str | None,
         connect_timeout_s: float,
     ) -> None:
-        self._settings = (ssl, server_name, connect_timeout_s)
+        self._settings = (tls, server_name, connect_timeout_s)
         self._token = destination.token
         self.anonymous = PlainPool(*self._settings, keep_alive=False)
         """Sends each request on a connection of its own, without the client's token."""
-        self.login = Login(*destination.login, self.anonymous.send) if destination.login else None
+        self.login: Login | None = None
+        if destination.login:
+            bases = [base_url(address) for address in destination.addresses]
+            self.login = Login(*destination.login, bases, self.anonymous.send)
         self._plain: PlainPool | None = None
         self._by_loop: dict[
             asyncio.AbstractEventLoop, tuple[Connections, AsyncGenerator[None, None]]

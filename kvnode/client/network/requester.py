@@ -7,6 +7,7 @@ import time
 import uuid
 from collections.abc import Callable, Sequence
 from functools import partial
+from ssl import SSLContext
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from yarl import URL
@@ -26,7 +27,7 @@ from kvnode.client.network.stalls import StallDetector
 from kvnode.client.network.transport import Transport
 from kvnode.client.origin import is_core_route, is_not_found, is_success
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
-from kvnode.client.tls import ClientTls
+from kvnode.client.tls import ClientTls, ReloadingContext
 from kvnode.errors import (
     BadRequest,
     ForeignResponse,
@@ -102,8 +103,7 @@ class Requester:
             raise BadRequest("no address given")
         self.bases[:] = map(base_url, addresses)  # in place, because feeds share the list
         secure = any(base.scheme == "https" for base in self.bases)
-        # The files are read once, so a renewed certificate requires a new client.
-        self.ssl = (tls or ClientTls()).context() if secure else True
+        self._tls = ReloadingContext(tls or ClientTls()) if secure else None
         self.server_name = (tls.server_name if tls is not None else "") or None
         self._is_kvnode: bool | None = None
         """Whether the servers are kvnode and support idempotency keys. None until the first response."""
@@ -114,8 +114,13 @@ class Requester:
             if len(self.bases) > 1
         ]
         """One for each address, or none if there is no other address to fail over to."""
-        self._pools = Pools(destination, self.ssl, self.server_name, self.connect_timeout_s)
+        self._pools = Pools(destination, self._tls, self.server_name, self.connect_timeout_s)
         self._plain: PlainPool | None = None
+
+    @property
+    def ssl(self) -> SSLContext | bool:
+        """The current ``ssl`` argument for aiohttp."""
+        return self._tls() if self._tls else True
 
     async def _update_destination(self, deadline: float | None = None) -> None:
         if self._default is None:

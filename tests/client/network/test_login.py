@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -57,6 +58,19 @@ async def test_client_logs_in_and_out_automatically(
         assert await kv.put("shop/a", "2"), "the client logs in again after its token was deleted"
         assert await tokens(acl_client) != [token]
     assert await tokens(acl_client) == []
+
+
+@pytest.mark.parametrize("path", ["/pods", "/kv/shop/a", "/kv/shop/v1/a"])
+async def test_first_request_can_be_outside_v1(
+    acl_client: AclClient, pod: Callable[[], KvnodeClient], path: str
+) -> None:
+    await prepare(acl_client, CONFIG)
+    async with pod() as kv:
+        with suppress(PermissionDenied):
+            await kv.requester.request("GET", path, safe=True, allow_missing=True)
+        assert len(await tokens(acl_client)) == 1
+    assert await tokens(acl_client) == []
+    assert (await acl_client.request("GET", "/v1/kv/?keys")).json == []
 
 
 async def test_token_is_renewed_at_half_its_lifetime(

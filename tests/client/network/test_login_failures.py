@@ -34,6 +34,21 @@ def handler_with_login(login: Handler) -> Handler:
     return handler
 
 
+async def test_login_keeps_the_path_of_a_proxy(proof: str) -> None:
+    paths = []
+
+    async def login(request: web.Request) -> web.StreamResponse:
+        paths.append(request.path)
+        return web.json_response(TOKEN)
+
+    async with (
+        serving(handler_with_login(login)) as url,
+        KvnodeClient(f"{url}team/store", auth_method="m", auth_token_file=proof) as kv,
+    ):
+        await kv.requester.request("GET", "/pods")
+    assert paths == ["/team/store/v1/acl/login"]
+
+
 async def test_slow_renewal_does_not_delay_other_requests(proof: str) -> None:
     received, released = asyncio.Event(), asyncio.Event()
     released.set()

@@ -79,6 +79,30 @@ async def test_python_client_connects_over_tls(files):
     assert secure.refused == []
 
 
+@pytest.mark.parametrize("is_pooled", [True, False])
+async def test_running_client_follows_a_rotation_of_the_ca(files, alice, is_pooled):
+    tls = ClientTls(ca_file=alice.ca, cert_file=alice.cert, key_file=alice.key)
+    async with (
+        Secure(files, tls_verify_clients=True) as secure,
+        KvnodeClient(secure.url, timeout_s=5, patient=False, tls=tls) as client,
+    ):
+        if not is_pooled:
+            client.requester.use_plain_sender()
+
+        async def reconnects() -> bool:
+            await client.close()
+            await asyncio.sleep(2)
+            return await client.put("a", "b")
+
+        assert await reconnects()
+        alice.break_key()
+        assert await reconnects(), "the last working files are kept"
+        files.issue("second")
+        secure.load_certificate()
+        alice.issue("second", hosts=(), server=False)
+        assert await reconnects()
+
+
 async def test_client_error_explains_a_certificate_problem(files, tmp_path):
     other = Files(tmp_path / "other")
     other.issue("second")
