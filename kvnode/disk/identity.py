@@ -36,6 +36,8 @@ restored old copy of the directory is not detected.
 
 DATA_NAMES = ("raft", "state", "snapshots")
 """The directories that belong to an incarnation, in addition to its identity file."""
+SERVER_ACLS_NAME = "server-acls.json"
+"""The ACL settings that protect an agent's data. They move with it, so that a recovery keeps them."""
 
 
 _FIELDS = {
@@ -255,7 +257,7 @@ def move_data(fs: FileSystem, directory: str, target: str, *last: str) -> None:
     """
     fs.mkdir(target)
     fs.sync_dir(directory)
-    for name in (*DATA_NAMES, IDENTITY_NAME, *last):
+    for name in (*DATA_NAMES, SERVER_ACLS_NAME, IDENTITY_NAME, *last):
         if fs.exists(f"{directory}/{name}"):
             fs.rename(f"{directory}/{name}", f"{target}/{name}")
             fs.sync_dir(target)

@@ -13,6 +13,8 @@ import pytest
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.inherited_acls import FILE, InheritedAcls
 from kvnode.auth.enforcer import AccessControl
+from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import move_data
 from kvnode.errors import DiskFull, NoLeader
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.commands.kv import KvSet
@@ -144,6 +146,31 @@ async def test_restrictions_survive_a_restart_without_a_leader(tmp_path: Path) -
     restart_alone(agent)
     assert agent.mode == "deny+sessions"
     assert "acl_inherited" not in {each.code for each in agent.replica.conditions.active()}
+
+
+def test_upgraded_agent_that_denies_by_default_waits_for_no_server(tmp_path: Path) -> None:
+    own = {"acl_enabled": True, "acl_default_policy": "deny"}
+    assert join(tmp_path, "deny", **own, given=tuple(own)).mode is None
+    agent = joined(tmp_path, "deny", **own, given=tuple(own))
+    restart_alone(agent)
+    assert agent.mode == "deny"
+
+
+async def test_quarantined_copy_keeps_the_restrictions(tmp_path: Path) -> None:
+    agent = joined(tmp_path, "deny")
+    await agent.save()
+    agent.directory = tmp_path / "set-aside"
+    move_data(OsFileSystem(), str(tmp_path), str(agent.directory))
+    restart_alone(agent)
+    assert agent.mode == "deny"
+
+
+def test_server_of_another_cluster_relaxes_nothing(tmp_path: Path) -> None:
+    """A server that was recovered elsewhere keeps its node ID."""
+    agent = joined(tmp_path, "deny")
+    hello = agent.cluster.machines[0].transport.hello
+    agent.transport.handler.on_peer_hello(hello._replace(cluster_id="other", acl_mode="off"))
+    assert agent.mode == "deny"
 
 
 @pytest.mark.parametrize(

@@ -23,6 +23,7 @@ from kvnode.conditions import Severity, declare
 from kvnode.config import Config
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import SERVER_ACLS_NAME
 from kvnode.errors import KvnodeError, NoLeader
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different
@@ -31,7 +32,7 @@ from kvnode.replica.replica import Replica
 
 _LOG = structlog.get_logger("kvnode.agent")
 
-FILE: Final = "server-acls.json"
+FILE: Final = SERVER_ACLS_NAME
 _FILE_BYTES_MAX: Final = 1 << 20
 RETRY_S: Final = 5.0
 
@@ -90,7 +91,11 @@ class InheritedAcls:
             self._config, [Restrictions.from_mode(each.mode) for each in reports]
         )
         strictest = inherit(self._config, [STRICTEST])
-        is_known = bool(reports) or not self._is_agent() or not strictest.acl_enabled
+        # An agent of an earlier version has saved no reports, but may have protected its data itself.
+        is_protected = restrictions.denies and not replica.is_new
+        is_known = (
+            bool(reports) or is_protected or not self._is_agent() or not strictest.acl_enabled
+        )
         before, was_known = access.restrictions, access.is_known
         access.is_known = is_known
         access.has_managed_server = any(each.closes_bootstrap for each in reports)
