@@ -1,6 +1,6 @@
 """Decides whether this node's clients would be better served by another node.
 
-Each node announces in its handshake whether it is unfit. If all voters are, a load balancer has no ready
+Each server announces in its handshake whether it is unfit. If all voters are, a load balancer has no ready
 server left, so a client whose connection is closed could not return for the requests that still work.
 """
 
@@ -31,9 +31,13 @@ class Fitness:
         return is_lagging or self._isolation.is_isolated or not self._node.life.is_running
 
     def announce(self) -> None:
-        """Update the handshake, unless this node has no HTTP port and therefore no clients."""
+        """Update the handshake, if this node is a server with an HTTP port.
+
+        Nobody reads an agent's fitness, and a change on hundreds of agents would keep the servers busy.
+        """
         transport = self._node.transport
-        if transport.hello.http_address and transport.hello.is_unfit != self.is_unfit:
+        has_readers = transport.hello.http_address and not self._node.is_read_replica
+        if has_readers and transport.hello.is_unfit != self.is_unfit:
             transport.hello = transport.hello._replace(is_unfit=self.is_unfit)
 
     def unfit_voters(self) -> set[NodeId]:
