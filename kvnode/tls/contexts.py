@@ -219,16 +219,22 @@ def _handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> ssl.SSLObject:
 def _ca_not_after(files: TlsFiles, trusting: ssl.SSLContext) -> float:
     """Return when the last chain from the node's certificate to a CA of ``trusting`` expires.
 
-    A chain lasts as long as its shortest-lived CA. Each trusted CA is tried alone, because the file may hold
-    unrelated ones, even under the issuer's name, or a renewal of the issuer with the same key.
+    A chain lasts as long as its shortest-lived CA. Each trusted CA with an issuer's name is tried alone,
+    because it may be unrelated, or a renewal of the issuer with the same key.
     """
     server, ends = _server(files, verify=False), []
-    for authority in trusting.get_ca_certs(binary_form=True):
+    issuers = {each["issuer"] for each in _verified_chain(server, trusting)}
+    authorities = zip(trusting.get_ca_certs(), trusting.get_ca_certs(binary_form=True), strict=True)
+    for authority in [encoded for fields, encoded in authorities if fields["subject"] in issuers]:
         client = client_context()
         client.load_verify_locations(cadata=authority)
         with suppress(ssl.SSLError):
-            connection: Any = _handshake(server, client)
-            # The public method needs Python 3.13, and returns the certificates without their dates.
-            chain = [each.get_info() for each in connection._sslobj.get_verified_chain()]
+            chain = _verified_chain(server, client)
             ends.append(min(ssl.cert_time_to_seconds(ca["notAfter"]) for ca in chain[1:] or chain))
     return max(ends, default=float("inf"))
+
+
+def _verified_chain(server: ssl.SSLContext, client: ssl.SSLContext) -> list[Certificate]:
+    connection: Any = _handshake(server, client)
+    # The public method needs Python 3.13, and returns the certificates without their dates.
+    return [each.get_info() for each in connection._sslobj.get_verified_chain()]
