@@ -8,11 +8,14 @@ from __future__ import annotations
 import shutil
 import signal
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from kvnode.replica.membership.joining.rollback import LATEST_PROCESS
 from tests.support import released
+from tests.support.mistakes import established
 from tests.support.ports import free_ports
 from tests.support.processes import (
     Cluster,
@@ -121,6 +124,13 @@ async def test_copy_finds_an_original_that_has_moved_and_does_not_replace_it_lat
         original.start()
         await check_unharmed(cluster, originals)
 
+        original.kill()
+        for name in ("raft", "state"):
+            shutil.rmtree(copy.data / name)
+        shutil.copytree(original.data, copy.data, dirs_exist_ok=True)
+        copy.start()
+        await cluster.write(copy, "k", "a current copy replaces its stopped original")
+
 
 async def test_copy_that_reaches_only_another_member_exits(tmp_path: Path) -> None:
     originals = cluster_nodes(tmp_path, 2)
@@ -133,6 +143,24 @@ async def test_copy_that_reaches_only_another_member_exits(tmp_path: Path) -> No
         set_secrets(copy, "b")
         assert f"is running at 127.0.0.1:{original.peer_port}" in await rejection(copy)
         await check_unharmed(cluster, originals)
+
+
+def test_member_tells_a_paused_process_from_one_that_has_gone() -> None:
+    cluster = established()
+    member, _, original = cluster.machines
+    visitor = original.transport.hello._replace(cluster_id="", node_id="visitor")
+
+    def state() -> tuple[bool, bool]:
+        response = member.serve(visitor, LATEST_PROCESS.name, original.record.node_id)
+        cluster.until(lambda: response.calls)
+        return response.value.is_connected, response.value.is_running
+
+    assert state() == (True, True)
+    cluster.network.cuts.add((original.name, member.name))
+    assert state() == (True, False)
+    original.kill()
+    cluster.run(0.1)
+    assert state() == (False, False)
 
 
 async def test_copy_whose_network_comes_up_late_exits(tmp_path: Path) -> None:
@@ -153,8 +181,11 @@ async def test_copy_whose_network_comes_up_late_exits(tmp_path: Path) -> None:
         await check_unharmed(cluster, originals)
 
 
-async def test_rejected_copies_run_once_they_are_isolated(tmp_path: Path) -> None:
-    """The same happens when a whole cluster moves."""
+@pytest.mark.parametrize("takes_addresses", [False, True])
+async def test_rejected_copies_run_once_they_are_isolated(
+    tmp_path: Path, takes_addresses: bool
+) -> None:
+    """The same happens when a whole cluster moves, or is restored from snapshots at its own addresses."""
     originals = cluster_nodes(tmp_path, 2)
     async with running(list(originals)) as cluster:
         await cluster.ready()
@@ -167,8 +198,11 @@ async def test_rejected_copies_run_once_they_are_isolated(tmp_path: Path) -> Non
         assert marker.exists()
         for original in originals:
             original.kill()
-        for copy in copies:
+        for copy, original in zip(copies, originals, strict=True):
+            if takes_addresses:
+                copy.peer_port = original.peer_port
             copy.start()
+            await cluster.until(partial(copy.events, "node_started"), "the copy starts")
         await cluster.ready()
         assert await cluster.get(copies[1], "k") == "copied"
         await cluster.until(lambda: not marker.exists(), "the marker is deleted")

@@ -65,8 +65,7 @@ def advice(error: MustStop, config: Config) -> str:
             return (
                 "the running cluster is not affected. If this node is a copy, stop it for good, and see Make "
                 "a staging copy in docs/operations/backup.md. If it replaces the other process, stop that "
-                f"one, and start this node again; it then needs an empty {config.data_dir} if the other "
-                "process has newer data"
+                f"one, copy its data to {config.data_dir} again, and start this node"
             )
         case DirectoryTooNew() | VersionTooOld():
             return (

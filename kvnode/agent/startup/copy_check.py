@@ -10,12 +10,12 @@ follows the address that the member knows.
 | Another process runs, and no member has admitted a later one from this volume | exits |
 | Another process runs, but a member has admitted a later one from this volume | starts; it is the successor |
 | Nodes of the cluster respond, and none knows of another process | starts |
-| No node of the cluster responds | starts with ``Hello.may_be_copy``, and searches until it is admitted |
+| No node responds, or a member is connected to a silent process | starts as ``Hello.may_be_copy`` |
 
 A supervisor keeps restarting a copy, which would sooner or later pass while its original restarts. If the
-original has applied entries that the volume lacks, the file ``COPY`` therefore records where its cluster was
-found. Later starts fail while one of those addresses responds. The volume of a force-deleted pod lacks no
-such entry, so its successor starts as soon as the old process has gone.
+original has applied entries that the volume lacks, the file ``COPY`` therefore records its index and where
+its cluster was found. While the volume lacks that index, a start fails if a node there has it. The volume of
+a force-deleted pod lacks no such entry, so its successor starts as soon as the old process has gone.
 """
 
 from __future__ import annotations
@@ -60,16 +60,30 @@ class _Original(NamedTuple):
     """The address of the node that reported it, which may be the process itself."""
 
 
+class _Marker(NamedTuple):
+    """The content of the file ``COPY``."""
+
+    applied_index: int = 0
+    """An index that the original has applied, and that this volume lacked."""
+    addresses: frozenset[str] = frozenset()
+
+
 @dataclass(slots=True)
 class _Findings:
     """The result of one search."""
 
     queried: set[str] = field(default_factory=set)
-    responded: set[str] = field(default_factory=set)
-    """The addresses at which another process of this node's cluster responded."""
+    applied_indexes: dict[str, int] = field(default_factory=dict)
+    """The applied index of each other process of this node's cluster that responded, by address."""
     originals: list[_Original] = field(default_factory=list)
     admitted_boot: int = 0
     """The latest boot of this volume that a member has admitted."""
+    has_silent_process: bool = False
+    """Whether a member is connected to an earlier process that did not respond. It may only be paused."""
+
+    @property
+    def is_conclusive(self) -> bool:
+        return bool(self.applied_indexes) and not self.has_silent_process
 
 
 class CopyCheck:
@@ -94,11 +108,11 @@ class CopyCheck:
         self._has_adopted_name = has_adopted_name
         self._stored = _stored_addresses(record.node_id, log)
         self._last_index = log.base.last.index + len(log.entries)
-        self._marked = _read_marker(config.data_dir)
+        self._marker = _read_marker(config.data_dir)
         self._hints = load_hints(config.data_dir)
 
     async def run(self) -> bool:
-        """Search once, and return whether this node may still be a copy, because no member responded.
+        """Search once, and return whether this node may still be a copy, because the search was inconclusive.
 
         Raises:
             CopiedDirectory: The directory is a copy.
@@ -111,10 +125,10 @@ class CopyCheck:
         except CopiedDirectory:
             self._data_dir.forget_start()
             raise
-        return not findings.responded
+        return not findings.is_conclusive
 
     async def run_until_admitted(self, replica: Replica, fail: Callable[[MustStop], None]) -> None:
-        """Repeat the search while it finds no member, in case the network comes up late."""
+        """Repeat the search while it is inconclusive, in case the network comes up late or a pause ends."""
         transport = replica.transport
         while transport.hello.may_be_copy:
             await asyncio.sleep(RETRY_S)
@@ -125,26 +139,35 @@ class CopyCheck:
                 except CopiedDirectory as error:
                     fail(error)
                     return
-            if findings.responded or _is_admitted(replica):
+            if findings.is_conclusive or _is_admitted(replica):
                 transport.hello = transport.hello._replace(may_be_copy=False)
-        if self._marked:
+        if self._marker.addresses:
             with suppress(KvnodeError):
                 OsFileSystem().unlink(f"{self._config.data_dir}/{MARKER}")
 
     def _reject_copy(self, findings: _Findings) -> None:
-        directory, name = self._config.data_dir, self._record.name
+        directory, name, marker = self._config.data_dir, self._record.name, self._marker
         originals = [each for each in findings.originals if each.boot >= findings.admitted_boot]
         if originals:
-            if any(each.applied_index > self._last_index for each in originals):
-                _write_marker(directory, self._marked | {each.reported_at for each in originals})
+            applied_index = max(each.applied_index for each in originals)
+            if applied_index > self._last_index:
+                addresses = marker.addresses | {each.reported_at for each in originals}
+                _write_marker(directory, _Marker(applied_index, addresses))
             raise CopiedDirectory(
                 f"{directory} belongs to the node named {name!r}, which is running at "
                 f"{originals[0].address}, so it is probably a copy of that node's volume"
             )
-        if reached := sorted(findings.responded & self._marked):
+        # Copies of the other volumes may have taken over the addresses, but they lack the index too.
+        reached = [
+            address
+            for address in sorted(marker.addresses)
+            if self._last_index < marker.applied_index <= findings.applied_indexes.get(address, 0)
+        ]
+        if reached:
             raise CopiedDirectory(
                 f"{directory} is an outdated copy of the volume of the node named {name!r}, whose cluster "
-                f"is running at {reached[0]}. An earlier start recorded that in the file {MARKER}"
+                f"is running at {reached[0]}. An earlier start recorded that in the file {MARKER}; "
+                "delete it only if that node is gone for good"
             )
 
     async def _search(self) -> _Findings:
@@ -157,7 +180,9 @@ class CopyCheck:
             async def query_discovered() -> None:
                 await query_all((await self._discover())[:ADDRESSES_MAX])
 
-            await asyncio.gather(query_all([*self._stored, *self._marked]), query_discovered())
+            await asyncio.gather(
+                query_all([*self._stored, *self._marker.addresses]), query_discovered()
+            )
         return findings
 
     async def _query(self, visitor: TcpTransport, address: str, findings: _Findings) -> None:
@@ -172,8 +197,7 @@ class CopyCheck:
         record = self._record
         if hello.cluster_id != record.cluster_id or hello.runs[:1] == record.runs[:1]:
             return
-        findings.responded.add(address)
-        applied_index = summary.applied_index if summary else 0
+        applied_index = findings.applied_indexes[address] = summary.applied_index if summary else 0
         if hello.node_id == record.node_id:
             findings.originals.append(_Original(hello.address, hello.boot, applied_index, address))
         elif self._has_adopted_name and hello.name == record.name:
@@ -197,7 +221,10 @@ class CopyCheck:
             return
         if latest.run in self._record.runs:
             findings.admitted_boot = max(findings.admitted_boot, latest.boot)
-        if latest.is_running and latest.run != self._record.runs[0]:
+        if latest.run == self._record.runs[0]:
+            return
+        findings.has_silent_process |= latest.is_connected and not latest.is_running
+        if latest.is_running:
             original = _Original(latest.address, latest.boot, latest.applied_index, address)
             findings.originals.append(original)
 
@@ -226,16 +253,19 @@ def _stored_addresses(node_id: NodeId, log: Recovered) -> list[str]:
     return [member.address for member in members[:STORED_ADDRESSES_MAX]]
 
 
-def _read_marker(directory: str) -> frozenset[str]:
+def _read_marker(directory: str) -> _Marker:
     try:
-        stored = json.loads(
-            read_bounded(OsFileSystem(), f"{directory}/{MARKER}", _MARKER_BYTES_MAX)
-        )
-    except (KvnodeError, ValueError, RecursionError):
-        return frozenset()
-    return frozenset(map(str, stored[:ADDRESSES_MAX])) if isinstance(stored, list) else frozenset()
+        content = read_bounded(OsFileSystem(), f"{directory}/{MARKER}", _MARKER_BYTES_MAX)
+        stored = json.loads(content)
+        addresses = frozenset(map(str, stored["addresses"][:ADDRESSES_MAX]))
+        return _Marker(int(stored["applied_index"]), addresses)
+    except (KvnodeError, ValueError, LookupError, TypeError, RecursionError):
+        return _Marker()
 
 
-def _write_marker(directory: str, addresses: frozenset[str]) -> None:
+def _write_marker(directory: str, marker: _Marker) -> None:
+    content = json.dumps(
+        {"applied_index": marker.applied_index, "addresses": sorted(marker.addresses)}
+    )
     with suppress(KvnodeError):  # the process exits in any case
-        write_atomically(OsFileSystem(), directory, MARKER, json.dumps(sorted(addresses)).encode())
+        write_atomically(OsFileSystem(), directory, MARKER, content.encode())

@@ -48,6 +48,7 @@ class LatestProcess(NamedTuple):
 
     boot: int
     run: int
+    is_connected: bool = False
     is_running: bool = False
     """Whether the process has just responded to the member. Only then are the next fields set."""
     address: str = ""
@@ -90,15 +91,16 @@ class RollbackDetector:
             known, hello = self._known.get(node_id), self._book.hello_of(node_id)
             if known is None:
                 done(None, None)
-            elif summary is None or hello is None:
-                done(LatestProcess(known.boot, known.run), None)
-            else:
+                return
+            is_connected = self._node.transport.connected().get(node_id, False)
+            latest = LatestProcess(known.boot, known.run, is_connected)
+            if summary is not None and hello is not None:
+                latest = latest._replace(
+                    is_running=True, address=hello.address, applied_index=summary.applied_index
+                )
                 if sender.address != hello.address:
                     self._node.trace("copy_seen", {"member": node_id, "address": sender.address})
-                running = LatestProcess(
-                    known.boot, known.run, True, hello.address, summary.applied_index
-                )
-                done(running, None)
+            done(latest, None)
 
         self._node.peers.call(node_id, POD, None, PROBE_TIMEOUT_S, on_response)
 
