@@ -12,7 +12,7 @@ configured-services.json
 registrations   the other services and checks of this node; see ``registration_file``
 peer-addresses.json
                 where the peers were last reached; see ``agent.tasks.address_hints``
-COPY            where the original of this directory was found; see ``agent.startup.copy_check``
+COPY            where the original of this directory was found; see ``agent.startup.copy_marker``
 server-acls.json
                 the ACL settings that an agent takes from its servers; see ``agent.tasks.inherited_acls``
 DAMAGED         records corruption that was found at run time; see ``quarantine``

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.agent.startup.copy_marker import CopyMarker
 from kvnode.replica.membership.joining.rollback import LATEST_PROCESS
 from tests.support import released
 from tests.support.mistakes import established
@@ -58,6 +59,13 @@ def copy_nodes(cluster: Cluster, *originals: Node) -> list[Node]:
         )  # fmt: skip
     cluster.nodes += copies
     return copies
+
+
+def sync_volume(stopped: Node, copy: Node) -> None:
+    """Bring a copy up to date, but leave its marker."""
+    for name in ("raft", "state"):
+        shutil.rmtree(copy.data / name)
+    shutil.copytree(stopped.data, copy.data, dirs_exist_ok=True)
 
 
 async def rejection(copy: Node) -> str:
@@ -120,14 +128,12 @@ async def test_copy_finds_an_original_that_has_moved_and_does_not_replace_it_lat
         assert f"is running at 127.0.0.1:{original.peer_port}" in await rejection(copy)
 
         original.kill()
-        assert "is an outdated copy" in await rejection(copy)
+        assert "in the file COPY" in await rejection(copy)
         original.start()
         await check_unharmed(cluster, originals)
 
         original.kill()
-        for name in ("raft", "state"):
-            shutil.rmtree(copy.data / name)
-        shutil.copytree(original.data, copy.data, dirs_exist_ok=True)
+        sync_volume(original, copy)
         copy.start()
         await cluster.write(copy, "k", "a current copy replaces its stopped original")
 
@@ -208,19 +214,43 @@ async def test_rejected_copies_run_once_they_are_isolated(
         await cluster.until(lambda: not marker.exists(), "the marker is deleted")
 
 
-async def test_successor_starts_once_a_force_deleted_process_has_gone(tmp_path: Path) -> None:
+async def test_copy_of_a_quiet_cluster_stays_out_until_it_has_the_address_of_its_original(
+    tmp_path: Path,
+) -> None:
+    """At that address, it is like the successor of a force-deleted pod."""
     async with running(cluster_nodes(tmp_path, 2)) as cluster:
         await cluster.ready()
         member, old = cluster.nodes
         await cluster.write(member, "k", "v")
-        member.kill()  # like a process that has lost its volume, the old one applies nothing more
+        assert await cluster.get(old, "k")
         (successor,) = copy_nodes(cluster, old)
         await rejection(successor)
-        assert not (successor.data / "COPY").exists()
+        assert await cluster.get(member, "k")
         old.kill()
-        member.start()
+        assert "in the file COPY" in await rejection(successor)
+        sync_volume(old, successor)
+        successor.peer_port = old.peer_port
         successor.start()
         await cluster.write(successor, "k", "w")
+
+
+@pytest.mark.parametrize(
+    ("original_index", "last_index", "own_address", "member_index", "is_blocked"),
+    [
+        (9, 9, "copy:1", 9, True),
+        (9, 9, "original:1", 9, False),
+        (12, 9, "original:1", 12, True),
+        (12, 9, "copy:1", 10, False),
+        (12, 12, "copy:1", 12, False),
+    ],
+    ids=["quiet", "successor", "same host name", "restored cluster", "synced again"],
+)
+def test_marker_blocks_only_a_copy(
+    original_index: int, last_index: int, own_address: str, member_index: int, is_blocked: bool
+) -> None:
+    marker = CopyMarker(9, "original:1", original_index, ["member:1"])
+    responses = {"member:1": member_index, "sibling:1": 99}
+    assert marker.blocking_address(last_index, own_address, responses) == "member:1" * is_blocked
 
 
 async def test_older_process_does_not_keep_an_admitted_successor_from_restarting(

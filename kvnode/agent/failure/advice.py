@@ -19,6 +19,7 @@ from kvnode.errors import (
     RecoveryUnfinished,
     Removed,
     VersionTooOld,
+    VolumeRolledBack,
 )
 
 
@@ -47,6 +48,11 @@ def advice(error: MustStop, config: Config) -> str:
                 f"check the volume of {config.data_dir} (free space, kernel log), then start the node "
                 "again. It verifies its data at startup"
             )
+        case VolumeRolledBack():
+            return (
+                "if this node is a copy of another one, stop it for good, and see Make a staging copy in "
+                f"docs/operations/backup.md. Otherwise: {advice(CorruptLog(), config)}"
+            )
         case CorruptLog() if config.heal_corruption:
             return (
                 f"the node quarantines its data inside {config.data_dir} and joins as a new member if the "
@@ -65,7 +71,7 @@ def advice(error: MustStop, config: Config) -> str:
             return (
                 "the running cluster is not affected. If this node is a copy, stop it for good, and see Make "
                 "a staging copy in docs/operations/backup.md. If it replaces the other process, stop that "
-                f"one, copy its data to {config.data_dir} again, and start this node"
+                f"one, copy its data to {config.data_dir} again, delete the file COPY, and start this node"
             )
         case DirectoryTooNew() | VersionTooOld():
             return (
@@ -73,7 +79,10 @@ def advice(error: MustStop, config: Config) -> str:
                 "version lacks, and the upgrade can no longer be rolled back"
             )
         case ForeignDirectory():
-            return "use the --node-name that the directory belongs to, or another --data-dir"
+            return (
+                "use the --node-name that the directory belongs to, or another --data-dir. For a cloned "
+                "host, see Make a staging copy in docs/operations/backup.md"
+            )
         case ClusterReplaced():
             return (
                 f"keep a copy of {config.data_dir}, because it may hold writes that the recovered cluster "

@@ -12,29 +12,25 @@ follows the address that the member knows.
 | Nodes of the cluster respond, and none knows of another process | starts |
 | No node responds, or a member is connected to a silent process | starts as ``Hello.may_be_copy`` |
 
-A supervisor keeps restarting a copy, which would sooner or later pass while its original restarts. If the
-original has applied entries that the volume lacks, the file ``COPY`` therefore records its index and where
-its cluster was found. While the volume lacks that index, a start fails if a node there has it. The volume of
-a force-deleted pod lacks no such entry, so its successor starts as soon as the old process has gone.
+A supervisor keeps restarting a copy, which would sooner or later pass while its original restarts. A
+rejection therefore leaves a ``copy_marker``.
 """
 
 from __future__ import annotations
 
 import asyncio
-import json
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from kvnode.agent.settings import peer_address
+from kvnode.agent.startup.copy_marker import MARKER_NAME, CopyMarker
 from kvnode.agent.startup.visitor import ADDRESSES_MAX, query, visitor_transport
 from kvnode.agent.tasks.address_hints import load_hints
 from kvnode.agent.tasks.security import Security
 from kvnode.config import Config
-from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.data_dir import DataDir
-from kvnode.disk.files import OsFileSystem
-from kvnode.errors import CopiedDirectory, KvnodeError, MustStop
+from kvnode.errors import CopiedDirectory, MustStop
 from kvnode.ports import Hello, Recovered
 from kvnode.raft.types import EntryKind, Membership, NodeId
 from kvnode.replica.membership.joining.namesake import NAMESAKE
@@ -43,8 +39,6 @@ from kvnode.replica.methods import POD
 from kvnode.replica.replica import Replica
 from kvnode.transport.tcp import TcpTransport
 
-MARKER: Final = "COPY"
-_MARKER_BYTES_MAX: Final = 1 << 20
 STORED_ADDRESSES_MAX: Final = 16
 RETRY_S: Final = 1.0
 """The pause between the searches of a process that no member has admitted yet."""
@@ -58,14 +52,6 @@ class _Original(NamedTuple):
     applied_index: int
     reported_at: str
     """The address of the node that reported it, which may be the process itself."""
-
-
-class _Marker(NamedTuple):
-    """The content of the file ``COPY``."""
-
-    applied_index: int = 0
-    """An index that the original has applied, and that this volume lacked."""
-    addresses: frozenset[str] = frozenset()
 
 
 @dataclass(slots=True)
@@ -108,7 +94,7 @@ class CopyCheck:
         self._has_adopted_name = has_adopted_name
         self._stored = _stored_addresses(record.node_id, log)
         self._last_index = log.base.last.index + len(log.entries)
-        self._marker = _read_marker(config.data_dir)
+        self._marker = CopyMarker.read(config.data_dir)
         self._hints = load_hints(config.data_dir)
 
     async def run(self) -> bool:
@@ -142,32 +128,28 @@ class CopyCheck:
             if findings.is_conclusive or _is_admitted(replica):
                 transport.hello = transport.hello._replace(may_be_copy=False)
         if self._marker.addresses:
-            with suppress(KvnodeError):
-                OsFileSystem().unlink(f"{self._config.data_dir}/{MARKER}")
+            CopyMarker.delete(self._config.data_dir)
 
     def _reject_copy(self, findings: _Findings) -> None:
         directory, name, marker = self._config.data_dir, self._record.name, self._marker
         originals = [each for each in findings.originals if each.boot >= findings.admitted_boot]
         if originals:
+            addresses = {*marker.addresses, *(each.reported_at for each in originals)}
             applied_index = max(each.applied_index for each in originals)
-            if applied_index > self._last_index:
-                addresses = marker.addresses | {each.reported_at for each in originals}
-                _write_marker(directory, _Marker(applied_index, addresses))
+            address = originals[0].address
+            CopyMarker(self._last_index, address, applied_index, sorted(addresses)).write(directory)
             raise CopiedDirectory(
-                f"{directory} belongs to the node named {name!r}, which is running at "
-                f"{originals[0].address}, so it is probably a copy of that node's volume"
+                f"{directory} belongs to the node named {name!r}, which is running at {address}, so it is "
+                "probably a copy of that node's volume"
             )
-        # Copies of the other volumes may have taken over the addresses, but they lack the index too.
-        reached = [
-            address
-            for address in sorted(marker.addresses)
-            if self._last_index < marker.applied_index <= findings.applied_indexes.get(address, 0)
-        ]
-        if reached:
+        own_address = str(peer_address(self._config))
+        if reached := marker.blocking_address(
+            self._last_index, own_address, findings.applied_indexes
+        ):
             raise CopiedDirectory(
-                f"{directory} is an outdated copy of the volume of the node named {name!r}, whose cluster "
-                f"is running at {reached[0]}. An earlier start recorded that in the file {MARKER}; "
-                "delete it only if that node is gone for good"
+                f"{directory} is a copy of the volume of the node named {name!r}, whose cluster is running "
+                f"at {reached}. An earlier start recorded that in the file {MARKER_NAME}; delete it only if "
+                "that node is gone for good"
             )
 
     async def _search(self) -> _Findings:
@@ -251,21 +233,3 @@ def _stored_addresses(node_id: NodeId, log: Recovered) -> list[str]:
     if node_id in membership.read_replicas:  # read replicas do not connect to each other
         members = [member for member in members if member.node_id not in other_replicas]
     return [member.address for member in members[:STORED_ADDRESSES_MAX]]
-
-
-def _read_marker(directory: str) -> _Marker:
-    try:
-        content = read_bounded(OsFileSystem(), f"{directory}/{MARKER}", _MARKER_BYTES_MAX)
-        stored = json.loads(content)
-        addresses = frozenset(map(str, stored["addresses"][:ADDRESSES_MAX]))
-        return _Marker(int(stored["applied_index"]), addresses)
-    except (KvnodeError, ValueError, LookupError, TypeError, RecursionError):
-        return _Marker()
-
-
-def _write_marker(directory: str, marker: _Marker) -> None:
-    content = json.dumps(
-        {"applied_index": marker.applied_index, "addresses": sorted(marker.addresses)}
-    )
-    with suppress(KvnodeError):  # the process exits in any case
-        write_atomically(OsFileSystem(), directory, MARKER, content.encode())
