@@ -25,6 +25,7 @@ FOR_ANY_NODE = {
     "digest",
     "lead",
     "namesake",
+    "latest_process",
 }
 
 
