@@ -104,6 +104,22 @@ async def test_client_between_two_requests_delays_nobody_and_gets_the_next_turn(
     assert await later == TURN
 
 
+async def test_client_that_polls_misses_only_one_turn(line):
+    holder, poller, other = line
+    assert await poller.request("0s") == WAITING
+    waiting = await other.waiting()
+    await holder.release()
+    assert await waiting == TURN
+    assert await other.request() == HELD
+    assert await poller.request("0s") == WAITING
+    waiting = await holder.waiting()
+    await other.release()
+    await asyncio.sleep(0.5)
+    assert await poller.request("0s") == HELD
+    await poller.release()
+    assert await waiting == TURN
+
+
 async def test_unused_turn_passes_on_within_a_second_and_loses_the_place(servers, line):
     holder, paused, second = line
     waits = [await paused.waiting(), await second.waiting()]

@@ -85,6 +85,8 @@ class _Place:
     absent_from: float = 0.0
     """The next request is expected before this time."""
     is_in_line: bool = False
+    has_returned: bool = False
+    """Whether a request has arrived after the place was skipped, so its client has not given up."""
 
 
 @dataclass(slots=True, eq=False)
@@ -152,11 +154,13 @@ class LockQueues:
         if holder == session:
             return QueueStatus.TURN
         queue = self._queues.get(key) or _Queue(key, key_digest(key), holder)
-        place = queue.places.get(session) or self._add(queue, request, node_id)
+        known = queue.places.get(session)
+        place = known or self._add(queue, request, node_id)
         if place is None:
             return QueueStatus.NONE
         if not place.is_in_line:
             place.is_in_line = True
+            place.has_returned = known is not None
             insort(queue.line, place, key=_TICKET)
         self._advance(queue, asking=place)
         has_turn = queue.turn is place
@@ -270,9 +274,8 @@ class LockQueues:
         if queue.turn is not place:
             return
         queue.knows_of_turn |= bool(was_waiting)
-        if (
-            not queue.knows_of_turn
-        ):  # a client between two requests looks like one that has given up
+        # A client between two requests looks like one that has given up, so it may miss one turn.
+        if not queue.knows_of_turn and not place.has_returned:
             queue.skip(place)
             self._advance(queue)
 
