@@ -43,8 +43,8 @@ SHORTEST_WAIT_S: Final = 0.01
 """A wait of 0 would mean the default to the server, and no limit to aiohttp."""
 LOCK_DELAY_PAUSE_S: Final = 1.0
 """The retry interval while a key is free but cannot be acquired because of its lock-delay."""
-_RELEASE_TRY_S: Final = 2.0
-"""How long a release waits for one of several nodes. Its successor waits meanwhile."""
+_RELEASE_TRY_S: Final = 4.0
+"""How long a release waits for one of several nodes. A second attempt still fits into ``CLEAN_UP_S``."""
 _WATCHING: Final[set[Lease]] = set()
 """The leases with a pending read, each of which uses a connection."""
 _Outcome = Literal["held", "taken", "queued", "written", "refused", "failed"]
@@ -375,12 +375,10 @@ class Mutex(Held):
         A repetition is safe, because the transaction fails once the session no longer holds the key.
         """
         requester = self._client.requester
-        send = partial(
-            requester.request, "PUT", "/v1/txn", body=body, retry=False, try_s=_RELEASE_TRY_S
-        )
+        send = partial(requester.request, "PUT", "/v1/txn", body=body, retry=False)
         for _ in requester.bases[1:]:
             with suppress(NotNow):
-                await send()
+                await send(try_s=_RELEASE_TRY_S)
                 return
         await send()
 

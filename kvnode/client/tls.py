@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import ssl
+import stat
 import time
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 from kvnode.errors import BadRequest
@@ -65,12 +67,15 @@ class ReloadingContext:
 
     def __init__(self, tls: ClientTls) -> None:
         """Read the files. Raises like ``ClientTls.context``."""
-        self._files = [
-            name and os.path.abspath(name) for name in (tls.ca_file, tls.cert_file, tls.key_file)
-        ]
-        ca, cert, key = self._files  # the application may change its directory
-        self._tls = replace(tls, ca_file=ca, cert_file=cert, key_file=key)
-        self._versions = self._read_versions()
+        self._tls = copy.copy(tls)
+        self._paths: list[str] = []
+        for field in ("ca_file", "cert_file", "key_file"):
+            if name := getattr(tls, field):
+                self._paths.append(
+                    os.path.abspath(name)
+                )  # the application may change its directory
+                object.__setattr__(self._tls, field, self._paths[-1])
+        self._versions = _versions_of(self._paths)
         self._context = tls.context()
         self._checked_at = time.monotonic()
 
@@ -79,26 +84,23 @@ class ReloadingContext:
         now = time.monotonic()
         if now >= self._checked_at + _CHECK_S:
             self._checked_at = now
-            versions = self._read_versions()
-            if versions != self._versions:
-                self._versions = versions
-                with suppress(
-                    BadRequest
-                ):  # a rotation is in progress, and will change the files again
+            versions = _versions_of(self._paths)
+            if versions is not None and versions != self._versions:
+                with suppress(BadRequest, OSError):  # a rotation may be in progress
                     self._context = self._tls.context()
+                    self._versions = versions
         return self._context
 
-    def _read_versions(self) -> list[tuple[int, int, int] | None]:
-        return [_version_of(name) for name in self._files if name]
 
-
-def _version_of(path: str) -> tuple[int, int, int] | None:
-    """Return values that change with a file's content or permissions, or None if it is missing."""
+def _versions_of(paths: list[str]) -> list[tuple[int, int, int]] | None:
+    """Return values that change with the files, or None if one is missing or is a pipe, which would block."""
     try:
-        status = os.stat(path)
+        statuses = [os.stat(path) for path in paths]
     except OSError:
         return None
-    return status.st_ino, status.st_size, status.st_ctime_ns
+    if not all(stat.S_ISREG(each.st_mode) for each in statuses):
+        return None
+    return [(each.st_ino, each.st_size, each.st_ctime_ns) for each in statuses]
 
 
 def _no_password() -> str:

@@ -5,8 +5,8 @@ It must not block a volume that rightly replaces the original. These are let thr
 - A volume that has changed since, because it was synced again.
 - A volume that lacks none of the original's entries, and starts at the original's address. That is the
   successor of a force-deleted pod, which was rejected while the old process was still running.
-- A volume that finds only nodes without the original's entries. Those are copies too, as after all servers
-  were restored from snapshots.
+- A volume that finds only nodes below the original's index. Those are copies too, as after all servers were
+  restored from snapshots. Once they have passed that index, the operator has to delete the file.
 """
 
 from __future__ import annotations

@@ -103,6 +103,15 @@ async def test_running_client_follows_a_rotation_of_the_ca(files, alice, is_pool
         assert await reconnects()
 
 
+async def test_client_does_not_open_a_pipe_again(alice):
+    client = KvnodeClient("https://127.0.0.1:1", tls=ClientTls(ca_file=alice.ca))
+    context = client.requester.ssl
+    os.unlink(alice.ca)
+    os.mkfifo(alice.ca)
+    await asyncio.sleep(2)
+    assert client.requester.ssl is context
+
+
 async def test_client_error_explains_a_certificate_problem(files, tmp_path):
     other = Files(tmp_path / "other")
     other.issue("second")
