@@ -21,7 +21,7 @@ _VARYING: Final = {
     r'"(free_bytes|reads|writes|errors|lag)": ?\d+': r'"\1": 1',
     r'(Connections|PerSecond)": ?[\d.]+': r'\1": 1',
     r'"latency": ?\[\s*\[[\s\S]*?\]\s*\]': '"latency":[]',
-    r"\b(index|term|ready from) \d+": r"\1 1",
+    r"\b(index|term|ready from|kv undo) \d+": r"\1 1",
     r"leader +\d+ +\d+( +\d+ +\d+) +\S+": r"leader  TERM  INDEX\1  DIGEST",  # a row of /pods
 }
 """Values that differ between two runs or name the build, and their placeholders."""
