@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
@@ -43,6 +44,28 @@ def test_created_ca_and_certificate_are_valid_for_a_node(tmp_path: Path) -> None
     ).leaf
     assert leaf.names == ("*.kv.svc", "10.0.0.1", "localhost", "127.0.0.1")
     assert leaf.not_after == leaf.ca_not_after, "it does not outlive the CA"
+
+
+@pytest.mark.parametrize("identifier", [bytes(range(32)), None], ids=["as Consul's", "none"])
+def test_ca_with_another_key_identifier_signs_valid_certificates(
+    tmp_path: Path, identifier: bytes | None
+) -> None:
+    where = str(tmp_path)
+    run("tls", "ca", "create", "--dir", where)
+    own = x509.load_pem_x509_certificate((tmp_path / "ca.crt").read_bytes())
+    key = serialization.load_pem_private_key((tmp_path / "ca.key").read_bytes(), None)
+    builder = (
+        x509.CertificateBuilder(own.issuer, own.subject, own.public_key(), own.serial_number)
+        .not_valid_before(own.not_valid_before_utc)
+        .not_valid_after(own.not_valid_after_utc)
+        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+    )
+    if identifier:
+        builder = builder.add_extension(x509.SubjectKeyIdentifier(identifier), critical=False)
+    foreign = builder.sign(key, hashes.SHA256())
+    (tmp_path / "ca.crt").write_bytes(foreign.public_bytes(serialization.Encoding.PEM))
+    run("tls", "cert", "create", "--dir", where)
+    assert build(TlsFiles(cert=where + "/tls.crt", key=where + "/tls.key", ca=where + "/ca.crt"))
 
 
 def test_client_certificate_has_no_host_names_and_no_server_usage(tmp_path: Path) -> None:
