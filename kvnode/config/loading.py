@@ -294,7 +294,9 @@ def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:
         return config
     detail = "verify_incoming applies only to the peer port, because --tls-http is off"
     notices.append(Notice("protection_missing", detail))
-    return replace(config, tls_verify_clients=False)
+    # DNS is off by default only while HTTP clients need a certificate.
+    dns_port = config.dns_port if "dns_port" in config.given else SETTINGS["dns_port"].default
+    return replace(config, tls_verify_clients=False, dns_port=dns_port)
 
 
 def _report_unknown(config: Config, findings: Findings) -> None:

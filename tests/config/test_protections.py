@@ -220,6 +220,14 @@ def test_verify_incoming_with_plain_http_protects_the_peer_port() -> None:
     assert [notice.event for notice in loaded.notices] == ["protection_missing"]
 
 
+@pytest.mark.parametrize(
+    ("flags", "port"),
+    [((), -1), (("--no-tls-http",), 8600), (("--no-tls-http", "--dns-port=-1"), -1)],
+)
+def test_verify_incoming_turns_dns_off_only_with_https(flags: tuple[str, ...], port: int) -> None:
+    assert configured({"verify_incoming": True}, flags=(*TLS, *flags)).config.dns_port == port
+
+
 def test_later_file_can_withdraw_a_protection() -> None:
     assert configured({"verify_outgoing": True}, {"verify_outgoing": False}).notices == ()
 
