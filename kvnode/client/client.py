@@ -5,6 +5,7 @@ from __future__ import annotations
 import json as json_module
 import math
 import os
+import socket
 import time
 from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Self
@@ -19,18 +20,13 @@ from kvnode.client.concurrency.callbacks import CallbackThread
 from kvnode.client.durations import Duration, limit_seconds, positive_seconds, seconds
 from kvnode.client.environment import Environment
 from kvnode.client.handles import LiveConfigHandle, LockHandle, SessionHandle
-from kvnode.client.holding import (
-    CLEAN_UP_S,
-    best_effort,
-    follow_holder,
-    hold_lock,
-    hold_session,
-)
+from kvnode.client.holding import Holding, HoldOptions, Lock, follow_holder, hold_lock, hold_session
 from kvnode.client.keys import Keys
 from kvnode.client.live_config import Follower, LiveConfig
 from kvnode.client.locks import Lease
 from kvnode.client.network.destination import Credentials, DefaultDestination
 from kvnode.client.network.requester import Requester
+from kvnode.client.releasing import CLEAN_UP_S, best_effort
 from kvnode.client.results import KVPair, Member, RaftPeer
 from kvnode.client.routes import (
     DEFAULT_WAIT_S,
@@ -265,14 +261,19 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         something else, and ``NotNow`` if no session can be created. A later outage does not end the wait.
         """
         content = raw_value(value)
-        return LockHandle(
-            self._cleanups,
-            lambda limit_s: hold_lock(
-                self, name, value=content, limit=limit, wait_s=wait_s if limit_s is None else limit_s,
-                ttl_s=ttl_s, lock_delay_s=lock_delay_s, on_lost=on_lost,
-                start_disconnected=start_disconnected,
-            ),
-        )  # fmt: skip
+        options = HoldOptions(on_lost=on_lost, start_disconnected=start_disconnected)
+
+        async def begin(timeout_s: float | None) -> Holding[Lock]:
+            label = f"lock {name} at {socket.gethostname()}"
+            lease = Lease(
+                self, name=label, ttl_s=ttl_s, lock_delay_s=lock_delay_s, delete=limit > 1
+            )
+            limit_s = wait_s if timeout_s is None else timeout_s
+            return await hold_lock(
+                lease, name, value=content, limit=limit, wait_s=limit_s, options=options
+            )
+
+        return LockHandle(self._cleanups, begin)
 
     def election(
         self,
@@ -329,7 +330,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
             self._cleanups,
             lambda _limit_s: hold_session(
                 Lease(self, name=name, ttl_s=ttl_s, lock_delay_s=lock_delay_s, delete=delete),
-                on_lost,
+                HoldOptions(on_lost=on_lost),
             ),
         )
 

@@ -11,13 +11,12 @@ import asyncio
 import math
 import operator
 import os
-import socket
 import time
 import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
@@ -25,32 +24,29 @@ from kvnode.client.concurrency import background, runtime
 from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.concurrency.scope import Expired
 from kvnode.client.durations import Duration, limit_seconds
-from kvnode.client.failures import ignoring_rejection
 from kvnode.client.keys import Keys
 from kvnode.client.locks import (
     LOCK_DELAY_PAUSE_S,
     WAIT_S,
     Held,
     Lease,
+    describe,
     lock_key,
     make_lock,
 )
+from kvnode.client.releasing import CLEAN_UP_S, Release
 from kvnode.client.results import Answer
 from kvnode.client.upkeep.loop_monitor import LoopMonitor
-from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S, watch
+from kvnode.client.upkeep.watching import ATTEMPT_S, watch
 from kvnode.errors import (
     BadRequest,
-    KvnodeError,
     LockLost,
-    NodeFailed,
     NotNow,
     RemoteProtocolError,
     Timeout,
     TookEffect,
 )
 
-CLEAN_UP_S: Final = 5.0
-"""How long a caller waits for the release of a lock or session, which then continues in the background."""
 _BRIEF_S: Final = 0.01
 """The jobs start after this time, because they would be a large part of a shorter lock's cost."""
 
@@ -115,36 +111,66 @@ class Lock(Session):
 S = TypeVar("S", bound=Session)
 
 
+@dataclass(frozen=True, slots=True)
+class HoldOptions:
+    """How a lock or session is held. The defaults suit an application; ``kvnode lock`` has its own."""
+
+    on_lost: Callable[[], object] | None = None
+    on_extended: Callable[[float], None] = lambda _valid_until: None
+    """Called by the renewing job with each new deadline, until the loss or release."""
+    is_isolated: bool = True
+    """Whether the jobs run in the background thread, instead of the caller's event loop."""
+    start_disconnected: bool = False
+    replaces_session: bool = True
+    """Whether a waiter whose session has ended creates another, instead of raising ``LockLost``."""
+    release_s: float = CLEAN_UP_S
+    """How long a holder waits for its release."""
+    give_up_s: float = CLEAN_UP_S
+    """How long a waiter that has given up waits for the destruction of its session."""
+    is_quiet: bool = False
+    """Whether the owner reports losses and releases itself."""
+
+    def warn(self, message: str) -> None:
+        """Log a warning, unless ``is_quiet`` is set."""
+        if not self.is_quiet:
+            LOG.warning("kvnode: %s", message)
+
+    def start_job(self, work: background.Work) -> background.Job:
+        """Start a job that renews or watches."""
+        return background.start_isolated(work) if self.is_isolated else background.TaskJob(work)
+
+
 class Holding(Generic[S]):
     """Keeps a session or lock from its acquisition to its release, and reports its loss."""
 
-    def __init__(
-        self, value: S, lease: Lease, held: Held | None, on_lost: Callable[[], None] | None
-    ) -> None:
+    def __init__(self, value: S, lease: Lease, held: Held | None, options: HoldOptions) -> None:
         """Start renewing and watching, or raise ``NotNow``. ``held`` is None for a plain session."""
         self.value = value
         self.block: asyncio.Timeout | None = None
         """Cancels the ``async with`` block after a loss."""
         self.finalizer: weakref.finalize[Any, Any] | None = None
         """Ends a block that was entered and then garbage-collected. None without a block."""
+        self.release: Release | None = None
+        """The release, once it has begun."""
         self._lease, self._held = lease, held
-        self._on_lost = [] if on_lost is None else [on_lost]
+        self._options = options
+        self._on_lost = [] if options.on_lost is None else [options.on_lost]
         """Emptied by the thread that calls it."""
         self._loop, self._context = runtime.running_loop(), copy_context()
         self._is_ended = self._is_loss_logged = False
         self._releaser: object = None
         """The task or thread that is in ``end``."""
-        self._monitor = LoopMonitor(_describe(lease, held), lease.client._frozen_after_s)
+        self._monitor = LoopMonitor(describe(lease, held), lease.client._frozen_after_s)
         value._valid_until = lease.valid_until
         lease.on_renewed, lease.may_renew = self._extend, self._monitor.may_renew
         self._jobs: list[background.Job] = []
         try:
-            background.start_isolated(self._start_jobs)
+            options.start_job(self._start_jobs)
         except (RuntimeError, OSError) as error:
-            message = f"{_describe(lease, held)} cannot be renewed: {error}"
+            message = f"{describe(lease, held)} cannot be renewed: {error}"
             if "interpreter shutdown" not in message:  # at exit, one TTL may be enough
                 raise NotNow(message, took_effect="no") from error
-            LOG.warning("kvnode: %s", message)
+            options.warn(message)
 
     @property
     def is_inherited(self) -> bool:
@@ -169,8 +195,10 @@ class Holding(Generic[S]):
             # The owner of an abandoned lock may still be working, so a loss must cause the lock-delay.
             held = None if reason and is_abandoned else self._held
             is_lost = bool(reason) and not is_abandoned
+            limit_s = CLEAN_UP_S if is_abandoned else self._options.release_s
+            self.release = Release(self._lease, held, self._options.warn)
             try:
-                await _clean_up(self._lease, held, persist=not is_abandoned, is_lost=is_lost)
+                await self.release.run(limit_s, persist=not is_abandoned, is_lost=is_lost)
             finally:
                 self._releaser = None
         return reason
@@ -184,14 +212,16 @@ class Holding(Generic[S]):
     def _extend(self, valid_until: float) -> None:
         if self.value.lost:  # a late renewal does not undo a loss
             self._lose(self.value.lost)
-        self.value._valid_until = valid_until
+        else:
+            self.value._valid_until = valid_until
+            self._options.on_extended(valid_until)
 
     async def _start_jobs(self) -> None:
         await runtime.sleep(_BRIEF_S)
         if self._is_ended:
             return
         for loss in (self._lease.lost, self._held.lost if self._held else self._lease.ended):
-            self._jobs.append(background.start_isolated(partial(self._watch, loss)))
+            self._jobs.append(self._options.start_job(partial(self._watch, loss)))
         if self.value._lost:  # another thread has ended it meanwhile, or has noticed its expiry
             self._lose(self.value._lost)
 
@@ -224,9 +254,7 @@ class Holding(Generic[S]):
     def _log_loss(self) -> None:
         if not self._is_loss_logged:
             self._is_loss_logged = True
-            LOG.warning(
-                "kvnode: %s is lost: %s", _describe(self._lease, self._held), self.value.lost
-            )
+            self._options.warn(f"{describe(self._lease, self._held)} is lost: {self.value.lost}")
 
     def _notify(self) -> None:
         if not self._is_ended:
@@ -236,7 +264,7 @@ class Holding(Generic[S]):
             self._call_on_lost()
 
     def _call_on_lost(self, run: Callable[[Callable[[], None]], object] = operator.call) -> None:
-        def call(callback: Callable[[], None]) -> None:
+        def call(callback: Callable[[], object]) -> None:
             try:
                 with runtime.application_code():
                     callback()
@@ -247,55 +275,54 @@ class Holding(Generic[S]):
             run(partial(self._context.copy().run, call, self._on_lost.pop()))
 
 
-async def hold_session(lease: Lease, on_lost: Callable[[], None] | None) -> Holding[Session]:
+async def hold_session(lease: Lease, options: HoldOptions) -> Holding[Session]:
     """Create a session, and start renewing it."""
     await lease.begin()
     try:
-        return Holding(Session(lease.session_id), lease, None, on_lost)
+        return Holding(Session(lease.session_id), lease, None, options)
     except NotNow:
-        await _clean_up(lease, None)
+        await Release(lease, None, options.warn).run(options.give_up_s)
         raise
 
 
 async def hold_lock(
-    client: Keys,
+    lease: Lease,
     name: str,
     *,
     value: bytes,
     limit: int,
     wait_s: Duration | None,
-    ttl_s: Duration,
-    lock_delay_s: Duration,
-    on_lost: Callable[[], None] | None,
-    start_disconnected: bool,
+    options: HoldOptions,
 ) -> Holding[Lock]:
-    """Acquire a lock, and start renewing its session. See ``KvnodeClient.lock``."""
+    """Create the session, acquire a lock, and start renewing. See ``KvnodeClient.lock``."""
+
+    async def give_up(held: Held | None) -> None:
+        await Release(lease, held, options.warn).run(options.give_up_s, deadline + ATTEMPT_S)
+
     wait_s = max(0.0, limit_seconds("wait_s", wait_s))
-    label = f"lock {name} at {socket.gethostname()}"
-    lease = Lease(client, name=label, ttl_s=ttl_s, lock_delay_s=lock_delay_s, delete=limit > 1)
     held = make_lock(name, lease, limit, value)
     deadline = time.monotonic() + wait_s
     try:
         async with runtime.timeout(wait_s + ATTEMPT_S):
-            if not start_disconnected:
+            if not options.start_disconnected:
                 await lease.begin(deadline + ATTEMPT_S)
-            is_acquired = await _wait_for_lock(lease, held, deadline)
+            is_acquired = await _wait_for_lock(lease, held, deadline, options)
         if is_acquired:
-            return Holding(Lock(lease.session_id, held.key, held.index), lease, held, on_lost)
+            return Holding(Lock(lease.session_id, held.key, held.index), lease, held, options)
     except GeneratorExit:  # the task was destroyed, and cannot send requests
         raise
     except BaseException as error:
         # The lock may have just been acquired. Without a release, its lock-delay would apply.
         is_rejected = isinstance(error, BadRequest) and not isinstance(error, NotNow)
-        await _clean_up(lease, None if is_rejected else held, deadline + ATTEMPT_S)
+        await give_up(None if is_rejected else held)
         if isinstance(error, Expired):
             raise Timeout(f"the lock {name} was not acquired: the cluster is unavailable") from None
         raise
-    await _clean_up(lease, None, deadline + ATTEMPT_S)
+    await give_up(None)
     raise LockBusy(f"the lock {name} is held by another session")
 
 
-async def _wait_for_lock(lease: Lease, held: Held, deadline: float) -> bool:
+async def _wait_for_lock(lease: Lease, held: Held, deadline: float, options: HoldOptions) -> bool:
     """Try to acquire a lock until the deadline, through outages and with new sessions if necessary."""
     while True:
         try:
@@ -311,60 +338,13 @@ async def _wait_for_lock(lease: Lease, held: Held, deadline: float) -> bool:
                     if is_acquired or time.monotonic() >= deadline:
                         return is_acquired
                     continue
+            if not options.replaces_session:
+                raise LockLost("the session has ended")
             await lease.begin()
         except NotNow:
             if time.monotonic() >= deadline:
                 raise
             await runtime.sleep(min(LOCK_DELAY_PAUSE_S, deadline - time.monotonic()))
-
-
-async def _clean_up(
-    lease: Lease,
-    held: Held | None,
-    deadline: float = math.inf,
-    *,
-    persist: bool = True,
-    is_lost: bool = False,
-) -> None:
-    """Release a lock and destroy its session. With ``persist``, continue until the client is closed.
-
-    A session outlives an outage, so without that the next holder would wait for its TTL and lock-delay.
-    """
-    cleanups, give_up_at = lease.client._cleanups, time.monotonic() + CLEAN_UP_S
-    steps = [lease.end, *([held.release] if held else [])] if lease.session_id else []
-
-    async def release(warning: str) -> None:
-        while steps:
-            with ignoring_rejection(BadRequest, RemoteProtocolError, NodeFailed):
-                await steps[-1]()
-            steps.pop()
-        if warning:
-            LOG.warning("kvnode: %s %s", _describe(lease, held), warning)
-
-    async def keep_releasing() -> None:
-        while steps:
-            await best_effort(release("is released after retries in the background"), math.inf)
-            await runtime.sleep(RETRY_S if steps else 0)
-
-    async def finish() -> None:
-        try:
-            await best_effort(job.wait(), give_up_at - time.monotonic())
-        finally:
-            job.cancel()
-
-    try:
-        if (limit_s := min(give_up_at, deadline) - time.monotonic()) > 0:
-            await best_effort(release("is released" if is_lost else ""), limit_s)
-    finally:
-        if steps and persist:
-            with suppress(RuntimeError, OSError):  # no thread can start, so the session expires
-                job = background.start_isolated(keep_releasing)
-                cleanups[job] = finish
-                job.done.add_done_callback(lambda _: cleanups.pop(job, None))
-
-
-def _describe(lease: Lease, held: Held | None) -> str:
-    return f"the session {lease.session_id}" if held is None else f"the lock {held.key}"
 
 
 def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
@@ -377,10 +357,3 @@ def follow_holder(client: Keys, name: str) -> AsyncGenerator[str, None]:
         return replace(found, value=holder)
 
     return watch(read_holder)
-
-
-async def best_effort(cleanup: Coroutine[Any, Any, None], limit_s: float = CLEAN_UP_S) -> None:
-    """Run a cleanup for at most ``limit_s``, and ignore its failure."""
-    with suppress(KvnodeError, Expired):
-        async with runtime.timeout(limit_s):
-            await cleanup

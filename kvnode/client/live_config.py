@@ -23,10 +23,10 @@ from typing import Final, Literal
 from kvnode.client.concurrency import background, runtime
 from kvnode.client.concurrency.background import Job, TaskJob, ThreadJob, Work
 from kvnode.client.concurrency.runtime import LOG
-from kvnode.client.holding import best_effort
 from kvnode.client.keys import Keys
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in
+from kvnode.client.releasing import best_effort
 from kvnode.client.results import parse_pairs
 from kvnode.client.routes import blocking_query, kv_path
 from kvnode.client.upkeep.config_copy import ConfigCopy, State

@@ -30,7 +30,14 @@ from kvnode.client.origin import number_in
 from kvnode.client.results import KVPair, parse_boolean, parse_pairs, parse_session
 from kvnode.client.routes import Query, Reply, blocking_query, kv_path, make_query, milliseconds
 from kvnode.client.transactions import Transaction
-from kvnode.errors import BadRequest, KvnodeError, NotNow, Reason, RemoteProtocolError
+from kvnode.errors import (
+    BadRequest,
+    KvnodeError,
+    NotNow,
+    Reason,
+    RemoteProtocolError,
+    TransactionFailed,
+)
 from kvnode.limits import QUEUED_VALUE
 from kvnode.net.error_texts import session_ttl_limits
 
@@ -191,9 +198,35 @@ class Lease:
     async def end(self) -> None:
         """Destroy the session and release what it holds."""
         if self.session_id:
-            await self.client.requester.request(
-                "PUT", f"/v1/session/destroy/{self.session_id}", safe=True
-            )
+            await self.send_release("PUT", f"/v1/session/destroy/{self.session_id}")
+
+    async def send_release(
+        self,
+        method: str,
+        path: str,
+        query: Query = (),
+        *,
+        body: bytes | None = None,
+        retry: bool = True,
+    ) -> Reply:
+        """Send an idempotent request of a release, and fail over while the caller still waits for it.
+
+        Each address gets one attempt. ``retry`` allows more after that.
+        """
+        requester = self.client.requester
+        send = partial(
+            requester.request,
+            method,
+            path,
+            query,
+            body=body,
+            safe=True,
+            allow_missing=method == "GET",
+        )
+        for _ in requester.bases[1:]:
+            with suppress(NotNow):
+                return await send(retry=False, try_s=_RELEASE_TRY_S)
+        return await send(retry=retry)
 
 
 def lock_key(name: str) -> str:
@@ -355,15 +388,20 @@ class Mutex(Held):
 
     async def release(self) -> None:
         """Unlock the key, and delete it unless another session has locked it."""
-        # A transaction cannot name every key, and a proxy may not pass it.
-        with suppress(KvnodeError):
+        transaction = Transaction(self._commit)
+        try:
             await (
-                Transaction(self._commit)
-                .check_session(self.key, self._lease.session_id)
+                transaction.check_session(self.key, self._lease.session_id)
                 .delete(self.key)
                 .commit()
             )
-            return
+        except TransactionFailed:
+            if self.index:  # a mere waiter has no key to remove
+                await self._release_without_transaction()
+        except KvnodeError:  # a transaction cannot name every key, and a proxy may not pass it
+            await self._release_without_transaction()
+
+    async def _release_without_transaction(self) -> None:
         await self._put(self.key, self._value, LOCK_FLAGS, release=self._lease.session_id)
         pair = await self._client.get(self.key)
         if pair is not None and not pair.session and pair.flags == LOCK_FLAGS:
@@ -374,13 +412,7 @@ class Mutex(Held):
 
         A repetition is safe, because the transaction fails once the session no longer holds the key.
         """
-        requester = self._client.requester
-        send = partial(requester.request, "PUT", "/v1/txn", body=body, retry=False)
-        for _ in requester.bases[1:]:
-            with suppress(NotNow):
-                await send(try_s=_RELEASE_TRY_S)
-                return
-        await send()
+        await self._lease.send_release("PUT", "/v1/txn", body=body, retry=False)
 
 
 class Semaphore(Held):
@@ -422,8 +454,8 @@ class Semaphore(Held):
     async def release(self) -> None:
         """Remove this session from the holders. The last one deletes the semaphore's key."""
         while True:
-            pairs, _ = await self._list()
-            lock, holders = self._read(pairs)
+            reply = await self._lease.send_release("GET", kv_path(self._prefix), self._query)
+            lock, holders = self._read(parse_pairs(reply.items))
             rest = [holder for holder in holders if holder != self._lease.session_id]
             if len(rest) == len(holders) or await self._write(lock, rest):
                 break
@@ -467,3 +499,8 @@ def make_lock(name: str, lease: Lease, limit: int, value: bytes) -> Held:
     if limit < 1:
         raise BadRequest(f"the limit of a lock must be at least 1, not {limit}")
     return Mutex(name, lease, value) if limit == 1 else Semaphore(name, lease, limit, value)
+
+
+def describe(lease: Lease, held: Held | None) -> str:
+    """Name a lock, or without one its session, for a message."""
+    return f"the session {lease.session_id}" if held is None else f"the lock {held.key}"

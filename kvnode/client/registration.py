@@ -31,9 +31,9 @@ from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.concurrency.scope import Expired
 from kvnode.client.durations import Duration, positive_seconds
 from kvnode.client.failures import ignoring_rejection
-from kvnode.client.holding import CLEAN_UP_S, best_effort
 from kvnode.client.network.requester import Requester
 from kvnode.client.network.resolver import resolve
+from kvnode.client.releasing import CLEAN_UP_S, best_effort
 from kvnode.client.routes import Query, Reply, milliseconds, path_segment, string_list
 from kvnode.client.upkeep.loop_monitor import LoopMonitor
 from kvnode.client.upkeep.shared_instance import Heartbeat, SharedInstance

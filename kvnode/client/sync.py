@@ -19,7 +19,7 @@ from kvnode.client.concurrency import background, runtime
 from kvnode.client.concurrency.background import Cleanups, Work
 from kvnode.client.concurrency.scope import Scope
 from kvnode.client.feed import ChangeFeed
-from kvnode.client.holding import best_effort
+from kvnode.client.releasing import best_effort
 from kvnode.client.results import Change, KVPair
 from kvnode.client.sync_calls import Calls
 from kvnode.client.sync_handles import (

@@ -7,7 +7,6 @@ import os
 import socket
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -16,9 +15,11 @@ from kvnode.cli.children.user_command import Program, command_line
 from kvnode.cli.lock_holders import with_lock_holders
 from kvnode.cli.streams import print_message
 from kvnode.client.client import KvnodeClient
-from kvnode.client.holding import CLEAN_UP_S
-from kvnode.client.locks import Held, Lease, Mutex, make_lock
-from kvnode.errors import KvnodeError
+from kvnode.client.concurrency import runtime
+from kvnode.client.holding import Holding, HoldOptions, Lock, hold_lock
+from kvnode.client.locks import Lease
+from kvnode.client.releasing import CLEAN_UP_S
+from kvnode.errors import LockLost
 from kvnode.scheduling.tasks import racing, running
 
 NOT_HELD: Final = 1
@@ -26,8 +27,10 @@ GRACE_MIN_S: Final = 0.5
 """Shortest time between SIGTERM and SIGKILL."""
 REPORT_WAIT_S: Final = 1.0
 """How long the lock may be unavailable before its holders are named."""
-GIVE_UP_S: Final = 0.5
+GIVE_UP_S: Final = 1.0
 """Timeout for destroying a session whose command never ran: the user is waiting for the exit."""
+RELEASE_S: Final = 2 * CLEAN_UP_S
+"""Timeout for the release. It is longer than an application's, because nothing retries after the exit."""
 
 
 @dataclass(slots=True)
@@ -39,6 +42,7 @@ class LockedRun:
     command: Sequence[str]
     limit: int = 1
     acquire_s: float = 0
+    """0 waits forever, unlike the client's ``wait_s``."""
     ttl_s: float = 15
     lock_delay_s: float = 15
     label: str = ""
@@ -49,7 +53,8 @@ class LockedRun:
     exit_code: Callable[[int], int] = int
     """Translates the command's exit code. It is not called if the lock was not held to the end."""
     lease: Lease = field(init=False)
-    held: Held = field(init=False)
+    _holding: Holding[Lock] | None = field(init=False, default=None)
+    _lost: asyncio.Event = field(init=False, default_factory=asyncio.Event)
 
     def run(self) -> int:
         """Return the exit code."""
@@ -60,7 +65,6 @@ class LockedRun:
             delete=self.limit > 1,
             lock_delay_s=self.lock_delay_s,
         )
-        self.held = make_lock(self.name, self.lease, self.limit, socket.gethostname().encode())
         self.command = command_line(self.command, shell=self.shell)
         return asyncio.run(self._run())
 
@@ -76,29 +80,39 @@ class LockedRun:
         async with self.client:
             try:
                 # Before the lock is held, a signal ends the wait. Afterwards it goes to the command.
-                if not await self._acquire_in_time(program.interrupted):
+                holding = await self._acquire_in_time(program)
+                if holding is None:
                     return NOT_HELD
                 self._log("the lock is held")
-                return await self._run_program(program)
+                code = await self._run_program(program, holding.value)
+                if code is None:
+                    await holding.abandon()  # the lock-delay covers what the guard cannot terminate
+                    return NOT_HELD
             finally:
-                with suppress(KvnodeError, TimeoutError):  # the session then expires by its TTL
-                    async with asyncio.timeout(CLEAN_UP_S if self.held.index else GIVE_UP_S):
-                        await self.lease.end()
+                if self._holding is not None:
+                    await self._holding.end()
+        self._report_release(holding)  # it has been retried until the client was closed
+        return self.exit_code(code)
 
-    async def _acquire_in_time(self, interrupted: asyncio.Event) -> bool:
-        """Acquire the lock, unless a signal or the timeout comes first. Return whether it is held."""
-        limit_s = self.acquire_s or None
-        async with racing(self._acquire(), interrupted.wait(), timeout_s=limit_s) as (acquiring, _):
-            if interrupted.is_set():
-                return False
+    async def _acquire_in_time(self, program: Program) -> Holding[Lock] | None:
+        """Acquire the lock, unless a signal, the timeout or the loss of the session comes first."""
+        self._log("waiting for the lock")
+        waits = self._acquire(program), self._keep_session(), program.interrupted.wait()
+        async with racing(*waits, timeout_s=self.acquire_s or None) as (acquiring, keeping, _):
+            if program.interrupted.is_set():
+                return None
             if acquiring.done():
-                return bool(acquiring.result())
+                acquiring.result()
+                return self._holding
+            if keeping.done():
+                print_message(f"kvnode: {keeping.result()}")
+                return None
         message = f"kvnode: the lock was not acquired within {self.acquire_s:g} s"
         if self.lease.session_id:
             print_message(await self._with_holders(message))
         else:
             print_message(f"{message}: no node could create a session")
-        return False
+        return None
 
     async def _with_holders(self, message: str) -> str:
         return await with_lock_holders(self.client, message, self.name, self.lease.session_id)
@@ -109,69 +123,71 @@ class LockedRun:
             await asyncio.sleep(REPORT_WAIT_S)
             print_message(await self._with_holders("kvnode: still waiting for the lock"))
 
-    async def _acquire(self) -> bool:
-        """Create the session and wait for the lock. Return False if the session is lost meanwhile."""
-        self._log("waiting for the lock")
-        await self.lease.begin()
-        async with (
-            running(self._report_wait()),
-            racing(self.held.acquire(), self.lease.lost()) as (waiting, lost),
-        ):
-            if lost.done():
-                print_message(f"kvnode: {lost.result()}")
-                return False
-            return bool(waiting.result())
-
-    async def _run_program(self, program: Program) -> int:
-        # With a deadline, the command is also terminated when this process is suspended and cannot renew.
-        self.lease.on_renewed = program.extend_deadline
+    async def _acquire(self, program: Program) -> None:
+        options = HoldOptions(
+            on_lost=self._lost.set,
+            on_extended=program.extend_deadline,
+            is_isolated=False,  # a loop that cannot extend the deadline must not keep the lock
+            replaces_session=False,
+            release_s=RELEASE_S,
+            give_up_s=GIVE_UP_S,
+            is_quiet=True,
+        )
+        value = socket.gethostname().encode()
         try:
-            await program.start(self._environment(), self.lease.valid_until)
+            self._holding = await hold_lock(
+                self.lease, self.name, value=value, limit=self.limit, wait_s=None, options=options
+            )
+        except LockLost as error:
+            print_message(f"kvnode: {error}")
+
+    async def _keep_session(self) -> str:
+        """Return the reason once the waiter's session is lost, so that jobs do not pile up in an outage."""
+        await runtime.poll(lambda: bool(self.lease.session_id))
+        async with running(self._report_wait()):
+            return await self.lease.lost()
+
+    async def _run_program(self, program: Program, lock: Lock) -> int | None:
+        """Return the exit code, or None if the lock was lost. The command has stopped in either case."""
+        try:
+            # With a deadline, the command is also terminated when this process is suspended.
+            await program.start(self._environment(lock), self.lease.valid_until)
         except OSError as error:
-            await self._release()
             print_message(f"kvnode: {self.command[0]}: {error.strerror}")
-            return self.exit_code(127)
-        async with running(program.ended(), self._first_loss()) as (ended, lost):
+            return 127
+        program.extend_deadline(self.lease.valid_until)  # it missed any renewal during its start
+        async with running(program.ended(), self._lost.wait()) as (ended, lost):
             try:
                 await asyncio.wait((ended, lost), return_when=asyncio.FIRST_COMPLETED)
                 if lost.done() or program.has_expired:
-                    reason = lost.result() if lost.done() else "the session was not renewed in time"
-                    print_message(f"kvnode: the lock is lost: {reason}; the command is terminated")
-                    return NOT_HELD
+                    lock.lost = lock.lost or "the session was not renewed in time"
+                    print_message(
+                        f"kvnode: the lock is lost: {lock.lost}; the command is terminated"
+                    )
+                    return None
             finally:
                 await program.stop()
-        await self._release()
-        return self.exit_code(ended.result())
+        return int(ended.result())
 
-    async def _first_loss(self) -> str:
-        """Watch the session and the lock concurrently, and return the reason for the first loss."""
-        async with racing(self.lease.lost(), self.held.lost()) as (session, lock):
-            try:
-                return str((session if session.done() else lock).result())
-            except KvnodeError as error:
-                return str(error)
-
-    def _environment(self) -> dict[str, str]:
+    def _environment(self, lock: Lock) -> dict[str, str]:
         environment = {
             **os.environ,
             "CONSUL_LOCK_HELD": "true",
             "KVNODE_LOCK_HELD": "true",
-            "KVNODE_LOCK_KEY": self.held.key,
-            "KVNODE_LOCK_SESSION": self.lease.session_id,
-            "KVNODE_LOCK_FENCING_TOKEN": str(self.held.index),
+            "KVNODE_LOCK_KEY": lock.key,
+            "KVNODE_LOCK_SESSION": lock.session_id,
+            "KVNODE_LOCK_FENCING_TOKEN": str(lock.index),
         }
-        if not isinstance(self.held, Mutex):  # the holders of a semaphore have no order
+        if self.limit > 1:  # the holders of a semaphore have no order
             del environment["KVNODE_LOCK_FENCING_TOKEN"]
         return environment
 
-    async def _release(self) -> None:
-        try:
-            async with asyncio.timeout(CLEAN_UP_S):
-                await self.held.release()
-        except (KvnodeError, TimeoutError) as error:
+    def _report_release(self, holding: Holding[Lock]) -> None:
+        assert holding.release is not None, "the holding has ended"
+        if holding.release.failure:
             print_message(
                 "kvnode: the lock was not released, and becomes free when its session expires: "
-                f"{error}"
+                f"{holding.release.failure}"
             )
         else:
             self._log("the lock is released")

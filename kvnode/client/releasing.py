@@ -1,0 +1,99 @@
+"""Releases a lock and destroys its session, if necessary in the background."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Final
+
+from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency.scope import Expired
+from kvnode.client.failures import ignoring_rejection
+from kvnode.client.locks import Held, Lease, describe
+from kvnode.client.upkeep.watching import RETRY_S
+from kvnode.errors import BadRequest, KvnodeError, NodeFailed, RemoteProtocolError
+
+CLEAN_UP_S: Final = 5.0
+"""How long a caller waits for the release of a lock or session, which then continues in the background."""
+
+
+class Release:
+    """The release of one lock, or with ``held=None`` only the destruction of its session."""
+
+    def __init__(self, lease: Lease, held: Held | None, warn: Callable[[str], None]) -> None:
+        self._lease = lease
+        self._held = held
+        self._warn = warn
+        self._steps = [self._unlock, lease.end] if lease.session_id else []
+        self.failure = "no node responded in time"
+        """The reason why the lock has not been released. Empty once it has been."""
+
+    async def run(
+        self,
+        limit_s: float,
+        deadline: float = math.inf,
+        *,
+        persist: bool = True,
+        is_lost: bool = False,
+    ) -> None:
+        """Send the requests, and ignore their failure.
+
+        Args:
+            limit_s: How long this call and closing the client wait in total.
+            deadline: The monotonic time at which this call returns anyway.
+            persist: Retry in the background until the client is closed. A session outlives an outage, so
+                the next holder would otherwise wait for its TTL and lock-delay.
+            is_lost: A loss has been logged, so log the release too.
+        """
+        give_up_at = time.monotonic() + limit_s
+        try:
+            if (left_s := min(give_up_at, deadline) - time.monotonic()) > 0:
+                await best_effort(self._attempt("is released" if is_lost else ""), left_s)
+        finally:
+            if self._steps and persist:
+                with suppress(RuntimeError, OSError):  # no thread can start, so the session expires
+                    self._continue_in_background(give_up_at)
+
+    async def _attempt(self, warning: str) -> None:
+        while self._steps:
+            with ignoring_rejection(BadRequest, RemoteProtocolError, NodeFailed):
+                await self._steps[0]()
+            del self._steps[0]
+        if warning:
+            self._warn(f"{describe(self._lease, self._held)} {warning}")
+
+    async def _unlock(self) -> None:
+        try:
+            if self._held is not None:
+                await self._held.release()
+        except KvnodeError as error:
+            self.failure = str(error)
+            raise
+        self.failure = ""
+
+    def _continue_in_background(self, give_up_at: float) -> None:
+        async def retry() -> None:
+            while self._steps:
+                attempt = self._attempt("is released after retries in the background")
+                await best_effort(attempt, math.inf)
+                await runtime.sleep(RETRY_S if self._steps else 0)
+
+        async def finish() -> None:
+            try:
+                await best_effort(job.wait(), give_up_at - time.monotonic())
+            finally:
+                job.cancel()
+
+        cleanups = self._lease.client._cleanups
+        job = background.start_isolated(retry)
+        cleanups[job] = finish
+        job.done.add_done_callback(lambda _: cleanups.pop(job, None))
+
+
+async def best_effort(cleanup: Coroutine[Any, Any, None], limit_s: float = CLEAN_UP_S) -> None:
+    """Run a cleanup for at most ``limit_s``, and ignore its failure."""
+    with suppress(KvnodeError, Expired):
+        async with runtime.timeout(limit_s):
+            await cleanup
