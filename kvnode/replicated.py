@@ -13,10 +13,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, Final, Generic, TypeVar
 
 from kvnode.client import KvnodeClient, KVPair
+from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.modify import modify_key
 from kvnode.errors import LockLost, NotNow
 
@@ -138,35 +140,70 @@ async def take_part(
 ) -> None:
     """Campaign in a leader election repeatedly, until this task is cancelled.
 
+    Each callback is a function or a coroutine function. If ``on_leader`` or ``on_follower`` raises ``NotNow``
+    or ``LockLost``, the term ends and the campaign continues. Any other exception ends this call.
+
     Args:
         client: The client.
         name: The name of the election.
         candidate: The name under which this program campaigns.
-        on_leader: Called when this program becomes the leader.
-        on_follower: Called when it stops being the leader.
+        on_leader: Called when this program becomes the leader. A coroutine may run for the whole term, and
+            is cancelled and awaited before the term is released. The term continues if it returns earlier.
+        on_follower: Called when it stops being the leader, and awaited before the term is released.
         on_change: Called with the current leader's name, and then with each new one. An empty string
             means that there is no leader.
     """
+    campaign = asyncio.current_task()
+    assert campaign is not None, "a coroutine runs in a task"
+    cancellations = campaign.cancelling()
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(_report_leaders(client, name, on_change))
         while True:
             try:
                 async with client.election(name, candidate):
-                    on_leader()
+                    work = callbacks.invoke(on_leader)
                     try:
-                        # until the lock is lost or the task is cancelled
-                        await asyncio.Event().wait()
+                        await _lead(work)
                     finally:
-                        on_follower()
-            except (LockLost, NotNow):
+                        await callbacks.call(on_follower)
+            except (LockLost, NotNow) as error:
+                if (
+                    campaign.cancelling() > cancellations
+                ):  # a callback failed during the cancellation
+                    raise asyncio.CancelledError from error
                 await asyncio.sleep(_PAUSE_S)
+
+
+async def _lead(work: Awaitable[object] | None) -> None:
+    """Run the leader's coroutine, and wait for the cancellation that ends the term."""
+    if work is not None:
+        # In a task of its own, the coroutine cannot prolong the term by suppressing its cancellation.
+        task = asyncio.ensure_future(work)
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError:
+            await _stop(task)
+            raise
+        if not task.cancelled():
+            task.result()
+    await asyncio.Event().wait()
+
+
+async def _stop(task: asyncio.Future[object]) -> None:
+    """Cancel the leader's task and wait for it, even if the caller is cancelled again."""
+    task.cancel()
+    while not task.done():
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait([task])
+    if not task.cancelled() and (error := task.exception()) is not None:
+        runtime.LOG.error("on_leader failed at the end of its term", exc_info=error)
 
 
 async def _report_leaders(
     client: KvnodeClient, name: str, on_change: Callable[[str], object]
 ) -> None:
     async for leader in client.watch_election(name):
-        on_change(leader)
+        await callbacks.call(on_change, leader)
 
 
 def _to_json(value: Any) -> str:

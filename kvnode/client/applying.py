@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency import callbacks
 from kvnode.client.differences import (
     CHANGED_AGAIN,
     Difference,
@@ -114,7 +114,7 @@ class PlanWriter:
             group = self._next_group()
             if not is_split and len(group) < len(pending):
                 is_split = True
-                self._report()
+                await self._report()
             try:
                 reply = await self._send(group)
             except TransactionFailed as error:
@@ -124,7 +124,7 @@ class PlanWriter:
             else:
                 self._count(group, reply)
                 if is_split:
-                    self._report()
+                    await self._report()
         return self._applied()
 
     def _next_group(self) -> list[Difference]:
@@ -244,10 +244,9 @@ class PlanWriter:
             indexes=tuple(self._indexes),
         )
 
-    def _report(self) -> None:
+    async def _report(self) -> None:
         if self._progress is not None:
-            with runtime.application_code():
-                self._progress(self._applied(), len(self._pending))
+            await callbacks.call(self._progress, self._applied(), len(self._pending))
 
 
 def _batch_item(change: Difference) -> dict[str, Any]:

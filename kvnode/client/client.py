@@ -235,7 +235,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         value: bytes | str = b"",
         ttl_s: Duration = 15.0,
         lock_delay_s: Duration = 15.0,
-        on_lost: Callable[[], None] | None = None,
+        on_lost: Callable[[], object] | None = None,
         start_disconnected: bool = False,
     ) -> LockHandle:
         """Hold a distributed lock, in a block or from ``acquire`` to ``release``.
@@ -253,8 +253,8 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
             value: A value that identifies the holder to other clients.
             ttl_s: The session's TTL. The lock is lost if the session is not renewed within this time.
             lock_delay_s: How long the lock stays unavailable after its holder's session is invalidated.
-            on_lost: Called when the lock is lost, to stop work that cannot be cancelled, such as
-                threads.
+            on_lost: A function or coroutine function, called when the lock is lost, to stop work that
+                cannot be cancelled, such as threads. Its exceptions are logged.
             start_disconnected: Keep waiting even if no session can be created within the client's timeout.
 
         Entering the block raises ``Timeout`` after ``wait_s``, ``BadRequest`` if the keys are used for
@@ -283,7 +283,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         wait_s: Duration | None = None,
         ttl_s: Duration = 15.0,
         lock_delay_s: Duration = 15.0,
-        on_lost: Callable[[], None] | None = None,
+        on_lost: Callable[[], object] | None = None,
         start_disconnected: bool = False,
     ) -> LockHandle:
         """Campaign in a leader election, and be the leader for the duration of a block.
@@ -311,7 +311,7 @@ class KvnodeClient(Snapshots, Keys, Undo, Catalog, Acl):
         ttl_s: Duration = 15.0,
         delete: bool = False,
         lock_delay_s: Duration = 15.0,
-        on_lost: Callable[[], None] | None = None,
+        on_lost: Callable[[], object] | None = None,
     ) -> SessionHandle:
         """Hold a session for the duration of a block. The keys that it locks are released when it ends.
 

@@ -17,7 +17,7 @@ from urllib.parse import quote
 
 from yarl import URL
 
-from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.events import Event, EventParser
 from kvnode.client.network.transport import Transport
 from kvnode.client.origin import has_server_headers
@@ -188,7 +188,8 @@ class ChangeFeed:
                     async for change in changes:
                         yield change
             except NotNow as error:
-                self._report(error)  # reading changes nothing, so every failure is retried
+                # Reading changes nothing, so every failure is retried.
+                await callbacks.call(self._on_status, error)
             self.reconnects += 1
             await runtime.sleep(self._backoff.next())
 
@@ -216,15 +217,13 @@ class ChangeFeed:
             while data := await response.read():
                 for event in parser.feed(data):
                     change = self._take(event)
+                    if event.name == "ready":
+                        await callbacks.call(self._on_status, None)
                     if change is not None or event.name == "ready":
                         yield change
                     elif is_leaderless_comment(event.comment):
                         raise NoLeader(f"{display_url(base)}: the node is cut off from the leader")
             raise PeerUnreachable(f"{display_url(base)}: the node closed the change feed")
-
-    def _report(self, error: NotNow | None) -> None:
-        with runtime.application_code():
-            self._on_status(error)
 
     def _log_status(self, error: NotNow | None) -> None:
         """Log an outage once, after every address has failed."""
@@ -243,7 +242,6 @@ class ChangeFeed:
             raise parse_compacted(event.data)
         elif event.name == "ready":
             self.ready = True
-            self._report(None)
         if change is not None or event.comment == "up to date":
             self._backoff.reset()
         self.position = event.id or self.position

@@ -13,14 +13,14 @@ import operator
 import os
 import time
 import weakref
-from collections.abc import AsyncGenerator, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
-from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency import background, callbacks, runtime
 from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.concurrency.scope import Expired
 from kvnode.client.durations import Duration, limit_seconds
@@ -156,6 +156,8 @@ class Holding(Generic[S]):
         self._options = options
         self._on_lost = [] if options.on_lost is None else [options.on_lost]
         """Emptied by the thread that calls it."""
+        self._stopping: background.TaskJob | None = None
+        """Runs the coroutine of ``on_lost`` on the application's event loop."""
         self._loop, self._context = runtime.running_loop(), copy_context()
         self._is_ended = self._is_loss_logged = False
         self._releaser: object = None
@@ -191,14 +193,9 @@ class Holding(Generic[S]):
             self._cancel_jobs()
             if reason:
                 self._log_loss()
-                self._call_on_lost()
-            # The owner of an abandoned lock may still be working, so a loss must cause the lock-delay.
-            held = None if reason and is_abandoned else self._held
-            is_lost = bool(reason) and not is_abandoned
-            limit_s = CLEAN_UP_S if is_abandoned else self._options.release_s
-            self.release = Release(self._lease, held, self._options.warn)
+                self._call_on_lost(is_on_loop=not runtime.is_blocking())
             try:
-                await self.release.run(limit_s, persist=not is_abandoned, is_lost=is_lost)
+                await self._release(is_lost=bool(reason), is_abandoned=is_abandoned)
             finally:
                 self._releaser = None
         return reason
@@ -208,6 +205,25 @@ class Holding(Generic[S]):
         await self.end(is_abandoned=True)
         if not self.is_inherited:  # the process must not exit during its owner's release
             await runtime.poll(lambda: self._releaser in (None, runtime.caller()))
+
+    async def _release(self, *, is_lost: bool, is_abandoned: bool) -> None:
+        """Release after ``on_lost`` has ended. If the owner may still be working, cause the lock-delay."""
+        has_stopped = False
+        try:
+            if self._stopping is not None:
+                with suppress(Expired):
+                    async with runtime.timeout(CLEAN_UP_S):
+                        await self._stopping.wait()
+                        self._stopping = None
+            has_stopped = self._stopping is None and not (is_lost and is_abandoned)
+        finally:
+            self.release = Release(
+                self._lease, self._held if has_stopped else None, self._options.warn
+            )
+            if is_abandoned:
+                await self.release.run(CLEAN_UP_S, persist=False)
+            else:
+                await self.release.run(self._options.release_s, is_lost=is_lost)
 
     def _extend(self, valid_until: float) -> None:
         if self.value.lost:  # a late renewal does not undo a loss
@@ -261,18 +277,38 @@ class Holding(Generic[S]):
             if self.block is not None:
                 with suppress(RuntimeError, AssertionError):  # the block is already ending
                     self.block.reschedule(0)
-            self._call_on_lost()
+            self._call_on_lost(is_on_loop=True)
 
-    def _call_on_lost(self, run: Callable[[Callable[[], None]], object] = operator.call) -> None:
+    def _call_on_lost(
+        self,
+        run: Callable[[Callable[[], None]], object] = operator.call,
+        *,
+        is_on_loop: bool = False,
+    ) -> None:
+        """Call ``on_lost`` once. Its coroutine becomes a task with ``is_on_loop``, and otherwise blocks."""
+
+        async def finish(pending: Awaitable[object]) -> None:
+            with self._logging_errors():
+                await pending
+
         def call(callback: Callable[[], object]) -> None:
-            try:
-                with runtime.application_code():
-                    callback()
-            except Exception:  # noqa: BLE001 - logged
-                LOG.exception("on_lost of the session %s failed", self.value.session_id)
+            with self._logging_errors():
+                if (pending := callbacks.invoke(callback)) is None:
+                    return
+                if is_on_loop:
+                    self._stopping = background.TaskJob(partial(finish, pending))
+                else:
+                    callbacks.run_in_new_loop(pending)
 
         with suppress(IndexError):
             run(partial(self._context.copy().run, call, self._on_lost.pop()))
+
+    @contextmanager
+    def _logging_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:  # noqa: BLE001 - logged
+            LOG.exception("on_lost of the session %s failed", self.value.session_id)
 
 
 async def hold_session(lease: Lease, options: HoldOptions) -> Holding[Session]:

@@ -7,7 +7,6 @@ transaction never appears in part, and no outage is too long to resume from.
 from __future__ import annotations
 
 import asyncio
-import inspect
 import math
 import os
 import threading
@@ -20,7 +19,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Final, Literal
 
-from kvnode.client.concurrency import background, runtime
+from kvnode.client.concurrency import background, callbacks, runtime
 from kvnode.client.concurrency.background import Job, TaskJob, ThreadJob, Work
 from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.keys import Keys
@@ -276,8 +275,7 @@ class Follower:
 
         if not self._is_blocking:
             with self._logging_errors():
-                if inspect.isawaitable(result := on_change(self._config)):
-                    await result
+                await callbacks.call(on_change, self._config, with_futures=True)
         elif background.has_green_threads():  # a lasting loop would be visible in every greenlet
             call(None)
         else:
@@ -300,12 +298,14 @@ class Follower:
         self._calling = os.getpid(), threading.get_ident(), done
         # Not even sys.exit() or a CancelledError may end the shared thread.
         with self._logging_errors(BaseException), runtime.application_code():
-            result = self._config._follower is self and on_change(self._config)
-            if inspect.isawaitable(result):
+            result = None
+            if self._config._follower is self:
+                result = callbacks.invoke(on_change, self._config, with_futures=True)
+            if result is not None:
                 if loop is not None:
                     self._task = loop.create_task(finish(result))
                     return self._task.add_done_callback(lambda _: done.set_result(None))
-                asyncio.run(finish(result))
+                callbacks.run_in_new_loop(finish(result))
         return done.set_result(None)
 
     @contextmanager

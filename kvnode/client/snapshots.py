@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callab
 from contextlib import asynccontextmanager
 from typing import IO
 
-from kvnode.client.concurrency import runtime
+from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.network.requester import Requester
 from kvnode.client.network.transport import PIECE_BYTES, Stream
@@ -32,7 +32,7 @@ class Snapshots:
 
     async def save_snapshot(
         self,
-        sink: Callable[[bytes], None],
+        sink: Callable[[bytes], object],
         *,
         stale: bool = False,
         unconfirmed: bool = False,
@@ -53,7 +53,7 @@ class Snapshots:
             async with self._stream_snapshot("GET", _PATH, query, timeout_s) as response:
                 has_begun = True
                 while piece := await response.read():
-                    sink(piece)
+                    await callbacks.call(sink, piece)
         except PeerUnreachable as error:
             if not has_begun:
                 raise
@@ -75,12 +75,12 @@ class Snapshots:
         archive: IO[bytes],
         size: int,
         *,
-        progress: Callable[[int], None] = lambda _size: None,
+        progress: Callable[[int], object] = lambda _size: None,
         once: str | None = None,
         timeout_s: Duration = 600.0,
         replace_acls: bool = False,
         bump_index: int = 0,
-        on_report: Callable[[RestoreReport], None] | None = None,
+        on_report: Callable[[RestoreReport], object] | None = None,
         migrate: bool = False,
         replace_keys: bool = False,
     ) -> int:
@@ -111,7 +111,7 @@ class Snapshots:
             archive.seek(0)
             while data := await runtime.read_file(lambda: archive.read(PIECE_BYTES)):
                 yield data
-                progress(len(data))
+                await callbacks.call(progress, len(data))
 
         options = {"acls": "replace" if replace_acls else None, "bump-index": bump_index or None}
         path = _PATH
@@ -124,7 +124,7 @@ class Snapshots:
         index = number_in(response.headers, "X-Kvnode-Index")
         given = tuple(name for name, value in options.items() if value)
         report = _read_report(body) if body else _without_report(index, given)
-        (on_report or _warn_if_incomplete)(report)
+        await callbacks.call(on_report or _warn_if_incomplete, report)
         return index
 
     @asynccontextmanager

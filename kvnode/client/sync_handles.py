@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
-from contextlib import ContextDecorator
-from typing import Any, Protocol, Self, TypeVar
+import inspect
+import warnings
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncContextDecorator, ContextDecorator
+from functools import wraps
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
+from typing import Any, Protocol, Self, TypeVar, cast
 
 from kvnode.client.durations import Duration
 from kvnode.client.handles import Holder, LockHolder, Startable
@@ -14,6 +18,7 @@ from kvnode.client.registration import Registration
 
 S = TypeVar("S", bound=Session)
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _Run(Protocol):
@@ -22,13 +27,50 @@ class _Run(Protocol):
 
 class _Blocking(ContextDecorator):
     _run: _Run
+    _asynchronous: AsyncContextDecorator
 
     @classmethod
     def _from(cls, handle: object, run: _Run) -> Self:
         """Take over the attributes of an asynchronous handle that has not been started."""
         blocking = cls.__new__(cls)
-        vars(blocking).update(vars(handle), _run=run)
+        vars(blocking).update(vars(handle), _run=run, _asynchronous=handle)
         return blocking
+
+    def __call__(self, func: F) -> F:
+        """Decorate a function. A coroutine function gets the behavior of ``async with``."""
+        if inspect.iscoroutinefunction(func) or inspect.iscoroutinefunction(type(func).__call__):
+            return cast("F", self._around_coroutine(func))
+        return cast("F", self._around_function(func))
+
+    def _around_coroutine(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        decorated = self._asynchronous(function)
+
+        @wraps(function)
+        async def call(*args: Any, **kwargs: Any) -> Any:
+            self._run(_nothing())  # any call prepares a client that is new, closed or forked
+            return await decorated(*args, **kwargs)
+
+        return call
+
+    def _around_function(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        decorated = super().__call__(function)
+
+        @wraps(function)
+        def call(*args: Any, **kwargs: Any) -> Any:
+            result = decorated(*args, **kwargs)
+            if isinstance(result, CoroutineType | GeneratorType | AsyncGeneratorType):
+                message = (
+                    f"the body of {result.__qualname__} runs only after kvnode's decorator has ended; "
+                    "use a with block inside it, or apply the decorator directly to the async def"
+                )
+                warnings.warn(message, RuntimeWarning, stacklevel=2)
+            return result
+
+        return call
+
+
+async def _nothing() -> None:
+    pass
 
 
 class _SyncStartable(Startable, _Blocking):

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, ClassVar, Final
 
 from kvnode.client import KvnodeClient
+from kvnode.client.concurrency import callbacks
 from kvnode.client.durations import seconds
 from kvnode.embedded.process import POLL_S, NodeProcess
 from kvnode.embedded.settings import client_options
@@ -74,8 +74,8 @@ class Node:
                 await asyncio.sleep(POLL_S)
 
     def _call_back(self, is_leader: bool) -> None:
-        result = config.on_leader() if is_leader else config.on_follower()
-        if inspect.isawaitable(result):
+        callback = config.on_leader if is_leader else config.on_follower
+        if (result := callbacks.invoke(callback, with_futures=True)) is not None:
             task = asyncio.ensure_future(result)
             self._callbacks.add(task)
             task.add_done_callback(self._callbacks.discard)

@@ -2,5 +2,5 @@
 
 The coroutines wait only through ``runtime``, which uses asyncio or, for ``SyncKvnodeClient``, a blocking
 ``scope`` in the calling thread. ``background`` owns the process's event loop for renewals, heartbeats and
-watches, and ``callbacks`` the thread that calls ``on_change``.
+watches, and ``callbacks`` calls the application's functions.
 """

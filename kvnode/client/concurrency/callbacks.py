@@ -1,21 +1,67 @@
-"""The thread in which a ``SyncKvnodeClient`` calls ``on_change``."""
+"""Calls the application's callbacks, each of which may be a function or a coroutine function."""
 
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
+import inspect
 import os
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
+from contextvars import copy_context
 
 from kvnode.client.concurrency import background, runtime
 
 _Call = Callable[[asyncio.AbstractEventLoop], object]
 
 
+def invoke(
+    callback: Callable[..., object], *arguments: object, with_futures: bool = False
+) -> Awaitable[object] | None:
+    """Call a callback, and return the awaitable that must still be run, if there is one.
+
+    A task or future runs by itself, so it is returned only with ``with_futures``.
+    """
+    with runtime.application_code():
+        result = callback(*arguments)
+    if inspect.isawaitable(result) and (with_futures or not asyncio.isfuture(result)):
+        return result
+    return None
+
+
+async def call(
+    callback: Callable[..., object], *arguments: object, with_futures: bool = False
+) -> None:
+    """Call a callback, and wait for its coroutine. Exceptions propagate. See ``invoke``."""
+    if (pending := invoke(callback, *arguments, with_futures=with_futures)) is None:
+        return
+    if runtime.is_blocking():
+        run_in_new_loop(pending)
+    else:
+        await pending
+
+
+def run_in_new_loop(pending: Awaitable[object]) -> None:
+    """Block until a callback's coroutine has ended."""
+
+    async def wait() -> None:
+        await pending
+
+    def run() -> None:
+        with runtime.application_code(), asyncio.Runner(loop_factory=runtime.ThreadLoop) as runner:
+            runner.run(wait())
+
+    if asyncio._get_running_loop() is None:
+        run()
+    else:  # the synchronous client was called from a coroutine, as in a notebook
+        with concurrent.futures.ThreadPoolExecutor(1) as thread:
+            thread.submit(copy_context().run, run).result()
+
+
 class CallbackThread:
-    """Calls functions in order, and between them runs one lasting event loop.
+    """Calls ``on_change`` for a ``SyncKvnodeClient`` in order, and in between runs one lasting event loop.
 
     No loop is running during a function, which can therefore use ``asyncio.run`` or Django's ORM.
     """

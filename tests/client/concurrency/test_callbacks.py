@@ -1,0 +1,233 @@
+"""Coroutine functions as callbacks, and under the synchronous client's decorators."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import threading
+from contextlib import suppress
+
+import pytest
+
+from kvnode.client import SyncKvnodeClient
+from kvnode.errors import LockLost, NoLeader
+from kvnode.replicated import take_part
+from tests.support.waiting import HANG_S, until
+
+
+@pytest.fixture
+def sync(address):
+    with SyncKvnodeClient(address) as client:
+        yield client
+
+
+async def cancel(task):
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+@pytest.mark.parametrize("kind", ["lock", "session"])
+async def test_block_ends_after_its_on_lost(kv, kind, caplog):
+    events = []
+
+    async def on_lost():
+        await asyncio.sleep(2)
+        events.append("stopped")
+        raise ValueError("planted")
+
+    async def hold():
+        async with getattr(kv, kind)("job", on_lost=on_lost) as held:
+            await kv.destroy_session(held.session_id)
+            await asyncio.Event().wait()
+
+    with pytest.raises(LockLost):
+        await hold()
+    assert events == ["stopped"]
+    assert "planted" in caplog.text
+
+
+@pytest.mark.parametrize(("stop_s", "is_free"), [(1, True), (8, False)])
+async def test_unfinished_on_lost_leaves_the_lock_delay(kv, stop_s, is_free):
+    with pytest.raises(LockLost):
+        async with kv.lock("job", on_lost=lambda: asyncio.sleep(stop_s)) as lock:
+            lock.lost = "the deadline has passed, but the session is alive"
+    assert await kv.lock("job").acquire(timeout=5) == is_free
+
+
+async def test_on_lost_can_release_its_own_lock(kv):
+    released = asyncio.Event()
+
+    async def on_lost():
+        with suppress(LockLost):
+            await lock.release()
+        released.set()
+
+    await (lock := kv.lock("job", on_lost=on_lost)).acquire()
+    await kv.delete(lock.key)
+    await asyncio.wait_for(released.wait(), 2)
+    assert not await kv.sessions()
+
+
+def test_blocked_on_lost_of_the_synchronous_client_delays_no_other(sync):
+    everyone = threading.Barrier(3, timeout=HANG_S)
+
+    async def on_lost():
+        await asyncio.sleep(0)
+        everyone.wait()
+
+    locks = [sync.lock(f"callbacks/{name}", on_lost=on_lost) for name in "ab"]
+    for lock in locks:
+        assert lock.acquire()
+        sync.delete(lock.key)
+    everyone.wait()
+    assert all(lock.lost for lock in locks)
+
+
+async def test_synchronous_client_runs_a_coroutine_while_it_blocks_a_loop(sync):
+    statuses = []
+
+    async def on_status(error):
+        await asyncio.sleep(0)
+        statuses.append(error)
+
+    with sync.changes("callbacks/", on_status=on_status) as feed:
+        feed.catch_up()
+    assert statuses == [None]
+
+
+async def test_snapshot_callbacks_are_awaited(kv):
+    chunks, sizes, reports = asyncio.Queue(), asyncio.Queue(), asyncio.Queue()
+    await kv.save_snapshot(chunks.put)
+    archive = b"".join(chunks.get_nowait() for _ in range(chunks.qsize()))
+    await kv.restore_snapshot(
+        io.BytesIO(archive), len(archive), progress=sizes.put, on_report=reports.put
+    )
+    assert (sizes.get_nowait(), reports.qsize()) == (len(archive), 1)
+
+
+async def test_leader_stops_before_its_successor_starts(kv):
+    events, leaders = [], asyncio.Queue()
+
+    def start(name):
+        async def lead():
+            events.append(f"{name} starts")
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(50)  # three TTLs
+                events.append(f"{name} stops")
+
+        async def follow():
+            await asyncio.sleep(1)
+            events.append(f"{name} follows")
+
+        options = {"on_leader": lead, "on_follower": follow, "on_change": leaders.put}
+        return asyncio.create_task(take_part(kv, "job", name, **options))
+
+    first = start("a")
+    await until(lambda: events)
+    second = start("b")
+    first.cancel()
+    await asyncio.sleep(1)
+    await cancel(first)
+    await until(lambda: "b starts" in events)
+    assert events == ["a starts", "a stops", "a follows", "b starts"]
+    assert not leaders.empty()
+    await cancel(second)
+
+
+@pytest.mark.parametrize("behavior", ["returns", "suppresses", "fails to stop", "meets an outage"])
+async def test_campaign_continues_after_a_term(kv, behavior):
+    terms = asyncio.Queue()
+
+    async def lead():
+        terms.put_nowait(None)
+        if behavior == "meets an outage":
+            raise NoLeader("planted")
+        if behavior != "returns":
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+        if behavior == "fails to stop":
+            raise ValueError("planted")
+
+    campaign = asyncio.create_task(take_part(kv, "job", "a", on_leader=lead))
+    await terms.get()
+    if behavior != "meets an outage":
+        await asyncio.sleep(3)
+        assert terms.empty()
+        await kv.delete("job/.lock")
+    await asyncio.wait_for(terms.get(), 10)
+    await cancel(campaign)
+
+
+async def test_failed_leader_releases_its_term(kv):
+    async def lead():
+        raise ValueError("planted")
+
+    with pytest.raises(ExceptionGroup) as caught:
+        await take_part(kv, "job", "a", on_leader=lead)
+    assert caught.group_contains(ValueError, depth=1)
+    assert not await kv.keys()
+
+
+async def test_task_that_a_callback_returns_is_neither_awaited_nor_cancelled(kv):
+    work = asyncio.create_task(asyncio.Event().wait())
+    options = dict.fromkeys(("on_leader", "on_follower", "on_change"), lambda *_: work)
+    campaign = asyncio.create_task(take_part(kv, "job", "a", **options))
+    await asyncio.sleep(1)
+    await cancel(campaign)
+    assert not work.done()
+    await cancel(work)
+
+
+async def test_outage_in_on_follower_does_not_undo_a_cancellation(kv):
+    async def follow():
+        raise NoLeader("planted")
+
+    elected = asyncio.Event()
+    campaign = asyncio.create_task(
+        take_part(kv, "job", "a", on_leader=elected.set, on_follower=follow)
+    )
+    await elected.wait()
+    await cancel(campaign)
+
+
+async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_loop(sync):
+    inside = []
+
+    def contenders():
+        return sum("decorated" in session.name for session in sync.sessions())
+
+    @sync.lock("decorated")
+    async def work(number):
+        inside.append(number)
+        if not everyone_waits.is_set():
+            await until(lambda: contenders() == 3)
+            everyone_waits.set()
+        assert inside == [number]
+        return inside.pop()
+
+    everyone_waits = asyncio.Event()
+    assert await asyncio.gather(*map(work, range(3))) == [0, 1, 2]
+    assert not contenders()
+
+
+def test_synchronous_decorator_registers_a_service_for_each_event_loop(sync):
+    @sync.service("decorated")
+    async def serve():
+        return "decorated" in sync.services()
+
+    for _ in range(2):
+        assert asyncio.run(serve())
+        assert "decorated" not in sync.services()
+        sync.close()
+
+
+def test_decorator_warns_about_a_body_that_it_does_not_cover(sync):
+    @sync.lock("generator")
+    def numbers():
+        yield 1
+
+    with pytest.warns(RuntimeWarning, match="numbers runs only after"):
+        assert list(numbers()) == [1]
