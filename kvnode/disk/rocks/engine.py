@@ -42,6 +42,7 @@ from kvnode.disk.rocks.deleted_ranges import DeletedRanges
 from kvnode.disk.rocks.erasure import erase
 from kvnode.disk.rocks.errors import (
     OnCorrupt,
+    background_failures,
     check_background,
     ignore_corruption,
     translate,
@@ -72,6 +73,8 @@ from kvnode.disk.rocks.patches import (
 from kvnode.disk.rocks.priority import lower_compaction, yield_gil
 from kvnode.disk.rocks.reclaim import (
     backlog_bytes,
+    is_compacting,
+    level_0_compaction_bytes,
     readers_retain_files,
     retained_bytes,
     rewrite,
@@ -102,6 +105,10 @@ _SWEEP_BUFFERS: Final = 11
 """With less free space than this many write buffers, later batches wait for a sweep. A node rejects the
 writes that add data well before that.
 """
+_LEVEL_0_MARGIN_BUFFERS: Final = 8
+"""Batches also wait if compacting level 0 would leave less than this many write buffers, which cover
+unflushed writes and the next batch. Once that compaction no longer fits, nothing can free any space.
+"""
 _MERGE_BATCH_BYTES: Final = 256 * 1024
 """Patched rows are rewritten in batches of this size, because a write holds the GIL."""
 _MERGE_SWEEP_BUFFERS: Final = 32
@@ -110,7 +117,7 @@ _MERGE_BUFFERS_MIN: Final = 8
 """With less free space than this many write buffers, a merge waits, because a sweep needs the rest.
 Files that a long read retains count for up to half, so that a snapshot stream reaches its own limit and ends.
 """
-_MERGE_WAIT_S: Final = 0.05
+_SPACE_WAIT_S: Final = 0.05
 
 
 def _empty() -> Rows:
@@ -237,6 +244,7 @@ class RocksEngine:
         """The first patch that is not known to be merged."""
         self._sweep: bytes | None = None
         """The position of the sweep that ``settle`` is running, if any."""
+        self._failures_before_sweep = 0
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
         self._deleted_ranges = DeletedRanges()
@@ -388,8 +396,14 @@ class RocksEngine:
     def _check_space(self) -> None:
         """Start a sweep if space is short. Short entries can rewrite keys faster than RocksDB compacts."""
         self._unchecked_bytes = 0
-        if shutil.disk_usage(self.path).free < _SWEEP_BUFFERS * self._buffer_bytes:
-            self._sweep = b""
+        buffer = self._buffer_bytes
+        for_level_0 = level_0_compaction_bytes(self._db) + _LEVEL_0_MARGIN_BUFFERS * buffer
+        if shutil.disk_usage(self.path).free < max(_SWEEP_BUFFERS * buffer, for_level_0):
+            self._begin_sweep()
+
+    def _begin_sweep(self) -> None:
+        self._failures_before_sweep = background_failures(self._db)
+        self._sweep = b""
 
     def _update_caches(self, batch: Collection[Write]) -> None:
         self._deleted_ranges.update(batch)
@@ -513,23 +527,33 @@ class RocksEngine:
         with translating(self.failed, "written"):
             if self._bursts.must_resume_log:
                 self._bursts.resume_log()
+            elif self._sweep is not None:
+                self._sweep = self._continue_sweep(self._sweep)
             else:
-                self._settle(shutil.disk_usage(self.path).free)
+                self._continue_merge()
 
-    def _settle(self, free: int) -> None:
+    def _continue_sweep(self, after: bytes) -> bytes | None:
+        """Return the next position, or None if the sweep is complete or cannot get the space for its step."""
+        was_compacting = not self._closed and is_compacting(self._db)
+        position = self.reclaim(after, shutil.disk_usage(self.path).free - self._buffer_bytes)
+        if position != after:
+            return position
+        if was_compacting and background_failures(self._db) == self._failures_before_sweep:
+            sleep(_SPACE_WAIT_S)  # that compaction returns the space that it is using
+            return after
+        return None
+
+    def _continue_merge(self) -> None:
+        free = shutil.disk_usage(self.path).free
         buffer = self._buffer_bytes
-        if (after := self._sweep) is not None:
-            position = self.reclaim(after, free - buffer)
-            self._sweep = None if position == after else position
-            return
         needed = _MERGE_BUFFERS_MIN * buffer
         if free + min(retained_bytes(self._db), needed // 2) < needed:
-            sleep(_MERGE_WAIT_S)  # for a long read that retains files, or for an operator
+            sleep(_SPACE_WAIT_S)  # for a long read that retains files, or for an operator
         else:
             self._rewrite_patched_rows(buffer)
         is_behind = self.backlog_bytes() > 0  # further writes would make RocksDB stall them
         if self.has_patches and (is_behind or free < _MERGE_SWEEP_BUFFERS * buffer):
-            self._sweep = b""
+            self._begin_sweep()
 
     def _rewrite_patched_rows(self, bytes_max: int) -> None:
         """Rewrite about ``bytes_max`` bytes of rows. After the last one, remove all patches."""

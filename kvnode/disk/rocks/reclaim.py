@@ -126,14 +126,24 @@ def readers_retain_files(database: Any, snapshots: Collection[object], file_byte
     return bool(snapshots) and retained_bytes(database) > file_bytes
 
 
-def backlog_bytes(database: Any, file_bytes: int) -> int:
-    """Return the size of the next compaction of level 0 if that has fallen behind, and otherwise 0.
+def is_compacting(database: Any) -> bool:
+    """Return whether a compaction is running, or pausing after a failure."""
+    return bool(database.property_int_value("rocksdb.num-running-compactions"))
+
+
+def level_0_compaction_bytes(database: Any) -> int:
+    """Return the size of the next compaction of level 0, accurate to 1 MiB.
 
     It rewrites level 0 and the next level as a whole, and no option limits its size.
     """
     rows = database.property_value("rocksdb.levelstats").splitlines()[2:]  # level, files, MiB
     base = database.property_int_value("rocksdb.base-level")
-    size = sum(int(rows[level].split()[2]) << 20 for level in (0, base))
+    return sum(int(rows[level].split()[2]) << 20 for level in (0, base))
+
+
+def backlog_bytes(database: Any, file_bytes: int) -> int:
+    """Return the size of the next compaction of level 0 if that has fallen behind, and otherwise 0."""
+    size = level_0_compaction_bytes(database)
     return size if size > 2 * COMPACTION_FILES * file_bytes else 0
 
 
