@@ -168,6 +168,8 @@ class Feature(Enum):
     """A server's handshake tells its agents whether a configured management token closes the bootstrap."""
     MEMBERSHIP_QUERY = 7
     """A read replica without a leader asks whether it is still a member (RC-47)."""
+    SETTINGS_QUERY = 7
+    """Members report their settings to each other, for ``GET /settings``."""
 
 
 def with_table(page: str) -> str:

@@ -21,6 +21,7 @@ import structlog
 
 from kvnode import __version__
 from kvnode.agent.checks.runner import CheckRunner
+from kvnode.agent.effective_settings import describe_settings
 from kvnode.agent.process import Process
 from kvnode.agent.settings import (
     discovery,
@@ -137,6 +138,7 @@ class Agent:
             BadRequest: A value of ``--retry-join`` is not an address.
         """
         self._config = config
+        self._reloaded_config = config
         self._discovery = discovery(config)
         self._logs = logs
         self._reload_config = read_again
@@ -357,6 +359,9 @@ class Agent:
         stack.callback(sweeper.close)
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
+        replica.member_settings.describe = lambda: describe_settings(
+            config, self._reloaded_config, self._access, self._dns_addresses
+        )
         self._logs.name_nodes_with(partial(_name_of, replica))
         return replica
 
@@ -641,6 +646,7 @@ class Agent:
             self._access.agent_tokens.configure(loaded.config)
         self._http.access_log.configure(loaded.config.access_log)
         self._http.clients.configure(loaded.config)
+        self._reloaded_config = loaded.config
         problems = [problem] if problem else []
         await self._security.poll(again=True)
         problems += self._security.problems

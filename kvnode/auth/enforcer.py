@@ -193,6 +193,14 @@ class AccessControl:
         token = self.find_token("")
         return public_id_of(token) if token and token.row_id != ANONYMOUS_ID else ""
 
+    def agent_token_id(self, kind: str) -> str:
+        """Return the public ID of the default or DNS token: empty if unset, ``unknown`` if it is invalid."""
+        secret = self.agent_tokens.secrets[kind]
+        if not secret or not self.is_enabled:
+            return ""
+        token = self.find_token(secret)
+        return public_id_of(token) if token else "unknown"
+
     def _default_secret(self) -> str:
         """Return the secret that applies to requests without a token."""
         return self.agent_tokens.secrets[DEFAULT] or ANONYMOUS

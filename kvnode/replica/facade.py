@@ -19,6 +19,7 @@ from kvnode.replica.change_signal import ChangeSignal
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.locks.turns import LockTurns
 from kvnode.replica.long_reads import LongReads
+from kvnode.replica.member_settings import MemberSettings
 from kvnode.replica.probing import Probing
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.base import Command
@@ -286,6 +287,8 @@ class ReplicaFacade(Protocol):
     """The states of this node that its operator should see."""
     lock_turns: LockTurns
     """Orders the requests that wait for a lock."""
+    member_settings: MemberSettings
+    """Collects the settings of all members."""
     probing: Probing
     """Connects the health checks that this node runs with its peers."""
 

@@ -31,6 +31,7 @@ from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.events import NodeEvents
 from kvnode.replica.facade import Status
 from kvnode.replica.locks.turns import LockTurns
+from kvnode.replica.member_settings import MemberSettings
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
@@ -135,6 +136,7 @@ class Replica:
         timers = self.timers = Timers(
             node, watchers, requests, members, clock, sessions, dispatch.dispatcher.propose_now
         )
+        self.member_settings = MemberSettings(node)
         self.consensus = Consensus(node, watchers, requests, members, storage, timers, dispatch)
         self.wall_clock = foundation.wall_clock
         self.long_reads = foundation.long_reads

@@ -13,6 +13,7 @@ from kvnode.http.restore_gate import gated
 from kvnode.http.router import Route, declare
 from kvnode.http.routes import (
     agent_token,
+    member_settings,
     pods,
     purge,
     quotas,
@@ -71,6 +72,7 @@ def build_routes(
         *agent_token.routes(settings.node_name, access),
         *OperatorRoutes(replica, settings).routes(),
         *declare(pods.routes(context), before_acls=True),
+        *member_settings.routes(),
         *quotas.routes(settings),
         *usage.routes(context, admission, access),
         *purge.routes(settings),

@@ -1,0 +1,46 @@
+"""Describes the settings in effect on this node, for ``GET /settings``."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from typing import Final
+
+from kvnode.auth.agent_tokens import DEFAULT, DNS
+from kvnode.auth.enforcer import AccessControl
+from kvnode.config.protections import has_peer_tls
+from kvnode.config.settings import SETTINGS, Config
+from kvnode.net.addresses import Address
+
+_RELOADED: Final = (
+    "log_level",
+    "access_log",
+    "client_connections_max",
+    "client_requests_mode",
+    "client_reads_per_s",
+    "client_writes_per_s",
+)
+
+
+def describe_settings(
+    started: Config, reloaded: Config, access: AccessControl | None, dns: Sequence[Address]
+) -> str:
+    """Return a JSON object without secrets, paths and URLs. Tokens appear as their accessor IDs."""
+    values = {
+        name: getattr(reloaded if name in _RELOADED else started, name)
+        for name, setting in SETTINGS.items()
+        if not setting.secret and setting.form not in ("path", "url")
+    }
+    has_https = bool(started.tls_cert_file) and started.tls_http
+    has_secret = bool(started.peer_secret or started.peer_secret_file)
+    values |= {
+        "acl_default_token": access.agent_token_id(DEFAULT) if access else "",
+        "acl_dns_token": access.agent_token_id(DNS) if access else "",
+        "dns_port": dns[0].port if dns else -1,
+        "tls_http": has_https,
+        "tls_verify_clients": has_https and started.tls_verify_clients,
+        "authenticates_peers": has_secret or has_peer_tls(started),
+    }
+    if access is not None:
+        values |= access.restrictions._asdict()
+    return json.dumps(values)

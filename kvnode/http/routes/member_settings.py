@@ -1,0 +1,35 @@
+"""``GET /settings``: the settings in effect on every member."""
+
+from __future__ import annotations
+
+import json
+
+from kvnode.http.messages import Response, json_response
+from kvnode.http.operations import ReplicaCall, Request
+from kvnode.http.route_permissions import OPERATOR_READ
+from kvnode.http.router import Route, operator_route
+from kvnode.replica.member_settings import SettingsReport
+
+
+def routes() -> tuple[Route, ...]:
+    """Return the ``/settings`` route."""
+    route = operator_route("GET", "/settings", _list, needs=OPERATOR_READ)
+    return (route._replace(consul_path="/v1/agent/self"),)
+
+
+def _list(_request: Request) -> ReplicaCall:
+    """List the settings of every member, without secrets and paths."""
+    return ReplicaCall(lambda replica, done: replica.member_settings.query(done), _respond)
+
+
+def _respond(reports: list[SettingsReport]) -> Response:
+    return json_response([_member_json(report) for report in reports])
+
+
+def _member_json(report: SettingsReport) -> dict[str, object]:
+    return {
+        "Name": report.name,
+        "Server": report.is_server,
+        "Settings": json.loads(report.document or "{}"),
+        "Error": report.error,
+    }
