@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.acl.builtin import READ_ONLY_ID
 from kvnode.backup.archive import state as kinds
 from kvnode.errors import LevelTooLow
 from kvnode.feature_levels import level_of
@@ -82,6 +83,7 @@ async def test_a_policy_with_a_mistake_still_denies(site: Site) -> None:
         policy(b"all", b'key_prefix "" { policy = "read" }'),
         policy(b"word", b'key "a" { policy = "deny" }\nfuture = "read"'),
         policy(b"syntax", b'key "a" { policy = "deny"'),
+        policy(READ_ONLY_ID.encode(), b'identity_prefix "" { policy = "read" }'),  # Consul's own
         token(b"w", b"all", b"word"),
         token(b"s", b"all", b"syntax"),
     ]

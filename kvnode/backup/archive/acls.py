@@ -21,7 +21,7 @@ from struct import error as StructError
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
+from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.acl.lookup import find, find_all, find_policy
 from kvnode.acl.models import (
     ANONYMOUS,
@@ -376,7 +376,8 @@ class AclReader:
             reason = "its rules cannot be parsed, so its tokens are rejected until it is corrected"
             self._omissions.add("policy", reason, name)
         else:
-            if problems and len(self._warnings) < _WARNINGS_MAX:
+            # Consul's built-in policy also names resources of the mesh, and nobody can edit it.
+            if problems and policy_id != READ_ONLY_ID and len(self._warnings) < _WARNINGS_MAX:
                 self._warnings.append(
                     f"the policy {name[:60]!r} was restored with a mistake: {problems[0][:200]!r}"
                 )
