@@ -231,3 +231,8 @@ def parse_readiness(report: str) -> Readiness | None:
         reports_yield(report),
         report.startswith("not ready: started"),
     )
+
+
+def is_unknown_config_kind(message: str) -> bool:
+    """Whether Consul's version or edition lacks a kind of configuration entry."""
+    return "invalid config entry kind" in message or "enterprise" in message.lower()

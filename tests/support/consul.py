@@ -63,6 +63,8 @@ def running_consul(folder: Path, settings: dict[str, Any], wan_port: int = -1) -
         "server": True,
         "bootstrap": True,
         "data_dir": str(folder / "data"),
+        "performance": {"raft_multiplier": 1},  # elects a leader five seconds sooner
+        **settings,
         "ports": {
             "http": http,
             "server": server,
@@ -70,9 +72,8 @@ def running_consul(folder: Path, settings: dict[str, Any], wan_port: int = -1) -
             "serf_wan": wan_port,
             "dns": dns,
             "grpc": -1,
+            **settings.get("ports", {}),
         },
-        "performance": {"raft_multiplier": 1},  # elects a leader five seconds sooner
-        **settings,
     }
     file = folder / "config.json"
     file.write_text(json.dumps(config))

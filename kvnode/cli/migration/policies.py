@@ -7,7 +7,7 @@ from typing import Final
 
 from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.rules import Access, Rule, parse_stored_rules
-from kvnode.cli.migration.inventory import Grantee, Inventory
+from kvnode.cli.migration.inventory import ConsulInventory, Grantee, Inventory
 from kvnode.store.encoding.catalog import CLUSTER_NODE, MEMBER_CHECK
 
 _CLIENT_ACCESS: Final = {("session", Access.WRITE), ("session", Access.READ), ("node", Access.READ)}
@@ -15,8 +15,8 @@ _CLIENT_ACCESS: Final = {("session", Access.WRITE), ("session", Access.READ), ("
 _READ_NODES: Final = Rule("node", "", True, Access.READ)
 
 
-def policy_problems(consul: Inventory, kvnode: Inventory) -> Iterator[str]:
-    """Yield a message with the rule to add for each policy whose tokens would lose access."""
+def policy_problems(consul: ConsulInventory, kvnode: Inventory) -> Iterator[str]:
+    """Yield a message with the rule to add for each policy whose tokens would lose or gain access."""
     rules: dict[str, tuple[Rule, ...]] = {}
     for policy_id, policy in consul.policies.items():
         try:
@@ -28,7 +28,8 @@ def policy_problems(consul: Inventory, kvnode: Inventory) -> Iterator[str]:
     for grantee in consul.grantees:
         for policy_id, rule in _uncovered_rules(grantee, rules, consul.default_policy):
             # A member with the same name takes the place of a Consul agent.
-            if _matches(rule, departing) or not _matches(rule, members):
+            is_unmatched_grant = rule.access is not Access.DENY and not _matches(rule, members)
+            if _matches(rule, departing) or is_unmatched_grant:
                 yield (
                     f"the policy {consul.policies[policy_id].name} has {rule}, which does not apply at "
                     f'the cluster\'s address; add {rule.resource} "{CLUSTER_NODE}" '
@@ -39,20 +40,27 @@ def policy_problems(consul: Inventory, kvnode: Inventory) -> Iterator[str]:
 def _uncovered_rules(
     grantee: Grantee, rules: dict[str, tuple[Rule, ...]], default_policy: str
 ) -> Iterator[tuple[str, Rule]]:
-    """Yield the rules, with their policies, whose access a token or role lacks on the cluster's node."""
+    """Yield the rules, with their policies, whose effect a token or role loses on the cluster's node."""
     own = [(each, rule) for each in grantee.policy_ids for rule in rules.get(each, ())]
     implied = [_READ_NODES] if grantee.has_service_identity else []
     authorizer = Authorizer(
         [*implied, *(rule for _, rule in own)], default_allow=default_policy == "allow"
     )
     for policy_id, rule in own:
-        is_relevant = rule.name and (rule.resource, rule.access) in _CLIENT_ACCESS
-        if is_relevant and not authorizer.allows(rule.resource, rule.access, CLUSTER_NODE.encode()):
+        if rule.name and _is_lost(rule, authorizer):
             yield policy_id, rule
 
 
+def _is_lost(rule: Rule, authorizer: Authorizer) -> bool:
+    node = CLUSTER_NODE.encode()
+    if rule.access is Access.DENY and rule.resource in ("node", "session"):
+        return authorizer.allows(rule.resource, Access.READ, node)
+    is_needed = (rule.resource, rule.access) in _CLIENT_ACCESS
+    return is_needed and not authorizer.allows(rule.resource, rule.access, node)
+
+
 def _members(inventory: Inventory) -> set[str]:
-    return {node for node, check_id in inventory.live_checks if check_id == MEMBER_CHECK}
+    return {node for node, check_id in inventory.live_checks() if check_id == MEMBER_CHECK}
 
 
 def _matches(rule: Rule, nodes: set[str]) -> bool:

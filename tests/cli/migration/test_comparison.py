@@ -2,51 +2,126 @@
 
 from __future__ import annotations
 
+import json
+import sys
 from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
 
 import pytest
 
-from kvnode.cli.migration.comparison import find_problems
+from kvnode.agent.effective_settings import describe_settings
+from kvnode.cli.migration.comparison import compare_clusters, messages
+from kvnode.cli.migration.findings import Level
 from kvnode.cli.migration.inventory import (
-    MARKER,
+    ConsulInventory,
     Grantee,
     Instance,
-    Inventory,
+    KvnodeInventory,
+    Labeled,
+    Member,
     Policy,
     Registration,
-    Session,
 )
-from kvnode.client import Source
-
-
-def on(*nodes: str) -> list[Registration]:
-    return [Registration(node, "web-1") for node in nodes]
-
+from kvnode.cli.migration.setting_rules import NOT_COMPARED, RULES
+from kvnode.client import KVPair, Source
+from kvnode.config.settings import SETTINGS, Config
 
 WEB = Instance("web", "192.0.2.1", 80, ("v1",))
-CONSUL = Inventory(
-    keys=Source.of([("a", "1")]),
+KEY = KVPair(
+    key="a", value=b"1", flags=0, create_index=5, modify_index=5, lock_index=1, session="s"
+)
+SESSION = {
+    "Node": "web1",
+    "TTL": "9s",
+    "NodeChecks": ["serfHealth"],
+    "CreateIndex": 4,
+    "Behavior": "release",
+}
+NEWER_CONSUL = {
+    "NodeName": "web1",
+    "ServerMode": True,
+    "Datacenter": "dc1",
+    "ACLsEnabled": True,
+    "ACLTokens.ACLDNSToken": "hidden",
+    "KVMaxValueSize": 10,
+    "HTTPAddrs": ["tcp://127.0.0.1:8500"],
+    "HTTPSAddrs": [],
+    "DNSAddrs": [],
+    "RequestLimitsMode": 0,
+    "RequestLimitsReadRate": sys.float_info.max,
+    "TLS": {},
+    "TLS.HTTPS.VerifyIncoming": True,
+    "TLS.InternalRPC.VerifyIncoming": False,
+}
+
+
+def check(check_id: str, kind: str = "", node: str = "web1", **fields: str) -> dict[str, str]:
+    record = {"Node": node, "CheckID": check_id, "Type": kind, "Status": "passing", "Output": ""}
+    return record | {"ServiceID": "web-1"} | fields
+
+
+def on(
+    *nodes: str, instance: Instance = WEB, checks: tuple = (), **fields: Any
+) -> list[Registration]:
+    return [Registration(instance, node, {"ID": "web-1", **fields}, [*checks]) for node in nodes]
+
+
+def members(name: str = "n1", **settings: Any) -> list[Member]:
+    config = replace(Config(acl_enabled=True, acl_default_policy="deny"), **settings)
+    return [Member(name, True, json.loads(describe_settings(config, config, None, ())))]
+
+
+def keys(**change: Any) -> Source:
+    return Source(prefix="", pairs={"a": replace(KEY, **change)})
+
+
+CONSUL = ConsulInventory(
+    keys=keys(),
+    first_key_index=7,
     key_index=7,
     highest_index=9,
     default_policy="deny",
-    size_limits={"value_bytes_max": 10},
-    warning={WEB._replace(port=81)},
-    sessions={"s": Session("web1", True, ("serfHealth",))},
-    passing={WEB: on("web1")},
-    live_checks={("web1", "serfHealth"), ("web2", "serfHealth")},
+    config=NEWER_CONSUL,
+    sessions={"s": SESSION},
+    registrations=on("web1"),
+    checks=[check("serfHealth"), check("serfHealth", node="web2")],
 )
-KVNODE = replace(
-    CONSUL,
-    keys=Source.of([("a", "1"), (MARKER, "")]),
+KVNODE = KvnodeInventory(
+    keys=keys(),
     key_index=10,
-    is_migrating=True,
-    live_checks={("web2", "serfHealth")},
+    migration_index=6,
+    default_policy="deny",
+    members=members(),
+    sessions={"s": SESSION},
+    registrations=on("_cluster"),
+    checks=[check("serfHealth", node="web2")],
 )
+QUOTA = {"Prefix": "a", "Keys": 1, "Bytes": 1, "MaxKeys": 2, "MaxBytes": 0}
 
 
-def failed(consul: Inventory, kvnode: Inventory, final_key_index: int = 7) -> list[str]:
-    problems = find_problems(consul, kvnode, final_key_index)
-    return [subject for subject, messages in problems.items() if messages]
+def failed(consul: ConsulInventory, kvnode: KvnodeInventory) -> list[str]:
+    problems = messages(compare_clusters(consul, kvnode), Level.PROBLEM)
+    return [subject for subject, lines in problems.items() if lines]
+
+
+def test_every_setting_with_a_consul_name_is_compared_or_has_a_reason() -> None:
+    declared = {name for name, each in SETTINGS.items() if each.consul_json or each.consul_flags}
+    excused = {name for names in NOT_COMPARED.values() for name in names}
+    assert declared - RULES.keys() == excused
+    assert RULES.keys() <= SETTINGS.keys()
+
+
+def test_manual_names_every_compared_setting() -> None:
+    page = (Path(__file__).parents[3] / "docs/reference/migration-check.md").read_text()
+    assert [name for name in RULES if f"`{name}`" not in page] == []
+
+
+@pytest.mark.parametrize("name", ["acl_dns_token", "dns_only_passing"])
+def test_setting_that_consul_does_not_show_is_named(name: str) -> None:
+    gaps = messages(compare_clusters(CONSUL, KVNODE), Level.NOT_COMPARED)
+    assert any(line.startswith(name) for line in gaps["settings"])
 
 
 @pytest.mark.parametrize(
@@ -54,37 +129,123 @@ def failed(consul: Inventory, kvnode: Inventory, final_key_index: int = 7) -> li
     [
         ({}, []),
         ({"key_index": 9}, ["indexes"]),
-        ({"default_policy": ""}, ["settings"]),
-        ({"datacenter": "dc2"}, ["settings"]),
-        ({"passing": {WEB._replace(tags=()): on("web1")}}, ["services"]),
-        ({"passing": {WEB: on("server")}}, ["services"]),
-        ({"passing": {WEB: on("server", "_cluster")}}, ["services"]),
-        ({"passing": {WEB: on("_cluster")}}, []),
-        ({"keys": Source.of([("a", "2"), (MARKER, "")])}, ["keys"]),
-        ({"is_migrating": False}, ["locks"]),
-        ({"size_limits": {"value_bytes_max": 9}}, ["settings"]),
-        ({"size_limits": {"value_bytes_max": 11}}, []),
-        ({"warning": set()}, ["services"]),
+        ({"members": members(acl_enabled=False)}, ["settings"]),
+        ({"members": members(datacenter="dc2")}, ["settings"]),
+        ({"members": members(datacenter="DC1")}, []),
+        ({"members": members(value_bytes_max=9)}, ["settings"]),
+        ({"members": members(value_bytes_max=11)}, []),
+        ({"members": members(client_reads_per_s=5)}, []),
+        (
+            {"members": members(client_reads_per_s=5, client_requests_mode="enforcing")},
+            ["settings"],
+        ),
+        ({"quotas": [QUOTA]}, []),
+        ({"quotas": [QUOTA | {"Keys": 2}]}, ["settings"]),
+        ({"registrations": on("web1", instance=WEB._replace(tags=()))}, ["services"]),
+        ({"registrations": on("server")}, ["services"]),
+        ({"registrations": on("server", "_cluster")}, ["services"]),
+        ({"registrations": on("web1")}, []),
+        ({"keys": keys(value=b"2")}, ["keys"]),
+        ({"keys": keys(ttl="1h")}, ["keys"]),
+        ({"keys": keys(lock_index=2)}, ["locks"]),
+        ({"keys": keys(modify_index=6)}, []),
+        ({"migration_index": 0}, ["locks"]),
         ({"sessions": {}}, ["locks"]),
+        ({"sessions": {"s": SESSION | {"Behavior": "delete"}}}, ["locks"]),
     ],
 )
 def test_difference_fails_only_its_subject(change: dict, subjects: list[str]) -> None:
     assert failed(CONSUL, replace(KVNODE, **change)) == subjects
 
 
-@pytest.mark.parametrize(("agent", "subjects"), [("web1", ["sessions"]), ("web2", [])])
-def test_session_of_a_client_agent_is_reported(agent: str, subjects: list[str]) -> None:
-    assert failed(replace(CONSUL, client_agents={agent}), KVNODE) == subjects
+@pytest.mark.parametrize(
+    ("change", "subjects"),
+    [
+        ({"client_agents": {"web1"}}, ["sessions"]),
+        ({"client_agents": {"web2"}}, []),
+        ({"key_index": 8}, ["indexes"]),
+        ({"registrations": on("web1", FutureField=1)}, ["services"]),
+        ({"registrations": on("web1", FutureField="", Namespace="default")}, []),
+        ({"config": NEWER_CONSUL | {"HTTPSAddrs": ["tcp://127.0.0.1:8501"]}}, ["settings"]),
+        ({"config": NEWER_CONSUL | {"HTTPAddrs": ["unix:///run/consul"]}}, ["features"]),
+        ({"config": NEWER_CONSUL | {"MaxQueryTime": "1m0s"}}, []),
+    ],
+)
+def test_state_of_consul_fails_only_its_subject(change: dict, subjects: list[str]) -> None:
+    assert failed(replace(CONSUL, **change), KVNODE) == subjects
 
 
-def test_write_during_the_comparison_is_reported() -> None:
-    assert failed(CONSUL, KVNODE, final_key_index=8) == ["indexes"]
+@pytest.mark.parametrize("change", [{"client": "0.0.0.0"}, {"tls_cert_file": "tls.crt"}])
+@pytest.mark.parametrize("is_server", [True, False])
+def test_listener_must_match_only_on_a_host(change: dict, is_server: bool) -> None:
+    consul = replace(CONSUL, config=NEWER_CONSUL | {"ServerMode": is_server})
+    kvnode = replace(KVNODE, members=members("web1", **change))
+    assert failed(consul, kvnode) == ([] if is_server else ["settings"])
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "node", "blocks"),
+    [
+        ([check("a", "http")], [check("b", "http")], "_cluster", False),
+        ([check("a", "http")], [check("a", "http")], "web1", True),
+        ([check("a", "http")], [check("a", "tcp")], "_cluster", True),
+        ([check("a", "script")], [check("b", "tcp")], "_cluster", False),
+        ([check("a", "script")], [check("a", "ttl")], "_cluster", True),
+        ([], [check("a", "tcp")], "_cluster", False),
+        ([check("a", Status="warning")], [check("a", Status="critical")], "_cluster", True),
+        (
+            [check("a", "http", Output="HTTP GET http://localhost:80/up: 200 OK")],
+            [check("a", "http", Output="HTTP GET http://[2001:db8::1]:80/up: 200 OK")],
+            "_cluster",
+            False,
+        ),
+    ],
+)
+def test_check_needs_an_equivalent(theirs: tuple, ours: tuple, node: str, blocks: bool) -> None:
+    consul = replace(CONSUL, registrations=on("web1", checks=theirs))
+    kvnode = replace(KVNODE, registrations=on(node, checks=ours))
+    assert failed(consul, kvnode) == ["services"] * blocks
+
+
+def test_id_that_several_nodes_share_may_change() -> None:
+    second = WEB._replace(port=81)
+    consul = replace(CONSUL, registrations=on("web1") + on("web2", instance=second))
+    moved = on("_cluster") + on("_cluster", instance=second, ID="web-2")
+    assert failed(consul, replace(KVNODE, registrations=moved)) == []
+
+
+@pytest.mark.parametrize(
+    ("session", "in_consul", "subjects"),
+    [
+        ({}, keys(session=None, modify_index=8), []),
+        ({"Behavior": "delete"}, Source.of(()), []),
+        ({}, Source.of(()), ["keys", "indexes"]),
+        ({}, keys(session=None, modify_index=8, value=b"2"), ["keys", "locks", "indexes"]),
+        ({}, keys(session=None, modify_index=7), ["indexes"]),
+        ({"Behavior": "delete"}, keys(session=None, modify_index=8), ["locks", "indexes"]),
+        ({"TTL": ""}, keys(session=None, modify_index=8), ["locks", "indexes"]),
+        ({"CreateIndex": 11}, keys(session=None, modify_index=8), ["locks", "indexes"]),
+    ],
+)
+def test_only_the_effects_of_expiry_are_disregarded(
+    session: dict, in_consul: Source, subjects: list[str]
+) -> None:
+    consul = replace(CONSUL, sessions={}, keys=in_consul, key_index=8)
+    assert failed(consul, replace(KVNODE, sessions={"s": SESSION | session})) == subjects
+
+
+@pytest.mark.parametrize(("seconds", "subjects"), [(0, []), (1, ["acls"])])
+def test_token_is_disregarded_once_it_has_expired(seconds: int, subjects: list[str]) -> None:
+    token = Labeled("the token", {"ExpirationTime": CONSUL.read_by + timedelta(seconds=seconds)})
+    assert failed(CONSUL, replace(KVNODE, acls={"token/t": token})) == subjects
 
 
 @pytest.mark.parametrize(("node", "subjects"), [("web1", ["sessions"]), ("web2", [])])
 def test_session_without_a_ttl_needs_a_member(node: str, subjects: list[str]) -> None:
-    sessions = {"s": Session(node, False, ("serfHealth",))}
-    assert failed(replace(CONSUL, sessions=sessions), KVNODE) == subjects
+    sessions = {"s": SESSION | {"Node": node, "TTL": ""}}
+    assert (
+        failed(replace(CONSUL, sessions=sessions), replace(KVNODE, sessions=sessions)) == subjects
+    )
 
 
 @pytest.mark.parametrize(
@@ -94,12 +255,16 @@ def test_session_without_a_ttl_needs_a_member(node: str, subjects: list[str]) ->
         (['session_prefix "web" { policy = "write" }'], True),
         (['node "web1" { policy = "read" }'], True),
         (["session {{"], True),
+        (['node "web1" { policy = "deny" }', 'node_prefix "" { policy = "read" }'], True),
+        (['node "web2" { policy = "deny" }', 'node_prefix "" { policy = "read" }'], False),
+        (['node "db1" { policy = "deny" }', 'node_prefix "" { policy = "read" }'], False),
+        (['node "web1" { policy = "deny" }'], False),
         (['session "web2" { policy = "write" }'], False),
         (['node "web1" { policy = "write" }'], False),
         (['session "web1" { policy = "write" }', 'session_prefix "" { policy = "write" }'], False),
     ],
 )
-def test_policy_is_reported_if_its_token_loses_access(rules: list[str], is_reported: bool) -> None:
+def test_policy_is_reported_if_its_access_changes(rules: list[str], is_reported: bool) -> None:
     policies = {str(number): Policy("p", text) for number, text in enumerate(rules)}
     consul = replace(CONSUL, policies=policies, grantees={Grantee(frozenset(policies))})
     assert failed(consul, KVNODE) == ["policies"] * is_reported

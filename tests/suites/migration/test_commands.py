@@ -33,8 +33,10 @@ UNUSUAL = {
 
 @pytest.fixture
 def new(tmp_path: Path) -> Iterator[Api]:
+    (port,) = free_ports(1)
     with Agent(
-        "--dev", "--http-port=0", "--peer-port=0", "--dns-port=-1", "--node-name=solo", "--acl-enabled",
+        "--dev", f"--http-port={port}", "--peer-port=0", "--dns-port=-1", "--node-name=solo",
+        f"--cluster-hosts=127.0.0.1:{port}", "--acl-enabled",
         "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}", cwd=tmp_path,
     ) as node:  # fmt: skip
         yield Api(node.ready())
@@ -112,7 +114,10 @@ def test_check_reports_each_difference_and_no_secret(old: Api, new: Api, run: Ru
                 "in kvnode: serfHealth"
             )
         ],
-        "services": ["zoë db at 127.0.0.7:5 is passing only in Consul"],
+        "services": [
+            "the check down of the node db1 is only in kvnode",
+            "zoë db at 127.0.0.7:5 is passing only in Consul",
+        ],
         "keys": ["password is only in Consul"],
         "locks": ["the lock on lock is only in kvnode", f"the session {endless} is only in Consul"],
         "acls": [
@@ -120,7 +125,7 @@ def test_check_reports_each_difference_and_no_secret(old: Api, new: Api, run: Ru
             "the role team is only in kvnode",
             f"the token {token['AccessorID']} is only in Consul",
         ],
-        "queries": ["the prepared query db differs"],
+        "queries": ["the prepared query db differs in ModifyIndex, Token"],
         "indexes": [],
     }
     report += run(check, 1)
@@ -228,5 +233,7 @@ def test_copy_back_settles_ttls_first_and_prunes_only_by_a_complete_source(
     run(f"{copy} --all --ttl-keys permanent", 3, other=partial)
     assert old.values() == {"a": b"1", "hidden": b"0", "lease": b"2"}
     assert "imported 0 keys" in run(f"{copy} --all --ttl-keys permanent")
-    run(f"{copy} --all --ttl-keys omit")
+    reader = old.create_token("partial", PARTIAL)["SecretID"]
+    assert "ACLs may hide" in run(f"{copy} --all --ttl-keys omit --dry-run --token {reader}")
+    assert "ACLs may hide" not in run(f"{copy} --all --ttl-keys omit")
     assert old.values() == {"a": b"1"}
