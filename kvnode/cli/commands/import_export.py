@@ -58,7 +58,7 @@ from kvnode.cli.output import (
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
-from kvnode.client.planning.sources import read_present
+from kvnode.client.planning.sources import read_present, sees_all
 from kvnode.formats import FileFormat, Item, write
 from kvnode.formats.consul import Export, dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
@@ -311,6 +311,8 @@ def import_(
         plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune))
         _check_names(key for key, _, new in plan.changes if new)
         _check_ttls(cluster, plan)
+        if prune:
+            _warn_of_hidden_keys(cluster, prefix)
         if origin and not force:
             _check_export(origin, keys.pairs.keys(), prefix, plan, dry_run=dry_run)
         if dry_run:
@@ -376,6 +378,7 @@ def store(
     warn_of_joined_names(prefix, names)
     if prune:
         plan = cluster.call(lambda kv: kv.plan(file_source(items), prefix, prune=True))
+        _warn_of_hidden_keys(cluster, prefix)
         if origin:
             _check_export(origin, set(names), prefix, plan, dry_run=dry_run)
         if dry_run:
@@ -408,6 +411,11 @@ def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:
         if origin and names and not prefix:
             problem += "; " + _advice_on_pruning(origin, common_folder(names) or "FOLDER/")
         fail(problem, code=2)
+
+
+def _warn_of_hidden_keys(cluster: Cluster, prefix: str) -> None:
+    if not cluster.call(lambda kv: sees_all(kv.requester, prefix)):
+        print_message("ACLs may hide keys from the token, and --prune does not delete those")
 
 
 def _check_ttls(cluster: Cluster, plan: Plan) -> None:

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.connection import Cluster
+from kvnode.cli.hidden_sessions import may_hide_sessions
 from kvnode.cli.lock_holders import keys_by_session
 from kvnode.cli.output import (
     Output,
@@ -24,6 +25,7 @@ app = typer.Typer(help="List and destroy sessions, which hold locks.", no_args_i
 
 _PREFIX_MIN = 4
 _KEYS_SHOWN_MAX = 3
+_HIDDEN = 'ACLs may hide others from the token; use one with session_prefix "" { policy = "write" }'
 
 
 @app.command("list")
@@ -88,12 +90,16 @@ def destroy(
 ) -> None:
     """Destroy a session, which releases its locks. Exits with 1 if it does not exist.
 
+    With --all, exits with 2 if ACLs may have hidden a session from the token.
+
     Examples: kvnode session destroy adf4238a
     """
     if every:
         if session:
             fail("pass either a session's ID or --all", code=2)
         session_ids = cluster.call(_destroy_all)
+        if cluster.call(may_hide_sessions):
+            fail(f"destroyed {len(session_ids)} sessions, but {_HIDDEN}", code=2)
         finish(output, f"destroyed {len(session_ids)} sessions", session_ids=session_ids)
         return
     prefix = session.strip().lower()
@@ -103,6 +109,8 @@ def destroy(
     async def run(kv: KvnodeClient) -> tuple[str, list[str], str]:
         behaviors = {s.session_id: s.behavior for s in await kv.sessions()}
         ids = [each for each in behaviors if each.startswith(prefix)]
+        if not ids and await may_hide_sessions(kv):
+            fail(f"no such session: {session}, or the token may not read it")
         if len(ids) != 1:
             fail(f"{session} matches {', '.join(ids)}" if ids else f"no such session: {session}")
         held, _ = await keys_by_session(kv)

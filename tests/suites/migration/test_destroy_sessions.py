@@ -1,0 +1,41 @@
+"""``session destroy --all``, which the way back runs against both programs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.suites.migration.api import Api
+from tests.suites.migration.pair import invoke, kvnode_node
+
+pytestmark = pytest.mark.integration
+
+
+@pytest.fixture
+def new(tmp_path: Path) -> Iterator[Api]:
+    with kvnode_node(tmp_path, {"node_name": "web1"}, "--dev") as api:
+        yield api
+
+
+@pytest.mark.parametrize("side", ["old", "new"])
+def test_command_fails_only_if_sessions_may_be_hidden(
+    request: pytest.FixtureRequest, side: str
+) -> None:
+    api: Api = request.getfixturevalue(side)
+    everywhere = 'session_prefix "" { policy = "write" }'
+    nodes = 'node_prefix "" { policy = "read" }'
+    cases = [
+        ("", 2),
+        ('session "db1" { policy = "write" }', 2),
+        (f'{everywhere} {nodes} session "web1" {{ policy = "deny" }}', 2),
+        (everywhere, 0),
+        (f'{nodes} session "web1" {{ policy = "write" }}', 0),
+    ]
+    for number, (rules, code) in enumerate(cases):
+        api("PUT", "session/create", {"TTL": "1h"})
+        secret = api.create_token(f"p{number}", rules)["SecretID"] if rules else ""
+        result = invoke(Api(api.url, secret), "session", "destroy", "--all")
+        assert (result.exit_code, bool(api("GET", "session/list"))) == (code, code != 0), rules
+        assert ("ACLs may hide others" in result.stderr) == (code != 0)
