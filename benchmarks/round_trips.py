@@ -12,7 +12,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,6 +20,7 @@ from tempfile import TemporaryDirectory
 if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from benchmarks.relay import relay
 from benchmarks.systems import ROOT, Kvnode
 
 
@@ -36,31 +37,6 @@ class DistantKvnode(Kvnode):
             f"--peer-port={self.hidden_ports[node]}",
             f"--advertise=127.0.0.1:{self.peer_ports[node]}",
         ]
-
-
-async def _copy(source: asyncio.StreamReader, sink: asyncio.StreamWriter, delay_s: float) -> None:
-    def deliver(data: bytes) -> None:
-        if not sink.is_closing():
-            sink.write(data)
-
-    try:
-        with suppress(OSError):
-            while data := await source.read(65536):
-                asyncio.get_running_loop().call_later(delay_s, deliver, data)
-        await asyncio.sleep(delay_s)
-    finally:
-        sink.close()
-
-
-async def _relay(
-    port: int, delay_s: float, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
-) -> None:
-    try:
-        node_reader, node_writer = await asyncio.open_connection("127.0.0.1", port)
-    except OSError:  # the node has not started yet
-        writer.close()
-        return
-    await asyncio.gather(_copy(reader, node_writer, delay_s), _copy(node_reader, writer, delay_s))
 
 
 def _median_ms(port: int, operation: str, rate: str, seconds: float) -> float:
@@ -92,7 +68,7 @@ def _print_table(cluster: Kvnode, options: argparse.Namespace) -> None:
 async def _measure(cluster: DistantKvnode, options: argparse.Namespace) -> None:
     async with AsyncExitStack() as relays:
         for port, target in zip(cluster.peer_ports, cluster.hidden_ports, strict=True):
-            handler = partial(_relay, target, options.rtt_ms / 2000)
+            handler = partial(relay, target, options.rtt_ms / 2000)
             await relays.enter_async_context(await asyncio.start_server(handler, "127.0.0.1", port))
         await asyncio.to_thread(_print_table, cluster, options)
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})

@@ -48,6 +48,7 @@ TINY_RUNS = {
     "cpu_profile": TinyRun(
         "--only=put --connections=1 --seconds=0.2", "| put, 1 |", programs=["wrk"]
     ),
+    "lock_rush": TinyRun("--factors 2 --seconds=0.5 --rounds=1 --data-dir={tmp}", "| 2 x capacity"),
     "micro": TinyRun("--data-dir={tmp}", "256: decode", {"REPETITIONS": 1}),
     "python_clients": TinyRun("", "py-consul: ", {"ROUNDS": 1, "CALLS": 2}),
     "python_locks": TinyRun("2 0.1", "2 locks: "),
@@ -81,6 +82,7 @@ FOLLOW_UPS = {
 """A second script that runs in the directory of the first."""
 TESTED_ELSEWHERE = {
     "benchmarks/download.sh": "scripts/fetch_clients.py",
+    "benchmarks/lock_callers.py": "benchmarks/lock_rush.py",
     "benchmarks/soak.py": "tests/suites/lived_in/test_real.py",
     "examples/access.yaml": "tests/cli/commands/test_acl_apply.py",
     "examples/raftos_counter.py": "tests/test_examples.py",

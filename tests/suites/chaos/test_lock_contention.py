@@ -1,4 +1,4 @@
-"""The current client, the last release and ``consul lock`` contend for one lock, through faults."""
+"""Old and new clients, ``kvnode lock`` and ``consul lock`` contend for one lock, through faults."""
 
 from __future__ import annotations
 
@@ -21,6 +21,8 @@ pytestmark = [
     pytest.mark.timeout(900),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]
+RELEASES = ("0.6.0", "0.7.0")
+"""The last client that races for a lock, and the first that queues."""
 CLIENT = """
 import contextlib, fcntl, sys, time
 from kvnode.client import SyncKvnodeClient
@@ -39,10 +41,11 @@ while True:
             time.sleep(0.05)
     time.sleep(0.05)
 """
-CONSUL = """
-work='flock -n turns sleep 0.05; test $? = 1 && echo overlap 0 >>turns || echo consul 0 >>turns'
+COMMAND = """
+export name=$0
+work='flock -n turns sleep 0.05; test $? = 1 && echo overlap 0 >>turns || echo $name 0 >>turns'
 while sleep 0.5; do
-    "$0" lock -http-addr="$1" job "$work"
+    "$@" job "$work"
 done
 """
 
@@ -65,7 +68,8 @@ async def test_lock_has_one_holder_and_every_client_gets_turns(tmp_path):
         return start(sys.executable, "-c", CLIENT, name, *urls[first:], *urls[:first], env=env)
 
     async def served(*more):
-        seen, names = len(turns.read_text()), {"new-0", "new-1", "new-2", "old", "consul", *more}
+        seen = len(turns.read_text())
+        names = {"new-0", "new-1", "new-2", "command", "consul", *RELEASES, *more}
         await cluster.until(
             lambda: names <= set(turns.read_text()[seen:].split()), "every client has a turn", 120
         )
@@ -76,8 +80,11 @@ async def test_lock_has_one_holder_and_every_client_gets_turns(tmp_path):
         with ExitStack() as stack:
             for number in range(3):
                 start_client(f"new-{number}", number)
-            start_client("old", 1, released.ambient("0.6.0"))
-            start("sh", "-c", CONSUL, find_consul(), urls[2])
+            for release in RELEASES:
+                start_client(release, 1, released.ambient(release))
+            start("sh", "-c", COMMAND, "consul", find_consul(), "lock", f"-http-addr={urls[2]}")
+            kvnode_lock = [sys.executable, "-m", "kvnode", "lock", f"--http-addr={','.join(urls)}"]
+            start("sh", "-c", COMMAND, "command", *kvnode_lock)
             for number in range(2):
                 victim = start_client("victim", number)
                 await served("victim")
