@@ -25,6 +25,10 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The lowest dependency versions need Python 3.11, and `make check-ui` needs npm.
-      - run: apt-get update && apt-get install --yes python3.11-venv npm
+      # The lowest dependency versions need Python 3.11.
+      - run: apt-get update && apt-get install --yes python3.11-venv
+      # The tests' OIDC provider crashes on Debian 12's Node.js 18.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
       - run: sh .ci/run

@@ -43,7 +43,11 @@ jobs:
           fetch-depth: 0 # pip clones the checkout to install from a git URL
           persist-credentials: false
       - run: git config --global --add safe.directory '*'
-      - run: apt-get update && apt-get install --yes python3.11-venv npm kmod
+      - run: apt-get update && apt-get install --yes python3.11-venv kmod
+      # The tests' OIDC provider crashes on Debian 12's Node.js 18.
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 22
       # kube-proxy needs it, and the runner does not load it.
       - run: modprobe br_netfilter
       # Kubernetes, the ecosystem's programs and the other Python versions come from conda-forge.
