@@ -1,9 +1,9 @@
-"""Download Consul, py-consul's test suite, the npm Consul client and an OIDC provider into ``.cache`` for
-compatibility tests.
+"""Download Consul, py-consul's test suite, the npm Consul client, an OIDC provider and two client generators
+into ``.cache`` for compatibility tests.
 
 Usage: python scripts/fetch_clients.py
 
-The packages are fetched with apt, pip and npm, and unpacked without being installed. Cached packages
+The packages are fetched with apt, pip and npm, and change nothing outside ``.cache``. Cached packages
 are skipped, so a second run needs no network. A failed download is reported on stderr, and the tests
 that need it are skipped. The exit code is 0 in both cases.
 """
@@ -32,6 +32,17 @@ NODE_CONSUL_MODULES = TOOLS / "node_consul-2.0.1"
 OIDC_PROVIDER = "oidc-provider@9.16.1"
 OIDC_PROVIDER_MODULES = TOOLS / "oidc_provider-9.16.1" / "node_modules"
 """ES modules find their dependencies only in a folder of this name."""
+GENERATORS = (
+    "openapi-generator-cli==7.26.0",
+    "openapi-python-client==0.29.1",
+    # The clients of OpenAPI Generator import these.
+    "pydantic==2.14.4",
+    "python-dateutil==4.0.0",
+    "urllib3==2.8.1",
+    "ruff==0.17.8",  # openapi-python-client formats its output with it
+)
+GENERATOR_PACKAGES = TOOLS / f"generators-7.26.0-0.29.1-{sys.implementation.cache_tag}"
+"""A folder for ``PYTHONPATH``. It has extension modules, so each Python version needs its own."""
 
 
 def main() -> None:
@@ -50,6 +61,7 @@ def main() -> None:
             OIDC_PROVIDER_MODULES,
             partial(_fetch_npm, OIDC_PROVIDER, OIDC_PROVIDER_MODULES),
         ),
+        ("the client generators", GENERATOR_PACKAGES, _fetch_generators),
     ):
         if there.exists() or (name == "consul" and shutil.which("consul")):
             continue
@@ -79,6 +91,16 @@ def _fetch_py_consul() -> None:
             package.extraction_filter = getattr(tarfile, "data_filter", None)
             package.extractall(folder)
         (Path(folder) / PY_CONSUL_TESTS.name).rename(PY_CONSUL_TESTS)
+
+
+def _fetch_generators() -> None:
+    with tempfile.TemporaryDirectory(dir=TOOLS) as folder:
+        packages = Path(folder) / "packages"
+        _run(
+            [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--quiet",
+             "--only-binary=:all:", "--no-compile", "--target", str(packages), *GENERATORS]
+        )  # fmt: skip
+        packages.rename(GENERATOR_PACKAGES)
 
 
 def _fetch_npm(package: str, modules: Path) -> None:

@@ -5,7 +5,7 @@
 set -u
 
 # command:package
-wanted="dnsmasq:dnsmasq-base dig:bind9-dnsutils wrk:wrk strace:strace ip:iproute2 etcd:etcd-server mkfs.ext4:e2fsprogs curl:curl git:git faketime:faketime podman:podman openssl:openssl runc:runc mmdebstrap:mmdebstrap postgres:postgresql systemctl:systemd setpriv:util-linux node:nodejs redis-server:redis-server haproxy:haproxy socat:socat jq:jq lsof:lsof tinyproxy:tinyproxy-bin age:age chromium-headless-shell:chromium-headless-shell"
+wanted="dnsmasq:dnsmasq-base dig:bind9-dnsutils wrk:wrk strace:strace ip:iproute2 etcd:etcd-server mkfs.ext4:e2fsprogs curl:curl git:git faketime:faketime podman:podman openssl:openssl runc:runc mmdebstrap:mmdebstrap postgres:postgresql systemctl:systemd setpriv:util-linux node:nodejs java:default-jre-headless redis-server:redis-server haproxy:haproxy socat:socat nft:nftables jq:jq lsof:lsof tinyproxy:tinyproxy-bin age:age chromium-headless-shell:chromium-headless-shell"
 
 # Debian installs PostgreSQL's programs outside PATH, in one directory per version.
 postgres=$(echo /usr/lib/postgresql/*/bin | tr ' ' ':')

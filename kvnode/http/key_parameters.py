@@ -10,6 +10,7 @@ from typing import Final
 
 from kvnode.gocompat.go_text import INT64_MAX, parse_duration_ns
 from kvnode.http.parameters import (
+    BOOLEAN,
     CONDITIONAL_HEADERS,
     DC,
     FLAG,
@@ -41,7 +42,7 @@ AS_OF: Final = Parameter(
 PARTIAL: Final = Parameter(
     "partial",
     "With as_of and recurse: list what the history lacks, instead of failing.",
-    FLAG,
+    BOOLEAN,
     selects=False,
 )
 LIMIT: Final = Number(
@@ -178,7 +179,7 @@ EXTENDED_WRITES: Final = frozenset(parameter.name for parameter in EXTENSIONS)
 OVERWRITE: Final = Parameter(
     "overwrite",
     "With copy or move: replace existing keys instead of rejecting the request.",
-    FLAG,
+    BOOLEAN,
     selects=False,
 )
 _EVERY_WRITE: Final = (IDEMPOTENCY_KEY, *CONDITIONAL_HEADERS, DC)
@@ -191,7 +192,7 @@ WRITES: Final = (
     Parameter(
         "recurse",
         "With copy or move: treat the source and the target as prefixes.",
-        FLAG,
+        BOOLEAN,
         selects=False,
     ),
     OVERWRITE,

@@ -15,8 +15,10 @@ from kvnode.http.query_string import encode_query
 from kvnode.net.api_error import ApiError
 
 TEXT: Final = {"type": "string"}
-FLAG: Final = {"type": "boolean"}
-"""A parameter that takes effect by its presence and needs no value."""
+FLAG: Final = {"type": "boolean", "enum": [True]}
+"""A parameter that takes effect by its presence, even with the value false."""
+BOOLEAN: Final = {"type": "boolean"}
+"""A parameter that the value false turns off; see ``Parameter.is_on``."""
 INTEGER: Final = {"type": "integer"}
 NUMBER: Final = {"type": "integer", "minimum": 0}
 
@@ -75,7 +77,7 @@ class Parameter:
             "description": self.description,
             "schema": self.schema,
         }
-        return described | ({"allowEmptyValue": True} if self.schema is FLAG else {})
+        return described | ({"allowEmptyValue": True} if self.schema in (FLAG, BOOLEAN) else {})
 
 
 @final

@@ -40,7 +40,7 @@ from kvnode.http.operations import (
     Request,
     WatchCondition,
 )
-from kvnode.http.parameters import BLOCKING, FILTER, FLAG, PRETTY, Parameter
+from kvnode.http.parameters import BLOCKING, BOOLEAN, FILTER, FLAG, PRETTY, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import no_permission
 from kvnode.http.router import Route, data_route
@@ -305,7 +305,7 @@ _CACHED: Final = Parameter(
     "Read this node's local state. The Age header gives the seconds since it last heard from the leader.",
     FLAG,
 )
-_PASSING: Final = Parameter("passing", "Only instances whose checks are all passing.", FLAG)
+_PASSING: Final = Parameter("passing", "Only instances whose checks are all passing.", BOOLEAN)
 _TAG: Final = Parameter("tag", "Only instances with this tag (case-insensitive). May be repeated.")
 _META: Final = Parameter("node-meta", "Only nodes with this metadata (key:value). May be repeated.")
 _NEAR: Final = Parameter(

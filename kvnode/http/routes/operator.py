@@ -21,7 +21,7 @@ from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.messages import JSON_TYPE, VARY, Response, dump_json, error_head, json_response
 from kvnode.http.operations import Listing, Read, ReplicaCall, Request, Write
-from kvnode.http.parameters import DC, FLAG, INTEGER, TEXT, Number, Parameter
+from kvnode.http.parameters import BOOLEAN, DC, FLAG, INTEGER, TEXT, Number, Parameter
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Priority, Route, declare, operator_route
@@ -58,7 +58,7 @@ _STALE: Final = Parameter(
     "stale", "Read this node's local state without contacting the leader.", FLAG
 )
 _SERVERS_ONLY: Final = Parameter(
-    "servers-only", "Leave out agents and other read replicas (a kvnode extension).", FLAG
+    "servers-only", "Leave out agents and other read replicas (a kvnode extension).", BOOLEAN
 )
 _CAS: Final = Number(
     "cas",

@@ -32,7 +32,7 @@ from kvnode.http.errors import error_response
 from kvnode.http.large_bodies import if_large
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, Request, Write
-from kvnode.http.parameters import DC, FLAG, Parameter
+from kvnode.http.parameters import BOOLEAN, DC, Parameter
 from kvnode.http.route_permissions import named
 from kvnode.http.router import Route, data_route, declare
 from kvnode.http.routes import agent_lists
@@ -79,10 +79,10 @@ _NO_REASON: Final = (
 )
 
 _NOTE: Final = Parameter("note", "The check's output.")
-_ENABLE: Final = Parameter("enable", "Whether to enable or disable maintenance mode.", FLAG)
+_ENABLE: Final = Parameter("enable", "Whether to enable or disable maintenance mode.", BOOLEAN)
 _REASON: Final = Parameter("reason", "The reason, which is stored in the check's notes.")
 _REPLACE: Final = Parameter(
-    "replace-existing-checks", "Remove the service's checks that are not in the body.", FLAG
+    "replace-existing-checks", "Remove the service's checks that are not in the body.", BOOLEAN
 )
 
 

@@ -17,7 +17,15 @@ from kvnode.http import errors
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.key_search import SearchQuery
 from kvnode.http.operations import Listing, Read, Request
-from kvnode.http.parameters import CONSISTENT, DC, FLAG, MAX_STALE, STALE, Number, Parameter
+from kvnode.http.parameters import (
+    BOOLEAN,
+    CONSISTENT,
+    DC,
+    MAX_STALE,
+    STALE,
+    Number,
+    Parameter,
+)
 from kvnode.http.router import Group, Route, data_route
 from kvnode.http.routes import kv_parameters
 from kvnode.net.api_error import ApiError
@@ -26,7 +34,7 @@ from kvnode.store.readable import ReadableStore
 _LIMIT_MAX: Final = 1000
 _LIMIT_DEFAULT: Final = 100
 _PATTERN: Final = Parameter("pattern", "The RE2 expression to search for in each line.")
-_IGNORE_CASE: Final = Parameter("ignore_case", "Match upper and lower case alike.", FLAG)
+_IGNORE_CASE: Final = Parameter("ignore_case", "Match upper and lower case alike.", BOOLEAN)
 _ONLY: Final = Parameter(
     "only", "Search only the names or the values.", {"type": "string", "enum": ["names", "values"]}
 )

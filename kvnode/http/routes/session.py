@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from kvnode import limits
+from kvnode.acl.filtered_store import authorizer_of
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl, enforced
@@ -34,7 +35,14 @@ from kvnode.http.operations import (
     WatchCondition,
     Write,
 )
-from kvnode.http.parameters import BLOCKING, FLAG, IDEMPOTENCY_KEY, READING, WRITING, Parameter
+from kvnode.http.parameters import (
+    BLOCKING,
+    BOOLEAN,
+    IDEMPOTENCY_KEY,
+    READING,
+    WRITING,
+    Parameter,
+)
 from kvnode.http.query_options import NO_OPTIONS, QueryOptions
 from kvnode.http.router import Priority, Route, data_route
 from kvnode.http.routes.agent_requests import AgentRequests, confirmed
@@ -63,7 +71,9 @@ _SMALL_DELAY: Final = 1000
 """As in Consul, a lock-delay below this many nanoseconds is interpreted as seconds."""
 _BEHAVIORS: Final = {"": RELEASE, "release": RELEASE, "delete": DELETE}
 _CREATE_PERMISSIONS: Final = if_large(Access.WRITE, "session")
-_WAITERS: Final = Parameter("waiters", "Include the number of sessions in each lock's queue.", FLAG)
+_WAITERS: Final = Parameter(
+    "waiters", "Include the number of sessions in each lock's queue.", BOOLEAN
+)
 _SUMMARIES: Final = {
     "create": "Create a session",
     "destroy/": "Destroy a session. Succeeds if the session does not exist",
@@ -202,8 +212,18 @@ def _read_info(session_id: str, store: ReadableStore, *_: object) -> ReadResult:
 def _list(request: Request, node: str) -> Read:
     options = request.options.validated()
     read, version = partial(_read_sessions, node), attrgetter("sessions_version")
-    listing = Listing(Document(("sessions", node), read, options.pretty, version))
-    return Read(options, lambda *_: listing, _watch("", options))
+    document = Document(("sessions", node), read, options.pretty, version)
+    return Read(options, partial(_listing, document), _watch("", options))
+
+
+def _listing(document: Document, store: ReadableStore, *_: object) -> Listing:
+    """With ACLs, report whether they may hide a session, because an empty list does not show that."""
+    rules = authorizer_of(store)
+    if rules is None:
+        return Listing(document)
+    may_hide = store.meta.sessions > 0 and not rules.unaudited().reads_all("session")
+    head = JSON_TYPE + b"X-Kvnode-Filtered: %b\r\n" % (b"true" if may_hide else b"false")
+    return Listing(document, lambda listed: ReadResult(listed.index, listed.body, head))
 
 
 def _read_sessions(node: str, view: View) -> tuple[int, Items]:

@@ -17,9 +17,9 @@ from kvnode.http.listing.write_lists import ChangesQuery, Cursor, WritesQuery
 from kvnode.http.listing.write_summary import KINDS, WriteFilter
 from kvnode.http.operations import Listing, Read, Request
 from kvnode.http.parameters import (
+    BOOLEAN,
     CONSISTENT,
     DC,
-    FLAG,
     MAX_STALE,
     STALE,
     Number,
@@ -43,7 +43,7 @@ _AUTHOR: Final = Parameter(
 _KIND: Final = Parameter(
     "kind", f"List only the writes of these comma-separated kinds: {', '.join(KINDS)}."
 )
-_FOLD: Final = Parameter("fold", "Merge repetitive writes into the row of the newest one.", FLAG)
+_FOLD: Final = Parameter("fold", "Merge repetitive writes into the row of the newest one.", BOOLEAN)
 _FILTERS: Final = (_UNTIL, _AUTHOR, _KIND, _FOLD)
 _WRITE: Final = own_number("write", "List the changes of the write with this index instead.")
 _LIMIT: Final = Number(

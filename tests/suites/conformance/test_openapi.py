@@ -18,7 +18,7 @@ from hypothesis import HealthCheck, Phase, given, settings
 
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.http.query_string import parse_query
-from scripts import route_docs
+from tests.support.http.openapi import DOCUMENT, check_json
 from tests.support.ports import free_ports
 from tests.support.processes import Node
 from tests.support.waiting import block_until, fetch
@@ -28,7 +28,6 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
 EXAMPLES = int(os.environ.get("KVNODE_OPENAPI_EXAMPLES", "12"))
 """Examples per operation. If the number is set explicitly, they vary with ``KVNODE_TEST_SEED``."""
 DERANDOMIZE = "KVNODE_OPENAPI_EXAMPLES" not in os.environ
-DOCUMENT = route_docs.document()
 LEFT_OUT = {
     "/v1/agent/leave": "ends the node",
     "/v1/operator/raft/peer": "could end the node",
@@ -139,10 +138,10 @@ def check_response(operation: Any, case: Any, response: Any) -> None:
     if status in {301, 307, 405} or (status == 404 and not case.path_parameters):
         return
     assert str(status) in described, f"{status} is not described: {text[:200]!r}"
-    if status == 200 and response.headers.get("Content-Type", "").startswith("application/json"):
-        from schemathesis import checks
-
-        case.validate_response(response, checks=[checks.response_schema_conformance])
+    if status == 200 and response.headers.get("content-type", [""])[0].startswith(
+        "application/json"
+    ):
+        check_json(described["200"], response.request.url, response.json())
 
 
 # the seed matters only with an explicit number

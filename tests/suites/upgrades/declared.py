@@ -51,7 +51,9 @@ def http(tree: Path) -> Iterator[str]:
             for content in operation.get("requestBody", {}).get("content", {}).values():
                 for member in _members(content.get("schema", {}), api):
                     yield f"{name} body {member}"
-            for response in operation.get("responses", {}).values():
+            responses = list(operation.get("responses", {}).values())
+            variants = [each for one in responses for each in one.get("x-variants", {}).values()]
+            for response in responses + variants:
                 for content in response.get("content", {}).values():
                     for member in _members(content.get("schema", {}), api):
                         yield f"{name} answers {member}"
