@@ -3,13 +3,24 @@
 from __future__ import annotations
 
 import re
+import subprocess
+from pathlib import Path
 
 import pytest
 import yaml
 
 from kvnode.tls import authority
-from tests.suites.deployment.live.cluster import Namespace, example, until
+from tests.suites.deployment import containers
+from tests.suites.deployment.live.cluster import (
+    PATIENCE_S,
+    SCRIPT,
+    Namespace,
+    example,
+    guide,
+    until,
+)
 from tests.support.deployment.charts import ROOT
+from tests.support.procedures import Page
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 
@@ -168,3 +179,37 @@ def test_overlay(kv: Namespace, overlay: str) -> None:
     kv.sh(apply)
     assert not kv.accepts_value(2000, "kvnode-0")
     assert len(kv.kvnode("kv get sized", "kvnode-0")) == 2000
+
+
+def load_node_image(name: str, directory: Path) -> None:
+    """Give the hosts an image with Debian's Node.js under this name, because they reach no registry."""
+    (directory / "Dockerfile").write_text(
+        f"FROM {containers.BASE_NAME}\n"
+        "RUN apt-get update && apt-get install --yes --no-install-recommends nodejs\n"
+    )
+    image = f"docker.io/library/{name}"
+    archive = str(directory / "node.tar")
+    build = ("build", "--format=docker", *containers.build_options())
+    containers.podman(*build, "--tag", image, str(directory), timeout_s=PATIENCE_S)
+    containers.podman("save", "--output", archive, image, timeout_s=PATIENCE_S)
+    subprocess.run([SCRIPT, "load", archive], check=True)
+
+
+def test_application_uses_a_production_release_from_another_namespace(
+    kv: Namespace, second: Namespace, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    manifest = "examples/application/notes.yaml"
+    (image,) = re.findall(r"image: (.*)", (ROOT / "k8s" / manifest).read_text())
+    load_node_image(image, tmp_path_factory.mktemp("image"))
+    kv.sh(guide("Production")[0])
+    kv.edit(manifest, ".kv.svc", f".{kv.name}.svc")
+    publish, create_token, deploy = Page("docs/operations/kubernetes/application.md").rest()
+    publish = publish.edited("kubectl create namespace notes\n", "")
+    for block in (publish, create_token, deploy):
+        output = kv.sh(block.edited("-n notes", f"-n {second.name}").text)
+    assert "hello" in output
+    assert kv.kvnode("kv get notes/latest") == "hello"
+    assert [list(each["data"]) for each in second.get("secrets")["items"]] == [["token"]]
+    assert "PRIVATE KEY" not in second.sh("kubectl get configmaps -o yaml")
+    token = second.secret("kvnode-token", "token").strip()
+    assert "denied" in kv.kvnode(f"kv put --token {token} other x", check=False)
