@@ -121,7 +121,7 @@ test-kubernetes: install-dev system-packages tools ## test the chart on a three-
 	KVNODE_TEST_KUBERNETES=$${KVNODE_TEST_KUBERNETES:-1} $(BIN)/pytest -v -n 4 --dist worksteal -m "" $(KUBERNETES_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-ecosystem
-test-ecosystem: install-dev ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
+test-ecosystem: system-packages tools ## test Vault, Nomad, Traefik, Prometheus and OpenTofu from conda-forge (needs micromamba)
 	@sh scripts/test_ecosystem.sh $(PYTEST_ARGS)
 
 PARTS :=

@@ -11,7 +11,7 @@ import pytest
 
 from tests.suites.ecosystem.testbed import PROGRAMS, Testbed
 
-collect_ignore_glob = [] if PROGRAMS else ["test_*.py"]
+collect_ignore_glob = [] if PROGRAMS else ["test_*.py", "migration"]
 
 
 @pytest.fixture

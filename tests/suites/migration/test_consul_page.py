@@ -1,13 +1,12 @@
-"""Runs the commands of docs/migrating/consul.md with a real Consul, HAProxy and running clients.
+"""Runs the switch behind a proxy with a real Consul and HAProxy, with long pauses and an operator's mistakes.
 
-Only addresses and paths are replaced. With ``-s``, the tests print the length of the pause.
+They use plain HTTP on loopback. ``suites/ecosystem/migration`` adds TLS, the firewall, agents and Vault.
 """
 
 from __future__ import annotations
 
 import json
 import re
-import shlex
 import time
 from base64 import b64encode
 from collections.abc import Iterator
@@ -26,7 +25,7 @@ from tests.support.examples import run_example
 from tests.support.haproxy import haproxy, running_haproxy
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.ports import free_ports
-from tests.support.processes import LONG_TIMEOUTS, Agent, cluster_nodes
+from tests.support.processes import LONG_TIMEOUTS, cluster_nodes
 from tests.support.waiting import block_until, fetch
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
@@ -39,7 +38,14 @@ session "web1" { policy = "write" }
 node "web1" { policy = "read" }
 agent_prefix "" { policy = "read" }
 """
-section = partial(blocks, "consul.md")
+CURL_FAILED: Final = 22
+(VARIABLES,) = blocks("consul.md", "1.")
+(REHEARSAL,) = blocks("consul.md", "2.")
+(AGAIN,) = blocks("consul.md", "Migrate again")
+PROXY, PHASE = blocks("consul-proxy.md", "1.")
+REGISTER, CHECK = blocks("consul-proxy.md", "2.")
+(SWITCH,) = blocks("consul-proxy.md", "4.")
+END_SESSIONS, COPY_BACK, COPY_LOCK_KEY = blocks("consul-return.md", "2.")
 
 
 class Site:
@@ -60,16 +66,20 @@ class Site:
             block_until(partial(fetch, f"{node.url}/health/ready"), node.tail)
         self.new = Api(stack.enter_context(haproxy(self.nodes[0].directory, balancer, self.nodes)))
         self._replacements = {
-            "consul1.example:8500": old.url.removeprefix("http://"),
+            "https://": "http://",
+            "consul.example:8501": f"127.0.0.1:{proxy}",
+            "consul1.example:8501": old.url.removeprefix("http://"),
             "kv.example:8500": f"127.0.0.1:{balancer}",
-            "n1.example:8300": f"127.0.0.1:{self.nodes[0].peer_port}",
-            "bind :8500": f"bind 127.0.0.1:{proxy}",
+            **{
+                f"n{number}.example:8500": f"127.0.0.1:{node.http_port}"
+                for number, node in enumerate(self.nodes, 1)
+            },
+            "bind :8501": f"bind 127.0.0.1:{proxy}",
             "/etc/haproxy": str(directory),
             "/run/haproxy": str(directory),
-            "/var/lib": str(directory),
         }
         (directory / "phase.map").write_text("phase consul\n")
-        stack.enter_context(running_haproxy(directory, proxy, self.localize(section("2.")[0])))
+        stack.enter_context(running_haproxy(directory, proxy, self.localize(PROXY)))
         self.token = old.create_token("web", RULES)
         self.clients = Api(f"http://127.0.0.1:{proxy}", self.token["SecretID"])
         self._write_files()
@@ -89,11 +99,11 @@ class Site:
         for shown, local in self._replacements.items():
             text = text.replace(shown, local)
         assert ".example" not in text
-        return text
+        return re.sub(" ssl .*|export CONSUL_CACERT.*", "", text)
 
     def run(self, commands: str, code: int = 0) -> str:
         """Run commands with the page's variables and its function ``phase``."""
-        script = self.localize(section("1.")[0] + section("2.")[1] + commands)
+        script = self.localize(VARIABLES + PHASE + commands)
         ended = run_example(script, {}, self.directory)
         assert ended.code == code, f"{commands}\n{ended.stdout}{ended.stderr}"
         return ended.stdout + ended.stderr
@@ -124,13 +134,12 @@ def fill(api: Api, count: int) -> None:
 
 
 def rehearse(site: Site) -> None:
-    """Follow steps 3 and 4, and add the rules that the comparison asks for."""
-    site.run(*section("3."))
-    register, check = section("4.")
-    assert site.run(check, 1).count("is passing only in Consul") == INSTANCES
-    site.run(register)
+    """Copy the data, register the services, and add the rules that the comparison asks for."""
+    site.run(REHEARSAL)
+    assert site.run(CHECK, 1).count("is passing only in Consul") == INSTANCES
+    site.run(REGISTER)
     await_passing(site.new)
-    added = re.findall(r"; add (.*)", site.run(check, 1))
+    added = re.findall(r"; add (.*)", site.run(CHECK, 1))
     assert len(added) == 2
     policy = {"Name": "web", "Rules": "\n".join([RULES, *added])}
     site.old("PUT", f"acl/policy/{site.token['Policies'][0]['ID']}", policy)
@@ -159,33 +168,33 @@ def test_rehearsal_move_and_way_back(site: Site) -> None:
         created = old.create_token("created", 'key "probe" { policy = "write" }')
 
         began = time.monotonic()
-        report = site.run(*section("5."))
+        report = site.run(SWITCH)
         print(f"{report}\nwrites paused for {time.monotonic() - began:.1f} s")
         assert first.blocked
         first.verify(INSTANCES)
-        site.run(*section("6."))
         first.await_instances_on("_cluster")
         assert Api(new.url, deleted["SecretID"]).send("PUT", "kv/probe")[0] == 403
         assert Api(new.url, created["SecretID"])("PUT", "kv/probe")
         assert site.clients("PUT", "session/create")
-        assert "already switched" in site.run(*section("5."), 1)
-        assert "migration is over" in site.run(section("4.")[1], 2)
+        assert "404" in site.run(SWITCH, CURL_FAILED)
+        assert "already switched" in site.run("phase consul-paused", 1)
+        assert "migration is over" in site.run(CHECK.replace("--phase services ", ""), 2)
         first.verify(INSTANCES)
         assert holder(new) == session
     assert_no_write_lost(new, first)
 
     new("PUT", "kv/app/heartbeat?ttl=1h")
     new("DELETE", "kv/data/11?recurse")
-    for commands in section("Go back"):
+    for commands in ("phase kvnode-paused", END_SESSIONS, COPY_BACK, "phase consul"):
         site.run(commands)
     assert old.values() | {"app/heartbeat": b""} == new.values()
     assert old("GET", "session/list") == new("GET", "session/list") == []
     with Applications(site.clients, site.directory / "second") as second:
         second.verify(INSTANCES)
         assert holder(old) not in (None, session)
-        site.run(*section("Migrate again"))
-        site.run(*section("3."))
-        site.run(*section("5."))
+        site.run(AGAIN)
+        site.run(REHEARSAL)
+        site.run(SWITCH)
         second.verify(INSTANCES)
     assert_no_write_lost(new, first, second)
 
@@ -195,8 +204,8 @@ def test_shell_without_kvnodes_address_changes_nothing_in_consul(site: Site) -> 
     session = site.old("PUT", "session/create")["ID"]
     site.old("PUT", f"kv/app/job/.lock?acquire={session}")
     before = site.old("GET", "kv/?recurse")
-    headings = ("3.", "5.", "6.", "Go back", "Migrate again")
-    for block in (each for heading in headings for each in section(heading) if "kvnode " in each):
+    after_trial = SWITCH.partition(" &&\n")[2]
+    for block in (REHEARSAL, after_trial, END_SESSIONS, COPY_BACK, COPY_LOCK_KEY, AGAIN):
         site.run(f"unset KVNODE_HTTP_ADDR\n({block}) || exit 99", 99)
         assert site.old("GET", "kv/?recurse") == before, block
 
@@ -206,7 +215,7 @@ def test_reported_command_removes_an_instance_of_any_server(site: Site) -> None:
         stray = {"Name": "stray", "ID": "zoë's", "Address": "127.0.0.9"}
         Api(url)("PUT", "agent/service/register", stray)
     assert len(site.new("GET", "catalog/service/stray")) == 4
-    for command in re.findall(r"to remove it, run: (.*)", site.run(section("4.")[1], 1)):
+    for command in re.findall(r"to remove it, run: (.*)", site.run(CHECK, 1)):
         site.run(command)
     assert site.new("GET", "catalog/service/stray") == []
 
@@ -217,11 +226,10 @@ def test_lock_survives_a_pause_of_several_ttls(site: Site) -> None:
         clients.verify(INSTANCES)
         session = holder(site.old)
         rehearse(site)
-        commands = section("5.")[0].split(" &&\n")
-        site.run(" && ".join(commands[:3]))
+        commands = SWITCH.split(" &&\n")
+        site.run(" && ".join(commands[:4]))
         await_expiry(site.new, 32)
-        site.run(" && ".join(commands[3:]))
-        site.run(*section("6."))
+        site.run(" && ".join(commands[4:]))
         await_expiry(site.new, 17)
         block_until(lambda: holder(site.old) is None, "the session expires in Consul")
         clients.verify(INSTANCES)
@@ -231,20 +239,21 @@ def test_lock_survives_a_pause_of_several_ttls(site: Site) -> None:
     block_until(lambda: holder(site.new) is None, "the dead holder's session expires")
 
 
-def test_move_with_an_agent_on_each_host(site: Site) -> None:
-    start, copy = section("With an agent")
-    start = re.sub(r"(?<=-port=)\d+", lambda _: str(free_ports(1)[0]), site.localize(start))
-    security = {"bind_addr": "127.0.0.1", "acl": {"enabled": True, "default_policy": "deny"}}
-    (site.directory / "security.json").write_text(json.dumps(security))
-    site.run(*section("3."))
-    with Agent(*shlex.split(start.replace("\\\n", ""))[2:], cwd=site.directory) as agent:
-        with Applications(Api(site.old.url, site.clients.token), site.directory / "a") as before:
-            before.verify(INSTANCES)
-            await_passing(site.new)
-        site.run(copy)
-        with Applications(Api(agent.ready(), site.clients.token), site.directory / "b") as after:
-            block_until(lambda: len(site.new("GET", "session/list")) == 4, "new contenders")
-            block_until(lambda: len(site.new("GET", "session/list")) == 2, "old sessions expire")
-            after.verify(INSTANCES)
-            assert "migration is over" in site.run(copy, 2)
-        assert_no_write_lost(site.new, before, after)
+def test_job_that_ends_during_the_pause_loses_its_lock_after_its_ttl(site: Site) -> None:
+    rehearse(site)
+    session = site.clients("PUT", "session/create", {"TTL": "20s"})["ID"]
+    assert site.clients("PUT", f"kv/app/job/.lock?acquire={session}")
+    site.run("phase consul-paused")
+    assert site.clients.send("PUT", f"kv/app/job/.lock?release={session}")[0] == 503
+    site.run(SWITCH)
+    assert holder(site.new) == session
+    block_until(lambda: holder(site.new) is None, "the session expires")
+
+
+def test_broken_backend_stops_the_switch_before_the_pause(site: Site) -> None:
+    rehearse(site)
+    disable = "; ".join(f"disable server kvnode/n{number}" for number in (1, 2, 3))
+    site.run(f"echo '{disable}' | socat - UNIX-CONNECT:/run/haproxy/admin.sock")
+    assert "503" in site.run(SWITCH, CURL_FAILED)
+    assert site.clients("PUT", "kv/app/counter", 1)
+    assert site.old.values()["app/counter"] == b"1"

@@ -1,0 +1,62 @@
+"""Stands in for ``systemctl`` on a test host, where systemd cannot run because it has no cgroup.
+
+It honors ``ExecStart``, ``Environment`` and ``Type=notify`` in a unit and its drop-ins.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import shlex
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from typing import Final
+
+UNITS: Final = Path("/etc/systemd/system")
+
+
+def start(unit: str) -> None:
+    settings: dict[str, str] = {}
+    environment = {"PATH": os.environ["PATH"], "HOME": "/var/lib"}
+    for file in [UNITS / f"{unit}.service", *sorted(UNITS.glob(f"{unit}.service.d/*.conf"))]:
+        for line in file.read_text().splitlines():
+            name, _, settings[name] = line.partition("=")
+            if name == "Environment":
+                environment.update(each.split("=", 1) for each in settings[name].split())
+    command = shlex.split(settings["ExecStart"].removeprefix("/opt/kvnode/bin/"))
+    with (
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices,
+        Path(f"/run/{unit}.log").open("ab") as log,
+    ):
+        notices.bind(f"\0{unit}")
+        environment["NOTIFY_SOCKET"] = f"@{unit}"
+        process = subprocess.Popen(
+            command, env=environment, stdout=log, stderr=log, start_new_session=True
+        )
+        Path(f"/run/{unit}.pid").write_text(str(process.pid))
+        if settings.get("Type") == "notify":
+            ready, _, _ = select.select([notices, os.pidfd_open(process.pid)], [], [])
+            if notices not in ready:
+                sys.exit(Path(log.name).read_text())
+
+
+def stop(unit: str) -> None:
+    process = os.pidfd_open(int(Path(f"/run/{unit}.pid").read_text()))
+    signal.pidfd_send_signal(process, signal.SIGTERM)
+    select.select([process], [], [])
+
+
+if __name__ == "__main__":
+    match sys.argv[1:]:
+        case ["start", unit] | ["enable", "--now", unit]:
+            start(unit)
+        case ["stop", unit] | ["disable", "--now", unit]:
+            stop(unit)
+        case ["restart", unit]:
+            stop(unit)
+            start(unit)
+        case arguments:
+            assert arguments == ["daemon-reload"], arguments

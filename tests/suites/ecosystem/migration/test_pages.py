@@ -1,0 +1,253 @@
+"""Runs the pages on migrating from Consul, with their own host names, ports, paths and firewall rules.
+
+With ``-s``, the tests print the length of the pause.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+import pytest
+
+from kvnode.client.differences import LOCK_FLAGS
+from tests.suites.ecosystem.migration.applications import (
+    VAULT_TTL,
+    Client,
+    ForgottenClients,
+    Vaults,
+)
+from tests.suites.ecosystem.migration.clusters import AGENTS, CONSUL, CURL, KVNODE, Clusters
+from tests.suites.ecosystem.migration.hosts import (
+    ADDRESSES,
+    CONSUL_SERVERS,
+    KVNODE_SERVERS,
+    PROXY,
+    WEB_HOSTS,
+    Hosts,
+)
+from tests.support.examples import Terminal, terminal
+from tests.support.procedures import Block, Page
+
+__all__ = ["terminal"]
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
+
+PREPARATION: Final = Page("docs/migrating/consul.md")
+PROXY_URL: Final = "https://consul.example:8501"
+
+
+class Site:
+    """Both clusters, and applications that use Consul through its agents or through the proxy."""
+
+    def __init__(self, terminal: Terminal) -> None:
+        self.terminal = terminal
+        self.hosts = Hosts(terminal)
+        self.clusters = Clusters(self.hosts)
+        self.clusters.fill(20_000)
+        terminal.follow(PREPARATION.find("export CONSUL_HTTP_ADDR"))
+
+    def start_applications(self, addresses: dict[str, str]) -> None:
+        self.vaults = Vaults(self.hosts, self.clusters, addresses)
+        self.clients = ForgottenClients(self.hosts, self.clusters, addresses)
+        self.verify(CONSUL)
+
+    def prepare(self) -> None:
+        self.terminal.follow(PREPARATION.find("restore --migrate"))
+        rules = PREPARATION.find("define servers")
+        for host in CONSUL_SERVERS:
+            self.hosts.write(host, "/etc/block-clients.nft", rules.text)
+        for old, new in zip(CONSUL_SERVERS, KVNODE_SERVERS, strict=True):
+            rules = rules.edited(ADDRESSES[old], ADDRESSES[new])
+        for host in KVNODE_SERVERS:
+            self.hosts.write(host, "/etc/block-clients.nft", rules.text)
+
+    def verify(self, cluster: str) -> None:
+        secrets, numbers = self.vaults.verify(cluster), self.clients.verify(cluster)
+        print(f"{cluster} has all {secrets} secrets and {numbers} numbers")
+
+    def go_back(self, at_kvnode: Client, *, has_agents: bool) -> None:
+        """Follow the way back. With agents, kvnode's agent on ``web2`` is overlooked at first."""
+        hosts, terminal = self.hosts, self.terminal
+        self.clusters.request("PUT", f"{KVNODE}/v1/kv/app/leader?flags={LOCK_FLAGS}", "checkpoint")
+        self.vaults.stop()
+        with Page("docs/migrating/consul-return.md") as page:
+            stop_agent, pause = page.next("--now kvnode").text, page.next("phase").text
+            hosts.run(*(("web1", stop_agent) if has_agents else (PROXY, pause)))
+            hosts.run_on_each(KVNODE_SERVERS, page.next("nft").text)
+            for counter in (*self.clients.counters, self.clients.at_consul, at_kvnode):
+                counter.assert_blocked()
+            if has_agents:
+                hosts.run("web2", stop_agent)
+
+            terminal.follow(page.next("export"))
+            terminal.run(f"({page.next('session destroy').text})")
+            report = terminal.run(f"{page.next('--prune').text.strip()} || test $? = 3")
+            assert "app/leader" in report
+            terminal.follow(page.next("app/leader"))
+
+            hosts.run_on_each(CONSUL_SERVERS, page.next("nft delete").text)
+            start_agent, switch = page.next("--now consul").text, page.next("phase").text
+            hosts.run_on_each(*((WEB_HOSTS, start_agent) if has_agents else ([PROXY], switch)))
+        self.clusters.await_passing(CONSUL, "web")
+        self.vaults.start()
+        self.clients.at_consul.await_success()
+        at_kvnode.assert_blocked()
+        self.verify(CONSUL)
+        assert self.clusters.request("GET", f"{CONSUL}/v1/kv/app/leader?raw") == "checkpoint"
+        assert self.clusters.request("GET", f"{CONSUL}/v1/kv/app/leader")[0]["Flags"] == LOCK_FLAGS
+
+
+def for_host(host: str, block: Block) -> str:
+    """Apply the page's advice for an agent that serves HTTPS."""
+    if AGENTS[host].startswith("http:"):
+        return block.text
+    text = block.text.replace("tls_http = false", "tls_http = true\nhttp_port = 8501")
+    return "export CURL_CA_BUNDLE=ca/ca.crt\n" + text.replace("http:", "https:").replace(
+        "8500", "8501"
+    )
+
+
+@contextmanager
+def vault_registered_at(site: Site, addresses: dict[str, str]) -> Iterator[None]:
+    """Register each host's Vault in kvnode, with the IDs that the manual names, and send its heartbeats."""
+    entries = site.clusters.request("GET", f"{CONSUL}/v1/health/service/vault")
+    instances = {entry["Service"]["Address"]: entry["Service"] for entry in entries}
+    loops = []
+    for host, url in addresses.items():
+        instance = instances[ADDRESSES[host]]
+        service_id = f"vault:{ADDRESSES[host]}:8200"
+        check_id = f"{service_id}:vault-sealed-check"
+        body = {name: instance[name] for name in ("Address", "Port", "Tags", "Meta")}
+        body |= {
+            "Name": "vault",
+            "ID": service_id,
+            "Check": {"CheckID": check_id, "TTL": VAULT_TTL},
+        }
+        put = f"{CURL} -X PUT {url}/v1/agent"
+        site.hosts.run(host, f"{put}/service/register -d '{json.dumps(body)}'")
+        loop = f"while :; do {put}/check/pass/{check_id} || true; sleep 2; done"
+        loops.append(site.hosts.start(host, loop))
+    site.clusters.await_passing(KVNODE, "vault")
+    yield
+    for job in loops:
+        job.stop("TERM")
+    # Vault's own heartbeats, unlike the loop's, have an output.
+    outputs = f"{CURL} {KVNODE}/v1/health/checks/vault | jq -r '.[].Output'"
+    site.terminal.repeat(outputs, "(Vault Unsealed\n){2}")
+
+
+def switch_agents(site: Site) -> None:
+    """Follow the page, and check what readers without a token see meanwhile."""
+    hosts, terminal = site.hosts, site.terminal
+    readers = [Client(hosts, host, "watch", "", url) for host, url in AGENTS.items()]
+    addresses = " ".join(ADDRESSES[host] for host in WEB_HOSTS)
+    with Page("docs/migrating/consul-agents.md") as page:
+        start, look_up, compare = page.before("session list")
+        for host in WEB_HOSTS:
+            hosts.run(host, for_host(host, start))
+        site.clusters.await_passing(KVNODE, "web")
+        for host in WEB_HOSTS:
+            lines = hosts.run(host, for_host(host, look_up)).splitlines()
+            assert lines == ['["web1","web2"]'] * 2 + [addresses] * 2
+            assert "vault" in terminal.fail(hosts.command(host, for_host(host, compare)))
+        site.vaults.stop()
+        for host in WEB_HOSTS:
+            hosts.run(host, for_host(host, compare))
+        assert "app/job" in terminal.follow(page.next("session list")), "a forgotten holder"
+
+        hosts.run_on_each(CONSUL_SERVERS, page.next("nft").text)
+        hosts.run_on_each(WEB_HOSTS, page.next("--now consul").text)
+        copy = page.next("--phase data")
+        terminal.run(f"({copy.text})")
+        hosts.run_on_each(WEB_HOSTS, page.next("restart kvnode").text)
+
+    site.vaults.start()
+    site.clients.at_consul.assert_blocked()
+    assert "migration is over" in terminal.fail(copy.text)
+    site.verify(KVNODE)
+    for host, reader in zip(WEB_HOSTS, readers, strict=True):
+        reader.await_success()
+        assert set(reader.results()) == {2, None}, "readers get all instances or an error"
+        print(f"reads on {host} paused for {reader.longest_pause_s():.1f} s")
+        records = hosts.run(host, "dig @127.0.0.1 -p 8600 +short web.service.consul")
+        assert sorted(records.split()) == addresses.split()
+
+
+def switch_agents_carelessly(site: Site) -> None:
+    """Follow the page, but leave both Vault servers running, and overlook one of Consul's agents."""
+    hosts, terminal = site.hosts, site.terminal
+    page = Page("docs/migrating/consul-agents.md")
+    disable, copy = page.find("--now consul").text, page.find("--phase data").text
+    for host in WEB_HOSTS:
+        hosts.run(host, for_host(host, page.find("--now kvnode")))
+    site.clusters.await_passing(KVNODE, "web")
+    spare_ports = {host: re.sub(r"\d+$", "8510", url) for host, url in AGENTS.items()}
+    with vault_registered_at(site, spare_ports):
+        assert "Vault Lock" in terminal.follow(page.find("session list"))
+        hosts.run_on_each(CONSUL_SERVERS, page.find("nft").text)
+        hosts.run("web1", disable)
+        assert re.search(r"sessions +FAILED.*\n.*web2", terminal.fail(copy))
+        site.clients.counters[1].assert_blocked()
+        hosts.run("web2", disable)
+        terminal.run(f"({copy})")
+        hosts.run_on_each(WEB_HOSTS, page.find("restart kvnode").text)
+    site.verify(KVNODE)
+
+
+def test_switch_with_agents_way_back_and_second_switch(terminal: Terminal) -> None:
+    site = Site(terminal)
+    site.clusters.start_consul_agents()
+    site.start_applications(AGENTS)
+    site.prepare()
+    switch_agents(site)
+    with site.clients.at_kvnode() as at_kvnode:
+        site.go_back(at_kvnode, has_agents=True)
+
+    site.hosts.run_on_each(KVNODE_SERVERS, PREPARATION.inline("nft delete"))
+    site.clusters.await_success("https://kv.example:8500/health/ready")
+    terminal.follow(PREPARATION.find("export CONSUL_HTTP_ADDR"), PREPARATION.find("before-retry"))
+    site.prepare()
+    switch_agents_carelessly(site)
+
+
+def test_switch_behind_a_proxy_and_way_back(terminal: Terminal) -> None:
+    site = Site(terminal)
+    hosts, clusters = site.hosts, site.clusters
+    web = [{"name": "web", "id": host, "address": ADDRESSES[host]} for host in WEB_HOSTS]
+    terminal.write("web.json", json.dumps({"services": web}))
+    terminal.run("consul services register web.json")
+
+    with Page("docs/migrating/consul-proxy.md") as page:
+        hosts.write(PROXY, "/etc/haproxy/phase.map", page.inline("phase consul") + "\n")
+        clusters.start_haproxy(PROXY, page.next("frontend").text)
+        clusters.await_passing(PROXY_URL, "web")
+        terminal.run(page.next("phase()").text + "export -f phase")
+        site.start_applications(dict.fromkeys(WEB_HOSTS, PROXY_URL))
+        reader = Client(hosts, "web1", "watch", site.clients.token, PROXY_URL)
+        vault_lock = clusters.request("GET", f"{CONSUL}/v1/kv/vault/core/lock")
+        site.prepare()
+
+        terminal.write("web.token", site.clients.token)
+        hosts.run(PROXY, page.next("services register").text)
+        with vault_registered_at(site, dict.fromkeys(WEB_HOSTS, "$KVNODE_HTTP_ADDR")):
+            hosts.run(PROXY, page.next("--phase services").text)
+            hosts.run_on_each(CONSUL_SERVERS, page.next("nft").text)
+            hosts.run(PROXY, page.next("phase consul-paused").text)
+
+    site.clients.at_consul.assert_blocked()
+    site.verify(KVNODE)
+    print(f"writes paused for {site.clients.counters[0].longest_pause_s():.1f} s")
+    assert clusters.request("GET", f"{KVNODE}/v1/kv/vault/core/lock") == vault_lock
+    assert site.clients.job_events() == ["start"]
+    assert set(reader.results()) == {2}, "no read fails"
+
+    hosts.run("n3", "systemctl stop kvnode")
+    for _ in KVNODE_SERVERS:
+        assert clusters.request("PUT", f"{PROXY_URL}/v1/kv/app/probe", 1)
+    site.verify(KVNODE)
+    with site.clients.at_kvnode() as at_kvnode:
+        site.go_back(at_kvnode, has_agents=False)
