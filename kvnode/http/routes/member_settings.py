@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 
 from kvnode.http.messages import Response, json_response
-from kvnode.http.operations import ReplicaCall, Request
+from kvnode.http.operations import Read, ReplicaCall, Request
+from kvnode.http.query_options import NO_OPTIONS
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Route, operator_route
 from kvnode.replica.member_settings import SettingsReport
@@ -17,9 +18,10 @@ def routes() -> tuple[Route, ...]:
     return (route._replace(consul_path="/v1/agent/self"),)
 
 
-def _list(_request: Request) -> ReplicaCall:
+def _list(_request: Request) -> Read:
     """List the settings of every member, without secrets and paths."""
-    return ReplicaCall(lambda replica, done: replica.member_settings.query(done), _respond)
+    call = ReplicaCall(lambda replica, done: replica.member_settings.query(done), _respond)
+    return Read(NO_OPTIONS, lambda *_: call, v1=False)  # a stale membership could omit a member
 
 
 def _respond(reports: list[SettingsReport]) -> Response:
