@@ -195,9 +195,10 @@ def test_documented_patches_pin_a_volume_and_reserve_it_for_its_claim() -> None:
 @pytest.mark.parametrize("place", FOLDERS + PLAIN)
 def test_every_image_has_a_tag(place: str) -> None:
     """An untagged image means "latest", which changes and is pulled on every start."""
+    image = "node:24-slim" if place == "examples/application" else f"kvnode:{__version__}"
     for owner, spec in pod_specs(objects_in(place)):
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
-            assert container["image"].endswith(f"kvnode:{__version__}"), owner
+            assert container["image"].endswith(image), owner
 
 
 @pytest.mark.parametrize("place", [p for p in FOLDERS if p != "overlays/minikube"])
