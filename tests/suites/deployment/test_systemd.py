@@ -65,17 +65,27 @@ class Host:
     def __init__(self, init: int) -> None:
         self._init = init
 
-    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
+    def run(self, *words: str, timeout_s: float = 3 * HANG_S) -> subprocess.CompletedProcess[str]:
         command = ["nsenter", f"--target={self._init}", "--all", *words]
         return subprocess.run(
-            command, capture_output=True, text=True, check=False, timeout=3 * HANG_S
+            command, capture_output=True, text=True, check=False, timeout=timeout_s
         )
 
-    def shell(self, script: str) -> None:
+    def shell(self, script: str, timeout_s: float = 3 * HANG_S) -> None:
         """Run a script as root. Every command must succeed."""
         path = f"PATH={sys.base_prefix}/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-        done = self.run("env", "-i", path, "bash", "-ec", f"umask 022\n{script}")
+        done = self.run(
+            "env", "-i", path, "bash", "-ec", f"umask 022\n{script}", timeout_s=timeout_s
+        )
         assert done.returncode == 0, f"{script}\n{done.stdout}{done.stderr}\n{self.log()}"
+
+    def install(self, checkout: str, commands: Block, *, compiled: bool = False) -> None:
+        """Run a page's commands in a checkout. Compiling takes minutes, so it is omitted by default."""
+        if not compiled:
+            commands = commands.edited("HATCH_BUILD_HOOKS_ENABLE=true ", "")
+        self.shell(f"cd /opt/{checkout}\n{commands.text}", timeout_s=900)
+        self.shell("/opt/kvnode/bin/python -c 'import obstore'")
+        assert (", compiled" in self.run("/opt/kvnode/bin/kvnode", "version").stdout) == compiled
 
     def succeeds(self, verb: str) -> bool:
         return self.run("systemctl", verb, "kvnode").returncode == 0
@@ -198,15 +208,19 @@ def test_invalid_setting_fails_reload_and_restart(host: Host) -> None:
 
 def prepare_checkouts(folder: Path, release: str) -> None:
     """Create the checkouts ``old`` and ``new``, and download the wheels that pip needs for them."""
+    project = (ROOT / "pyproject.toml").read_text().replace('opt_level = "2"', 'opt_level = "0"')
     for name, source in (("old", released.tree(release)), ("new", ROOT)):
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(source / "kvnode", folder / name / "kvnode", ignore=ignore)
         # The archive of a release has neither its unit nor its packaging.
         shutil.copytree(ROOT / "systemd", folder / name / "systemd")
-        for file in ("pyproject.toml", "README.md"):
-            shutil.copy(ROOT / file, folder / name)
-    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())
+        shutil.copy(ROOT / "README.md", folder / name)
+        (folder / name / "pyproject.toml").write_text(project)
+    declared = tomllib.loads(project)
     packages = declared["project"]["dependencies"] + declared["build-system"]["requires"]
+    packages += declared["project"]["optional-dependencies"]["s3"]
+    wheel = declared["tool"]["hatch"]["build"]["targets"]["wheel"]
+    packages += wheel["hooks"]["mypyc"]["dependencies"]
     pip = [sys.executable, "-m", "pip", "wheel", "-qq", "--prefer-binary", "-w", folder / "wheels"]
     subprocess.run([*pip, *packages], check=True)
 
@@ -243,7 +257,7 @@ def change_hosts(terminal: Terminal, n1: Host, install: Block) -> None:
     terminal.run("export KVNODE_HTTP_ADDR=https://n2.example:8500,https://n3.example:8500")
     with terminal.application():
         with empty_host("n4", terminal) as n4:
-            n4.shell(f"cd /opt/new\n{install.text}")
+            n4.install("new", install, compiled=True)
             terminal.repeat(check.text, r"(?m)^n4 .* true ")
             terminal.follow(leave)
             block_until(lambda: n1.show("ActiveState") == "inactive", n1.log)
@@ -251,12 +265,12 @@ def change_hosts(terminal: Terminal, n1: Host, install: Block) -> None:
             terminal.repeat(check_gone.text, is_complete)
         terminal.repeat(check.text, "no voter can fail")
         with empty_host("n4", terminal) as n4:
-            n4.shell(f"cd /opt/new\n{install.text}")
+            n4.install("new", install)
             terminal.repeat(check.text, is_complete)
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(2400)
 def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -> None:
     release = released.versions()[-1]
     prepare_checkouts(terminal.folder / "opt", release)
@@ -272,10 +286,10 @@ def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -
         url = f"https://{name}.example:8500/health/ready"
         terminal.repeat(f"curl --cacert ca/ca.crt -w ' %{{http_code}}' {url}", " 200$")
 
-    def roll_out(checkout: str, version: str) -> None:
+    def roll_out(checkout: str, version: str, compiled_on: str = "") -> None:
         leader = terminal.repeat("kvnode status", r"Healthy: (\w+) is the leader")[1]
         for name in sorted(hosts, key=lambda name: name == leader):
-            hosts[name].shell(f"cd /opt/{checkout}\n{replace.text}")
+            hosts[name].install(checkout, replace, compiled=name == compiled_on)
             await_ready(name)
             terminal.repeat(upgrade_status, rf"(?m)^{name} +{re.escape(version)}")
 
@@ -286,7 +300,7 @@ def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -
             name: stack.enter_context(empty_host(name, terminal)) for name in ("n1", "n2", "n3")
         }
         for each in hosts.values():
-            each.shell(f"cd /opt/old\n{install.text}")
+            each.install("old", install)
         terminal.follow(create_tokens, back_up)
         terminal.repeat("kvnode status", "Healthy")
         with terminal.application():
@@ -298,7 +312,7 @@ def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -
 
             roll_out("new", __version__)
             roll_out("old", release)
-            roll_out("new", __version__)
+            roll_out("new", __version__, compiled_on="n2")
             terminal.run(page.inline("kvnode operator upgrade finalize"))
             terminal.repeat(upgrade_status, f"feature level is {max(RELEASES)}")
         change_hosts(terminal, hosts["n1"], install)
