@@ -293,10 +293,10 @@ def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:
     if not config.tls_verify_clients or config.tls_http or not has_peer_tls(config):
         return config
     detail = "verify_incoming applies only to the peer port, because --tls-http is off"
+    if "dns_port" not in config.given:
+        detail += "; it also turns DNS off, unless you set --dns-port"
     notices.append(Notice("protection_missing", detail))
-    # DNS is off by default only while HTTP clients need a certificate.
-    dns_port = config.dns_port if "dns_port" in config.given else SETTINGS["dns_port"].default
-    return replace(config, tls_verify_clients=False, dns_port=dns_port)
+    return replace(config, tls_verify_clients=False)
 
 
 def _report_unknown(config: Config, findings: Findings) -> None:

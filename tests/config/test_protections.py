@@ -222,10 +222,19 @@ def test_verify_incoming_with_plain_http_protects_the_peer_port() -> None:
 
 @pytest.mark.parametrize(
     ("flags", "port"),
-    [((), -1), (("--no-tls-http",), 8600), (("--no-tls-http", "--dns-port=-1"), -1)],
+    [((), -1), (("--no-tls-http",), -1), (("--no-tls-http", "--dns-port=8600"), 8600)],
 )
-def test_verify_incoming_turns_dns_off_only_with_https(flags: tuple[str, ...], port: int) -> None:
+def test_verify_incoming_turns_dns_off_by_default(flags: tuple[str, ...], port: int) -> None:
     assert configured({"verify_incoming": True}, flags=(*TLS, *flags)).config.dns_port == port
+
+
+@pytest.mark.parametrize(("ports", "port"), [({}, 8600), ({"dns": 53}, 53), ({"dns": -1}, -1)])
+def test_earlier_file_restores_consuls_default_dns_port(ports: dict[str, int], port: int) -> None:
+    host = {"verify_incoming": True, "ports": ports}
+    flags = (*TLS, "--no-tls-http")
+    assert configured({"dns_port": 8600}, host, flags=flags).config.dns_port == port
+    (notice,) = configured(host, flags=flags).notices
+    assert ("turns DNS off" in notice.detail) == (not ports)
 
 
 def test_later_file_can_withdraw_a_protection() -> None:
