@@ -29,6 +29,8 @@ class Layout(NamedTuple):
     """Whether the items are the fields of an object instead of the elements of an array."""
 
 
+FILTERED: Final = "filtered"
+"""The summary of a list that has fewer items than ``Items.total``."""
 _ENCODE_BATCH_ITEMS: Final = 8
 """Items are encoded in groups of this size, because starting the encoder costs as much as a small item."""
 ARRAY: Final = Layout()
@@ -133,6 +135,8 @@ class Items(NamedTuple):
     """
     summary: str = ""
     """See ``Body.summary``."""
+    total: int = 0
+    """The number of items before filtering, if known. A shorter list has the summary ``FILTERED``."""
 
     def kept(self, wanted: Callable[[Any], bool]) -> Items:
         """Return only the items that pass a filter."""
@@ -168,8 +172,10 @@ class Document:
 
 def _steps(index: int, items: Items, body: Body) -> Steps[int]:
     batch: list[Any] = []
+    count = 0
     for item in items.each:
         if item is not None:
+            count += 1
             batch.append(item)
             if len(batch) == _ENCODE_BATCH_ITEMS:
                 body.add(_encode(batch, named=items.named))
@@ -177,6 +183,8 @@ def _steps(index: int, items: Items, body: Body) -> Steps[int]:
         yield
     if batch:
         body.add(_encode(batch, named=items.named))
+    if count < items.total:
+        body.summary = FILTERED
     return index
 
 

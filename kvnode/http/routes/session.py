@@ -23,7 +23,8 @@ from kvnode.http import idempotency
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import session_json
 from kvnode.http.large_bodies import if_large
-from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.listing.json_stream import FILTERED, Document, Items
+from kvnode.http.listing.list_builder import ListResult
 from kvnode.http.messages import JSON_TYPE, VARY, Response, json_response, json_string, warning_head
 from kvnode.http.operations import (
     SESSIONS,
@@ -213,21 +214,24 @@ def _list(request: Request, node: str) -> Read:
     options = request.options.validated()
     read, version = partial(_read_sessions, node), attrgetter("sessions_version")
     document = Document(("sessions", node), read, options.pretty, version)
-    return Read(options, partial(_listing, document), _watch("", options))
+
+    def listing(store: ReadableStore, *_: object) -> Listing:
+        if node or authorizer_of(store) is None:
+            return Listing(document)
+        return Listing(document, _with_filtered_header)
+
+    return Read(options, listing, _watch("", options))
 
 
-def _listing(document: Document, store: ReadableStore, *_: object) -> Listing:
-    """With ACLs, report whether they may hide a session, because an empty list does not show that."""
-    rules = authorizer_of(store)
-    if rules is None:
-        return Listing(document)
-    may_hide = store.meta.sessions > 0 and not rules.unaudited().reads_all("session")
-    head = JSON_TYPE + b"X-Kvnode-Filtered: %b\r\n" % (b"true" if may_hide else b"false")
-    return Listing(document, lambda listed: ReadResult(listed.index, listed.body, head))
+def _with_filtered_header(listed: ListResult) -> ReadResult:
+    """Report whether ACLs have hidden a session, because the list itself does not show that."""
+    is_filtered = listed.summary == FILTERED
+    head = JSON_TYPE + b"X-Kvnode-Filtered: %b\r\n" % (b"true" if is_filtered else b"false")
+    return ReadResult(listed.index, listed.body, head)
 
 
 def _read_sessions(node: str, view: View) -> tuple[int, Items]:
-    return view.meta.session_index, Items(_each_session(node, view))
+    return view.meta.session_index, Items(_each_session(node, view), total=view.meta.sessions)
 
 
 def _each_session(node: str, view: View) -> Iterator[bytes | None]:

@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.cli.commands import session
+from kvnode.client import KvnodeClient
 from tests.suites.migration.api import Api
 from tests.suites.migration.pair import invoke, kvnode_node
 
@@ -39,3 +41,20 @@ def test_command_fails_only_if_sessions_may_be_hidden(
         result = invoke(Api(api.url, secret), "session", "destroy", "--all")
         assert (result.exit_code, bool(api("GET", "session/list"))) == (code, code != 0), rules
         assert ("ACLs may hide others" in result.stderr) == (code != 0)
+
+
+@pytest.mark.parametrize(("node", "code"), [("web1", 0), ("db1", 2)])
+def test_new_session_fails_the_command_only_if_it_is_hidden(
+    new: Api, monkeypatch: pytest.MonkeyPatch, node: str, code: int
+) -> None:
+    new("PUT", "catalog/register", {"Node": "db1", "Address": "127.0.0.6"})
+    secret = new.create_token("web", 'session "web1" { policy = "write" }')["SecretID"]
+    may_hide_sessions = session.may_hide_sessions
+
+    async def check_after_traffic(kv: KvnodeClient) -> bool:
+        for name in ("web1", node):
+            new("PUT", "session/create", {"Node": name, "NodeChecks": []})
+        return await may_hide_sessions(kv)
+
+    monkeypatch.setattr(session, "may_hide_sessions", check_after_traffic)
+    assert invoke(Api(new.url, secret), "session", "destroy", "--all").exit_code == code
