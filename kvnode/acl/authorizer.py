@@ -127,7 +127,9 @@ class Authorizer:
             return any(self.allows_any(each, access) for each in resource.split("|"))
         if self.as_granted(permission) is not permission:
             return True
-        return self.allows_below(name, access) if below else self.allows(resource, access, name)
+        if below:
+            return self.allows_below(name, access, resource)
+        return self.allows(resource, access, name)
 
     def require(self, permission: Permission) -> None:
         """Raise ``PermissionDenied`` unless the rules grant a permission."""

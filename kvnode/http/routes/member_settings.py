@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import json
+from typing import Final
 
+from kvnode.acl.permissions import Permission
+from kvnode.acl.rules import Access
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, ReplicaCall, Request
 from kvnode.http.query_options import NO_OPTIONS
-from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Route, operator_route
 from kvnode.replica.member_settings import SettingsReport
+
+_NEEDS: Final = (Permission("operator", Access.READ), Permission("agent", Access.READ, below=True))
+"""As in Consul, the ``agent`` rules protect a member's configuration."""
 
 
 def routes() -> tuple[Route, ...]:
     """Return the ``/settings`` route."""
-    route = operator_route("GET", "/settings", _list, needs=OPERATOR_READ)
+    route = operator_route("GET", "/settings", _list, needs=lambda _request, _store: _NEEDS)
     return (route._replace(consul_path="/v1/agent/self"),)
 
 

@@ -45,7 +45,7 @@ class Permission(NamedTuple):
     access: Access
     name: bytes = b""
     below: bool = False
-    """Require the access for every key that starts with ``name``."""
+    """Require the access for every name that starts with ``name``."""
     alternative: tuple[str, bytes] | None = None
     """The type and name of another resource. A rule that grants the same access to it is enough too."""
     any_name: bool = False

@@ -7,12 +7,13 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
 
 from tests.suites.migration.api import Api
-from tests.suites.migration.pair import ACL, Pair, assert_names, consul_node, kvnode_node
+from tests.suites.migration.pair import ACL, Pair, assert_names, consul_node, invoke, kvnode_node
 from tests.support.certificates import Files
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.ports import free_ports
@@ -155,3 +156,35 @@ def test_host_is_compared_in_two_phases(old: Api, tmp_path: Path) -> None:
         new("PUT", "catalog/deregister", {"Node": "db1"})
         assert_names(servers.check("--phase", "data")["problems"], "the node db1 is only in Consul")
         old("PUT", "catalog/deregister", {"Node": "db1"})
+
+
+def test_agent_without_acls_makes_the_comparison_incomplete(tmp_path: Path) -> None:
+    # The agent must be able to write before the fixture considers it ready.
+    site = {"acl": ACL | {"default_policy": "allow"}}
+    with (
+        consul_node(tmp_path / "server", site) as server,
+        consul_node(tmp_path / "agent", joining(server, "app1") | {"acl": {}}) as agent,
+        kvnode_node(tmp_path / "new", site, "--dev") as new,
+    ):
+        result = invoke(new, "migrate", "check", agent.url)
+    assert result.exit_code == 2
+    assert "has ACLs disabled; use a server's address" in result.stderr
+
+
+def test_settings_require_read_access_to_every_agent(tmp_path: Path) -> None:
+    operator = 'operator = "read"'
+    agents = 'agent_prefix "" { policy = "read" }'
+    join = "--retry-join=provider=aws secret_access_key=hunter2"
+    with kvnode_node(tmp_path, {}, "--dev", join) as new:
+
+        def read(name: str, rules: str) -> bytes:
+            headers = {"X-Consul-Token": new.create_token(name, rules)["SecretID"]}
+            with urlopen(Request(f"{new.url}/settings", headers=headers), timeout=HANG_S) as reply:
+                return reply.read()
+
+        assert b"hunter2" not in read("both", f"{operator} {agents}")
+        all_but_one = f'{operator} {agents} agent "n2" {{ policy = "deny" }}'
+        for number, rules in enumerate((operator, agents, all_but_one)):
+            with pytest.raises(HTTPError, match="403") as denied:
+                read(f"p{number}", rules)
+            denied.value.close()
