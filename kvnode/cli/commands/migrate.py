@@ -175,6 +175,8 @@ def _verdict(consul: ConsulInventory, phase: Phase, *, is_safe: bool) -> Iterato
         yield "It is not safe to switch."
     elif phase is Phase.services:
         yield "The services and settings match. Compare the data before you switch."
+    elif phase is Phase.data:
+        yield "The data matches. Switch only if --phase services has passed too."
     else:
         yield "It is safe to switch."
 

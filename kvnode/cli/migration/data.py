@@ -113,7 +113,8 @@ class DataComparison:
         if self._expired_sessions:
             yield note(
                 f"disregarded {len(self._expired_sessions)} sessions with a TTL that have ended in "
-                f"Consul, and {len(self._expired_keys)} keys that they held"
+                f"Consul, and {len(self._expired_keys)} keys that they held; kvnode keeps them until "
+                "their TTL has passed after migrate finish"
             )
 
     def acls(self) -> Iterator[Finding]:

@@ -25,7 +25,7 @@ def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
     yield from _node_checks(consul, kvnode)
     if registered_checks(consul.checks):
         yield not_compared(
-            "the TTLs, target hosts, headers and thresholds of agents' checks",
+            "the TTLs, hosts, headers, thresholds and DeregisterCriticalServiceAfter of agents' checks",
             "Consul does not report them",
         )
 

@@ -188,6 +188,16 @@ def test_harmless_differences_are_notes(pair: Pair) -> None:
         assert text in result.stdout
 
 
+@pytest.mark.parametrize(
+    ("phase", "rest"), [("services", "the data"), ("data", "--phase services")]
+)
+def test_verdict_of_one_phase_requires_the_other(pair: Pair, phase: str, rest: str) -> None:
+    result = invoke(pair.new, "migrate", "check", pair.old.url, "--phase", phase)
+    assert result.exit_code == 0
+    assert "safe to switch" not in result.stdout
+    assert rest in result.stdout.splitlines()[-1]
+
+
 def test_pair_is_safe_while_sessions_expire(
     pair: Pair, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -210,6 +220,8 @@ def test_pair_is_safe_while_sessions_expire(
     report = pair.check()
     assert report["problems"] == []
     assert_names(report["notes"], "3 sessions with a TTL that have ended in Consul, and 3 keys")
+    assert_names(report["notes"], "kvnode keeps them until their TTL has passed")
+    assert_names(report["not_compared"], "DeregisterCriticalServiceAfter")
 
     old("PUT", f"session/destroy/{hold(old, 'job')}")
     assert pair.check()["problems"] == ["locks: the lock on job is only in kvnode"]
