@@ -163,14 +163,16 @@ async def test_waiter_writes_to_an_earlier_server_only_once(start) -> None:
         assert sum(isinstance(command, KvPut) for command in node.replica.commands) == 1
 
 
-async def rush(node, name: str, rate: float, wait_s: float) -> tuple[int, bool]:
+async def rush(node, name: str, rate: float, wait_s: float, cancels: bool) -> tuple[int, bool]:
     """Start callers at a fixed rate for 2 s. Return their turns, and whether a patient one had a turn."""
     turns, end = 0, asyncio.get_running_loop().time() + 2
 
     async def call(wait_s: float) -> bool:
         nonlocal turns
-        with suppress(LockBusy):
-            async with kv.lock(name, wait_s=wait_s):
+        with suppress(LockBusy, TimeoutError):
+            limit = asyncio.timeout(wait_s if cancels else None)
+            async with limit, kv.lock(name, wait_s=None if cancels else wait_s):
+                limit.reschedule(None)
                 is_in_time = asyncio.get_running_loop().time() < end
                 turns += is_in_time
                 return is_in_time
@@ -188,9 +190,12 @@ async def rush(node, name: str, rate: float, wait_s: float) -> tuple[int, bool]:
 
 @pytest.mark.slow
 @pytest.mark.interpreted
-@pytest.mark.parametrize(("rate", "wait_s"), [(40, 0.3), (200, 0.3), (200, 0.02)])
+@pytest.mark.parametrize(
+    ("rate", "wait_s", "cancels"),
+    [(40, 0.3, False), (200, 0.3, False), (200, 0.02, False), (60, 0.3, True)],
+)
 async def test_queue_is_no_slower_than_a_race_if_callers_give_up(
-    start, monkeypatch, rate, wait_s
+    start, monkeypatch, rate, wait_s, cancels
 ) -> None:
     node, send = await start(), Requester._once
 
@@ -201,9 +206,9 @@ async def test_queue_is_no_slower_than_a_race_if_callers_give_up(
         return reply
 
     monkeypatch.setattr(Requester, "_once", send_from_afar)
-    queued, is_patient_served = await rush(node, "queued", rate, wait_s)
+    queued, is_patient_served = await rush(node, "queued", rate, wait_s, cancels)
     monkeypatch.setattr(Mutex, "_may_queue", False)  # as in 0.6.0
-    raced, _ = await rush(node, "raced", rate, wait_s)
+    raced, _ = await rush(node, "raced", rate, wait_s, cancels)
     assert queued >= raced
     assert is_patient_served
 

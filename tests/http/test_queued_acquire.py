@@ -120,6 +120,35 @@ async def test_client_that_polls_misses_only_one_turn(line):
     assert await waiting == TURN
 
 
+@pytest.mark.parametrize(("quitters", "order"), [(1, [0, 1, 2]), (2, [2, 0, 1])])
+async def test_newest_waiter_is_served_briefly_after_two_unused_turns(
+    servers, line, quitters, order
+):
+    contenders = [await Contender(servers, 0) for _ in range(quitters + 3)]
+    waits = [await each.waiting() for each in contenders]
+    await line[0].release()
+    for _ in range(quitters):
+        assert await waits.pop(0) == TURN
+        await asyncio.sleep(0.05)
+        await contenders.pop(0).end()
+    for number in order:
+        assert await seconds_until(waits[number]) < 0.1
+        assert await contenders[number].request() == HELD
+        await asyncio.sleep(1)
+        await contenders[number].release()
+
+
+async def test_waiters_that_left_before_their_turn_do_not_change_the_order(servers, line):
+    holder, first, second = line
+    for number in range(3):
+        assert await (await Contender(servers, number)).request("0s") == WAITING
+    waits = [await first.waiting(), await second.waiting()]
+    await holder.release()
+    assert await seconds_until(waits[0]) < 0.1
+    await first.end()
+    assert await waits[1] == TURN
+
+
 async def test_unused_turn_passes_on_within_a_second_and_loses_the_place(servers, line):
     holder, paused, second = line
     waits = [await paused.waiting(), await second.waiting()]

@@ -3,6 +3,9 @@
 A session takes a *place* with its first request. When the key is free, the first place gets the *turn*, and
 its request is woken. A place ends when its session acquires the key, ends, or leaves a turn unused. A place
 without a request is skipped, but regains its position with its next request.
+
+If more callers arrive than the lock can serve, the first place always belongs to one that is about to give
+up. Consecutive unused turns therefore start a *rush*, a limited time in which the last place gets the turn.
 """
 
 from __future__ import annotations
@@ -34,6 +37,11 @@ WAIT_MAX_S: Final = 60.0
 """The longest wait of one request. A place survives as long without any."""
 TURN_S: Final = 0.9
 """How long a waiter has for acquiring the key in its turn."""
+_RUSH_UNUSED_TURNS: Final = 2
+_RUSH_IDLE_S: Final = 0.02
+"""A rush starts once that many turns in a row were unused, and have left the key free for this long."""
+_RUSH_FACTOR: Final = 4
+"""A rush lasts this many times as long as those turns, which therefore take at most a fifth of the time."""
 _LOCK_DELAY_POLL_S: Final = 0.1
 _RELEASE: Final = [Verb.CHECK_SESSION, Verb.DELETE]
 _TICKET: Final = attrgetter("ticket")
@@ -82,11 +90,12 @@ class _Place:
     ticket: int
     node_id: NodeId
     """The node that received the latest request."""
+    waits_until: float = 0.0
     absent_from: float = 0.0
     """The next request is expected before this time."""
     is_in_line: bool = False
     has_returned: bool = False
-    """Whether a request has arrived after the place was skipped, so its client has not given up."""
+    """Whether a request has arrived after the place was skipped, so another one may follow."""
 
 
 @dataclass(slots=True, eq=False)
@@ -101,6 +110,10 @@ class _Queue:
     turn: _Place | None = None
     knows_of_turn: bool = False
     """Whether a request of ``turn`` has been notified."""
+    offers: int = 0
+    """The turns that first places have had since ``first_offer_at``, without acquiring the key."""
+    first_offer_at: float = 0.0
+    rush_until: float = 0.0
     is_held_by_outsider: bool = False
     overtaken: _Place | None = None
     """The place in whose turn an outsider has acquired the key. Its next turn is reserved."""
@@ -120,6 +133,28 @@ class _Queue:
             del self.line[bisect_left(self.line, place.ticket, key=_TICKET)]
         if self.turn is place:
             self.end_turn()
+
+    def next_place(self, now: float, asking: _Place | None) -> _Place | None:
+        """Choose the place for the next turn, and skip the absent ones before it."""
+        idle_s = min(now - self.first_offer_at, _RUSH_UNUSED_TURNS * TURN_S)
+        if self.offers >= _RUSH_UNUSED_TURNS and idle_s >= _RUSH_IDLE_S:
+            self.rush_until = now + _RUSH_FACTOR * idle_s
+            self.offers = 0
+        is_rush = now < self.rush_until
+        while self.line:
+            place = self.line[-1 if is_rush else 0]
+            if place is asking or now < (place.waits_until if is_rush else place.absent_from):
+                return place
+            self.skip(place)  # waking it would take a whole turn if its node has failed
+        self.offers = 0
+        return None
+
+    def begin_turn(self, place: _Place, now: float) -> None:
+        self.turn = place
+        if now >= self.rush_until:  # otherwise a rush could prolong itself
+            if not self.offers:
+                self.first_offer_at = now
+            self.offers += 1
 
 
 class LockQueues:
@@ -167,8 +202,9 @@ class LockQueues:
         queue.knows_of_turn |= has_turn
         wait_s = 0.0 if has_turn else request.wait_s
         place.node_id = node_id
+        place.waits_until = self._node.scheduler.time() + wait_s
         # Another node times the wait, and may extend it by a sixteenth.
-        place.absent_from = self._node.scheduler.time() + wait_s * 17 / 16 + TURN_S
+        place.absent_from = place.waits_until + wait_s / 16 + TURN_S
         return QueueStatus.TURN if has_turn else QueueStatus.WAITING
 
     def holder_of(self, key: bytes) -> str:
@@ -246,23 +282,23 @@ class LockQueues:
     def _hand_over(self, queue: _Queue) -> None:
         """Offer a released key. Outsiders get no head start after one of them has held it."""
         queue.holder = ""
+        queue.offers = 0
         if not queue.is_held_by_outsider and self._outsiders.take_head_start(queue.key):
             self._start_timer(queue, HEAD_START_S)
         self._advance(queue)
 
     def _advance(self, queue: _Queue, asking: _Place | None = None) -> None:
-        """Give the turn to the first place if the key can be acquired. ``asking`` needs no waking."""
+        """Give the turn to the next place if the key can be acquired. ``asking`` needs no waking."""
         if queue.holder or queue.timer is not None or not self._is_leading():
             return
         now = self._node.scheduler.time()
-        while queue.line and queue.line[0] is not asking and queue.line[0].absent_from <= now:
-            queue.skip(queue.line[0])  # waking it would take a whole turn if its node has failed
-        if not queue.line:
+        place = queue.next_place(now, asking)
+        if place is None:
             return
         if self._is_delayed(queue.key):
             self._start_timer(queue, _LOCK_DELAY_POLL_S)
             return
-        place = queue.turn = queue.line[0]
+        queue.begin_turn(place, now)
         self._start_timer(queue, TURN_S)
         if place is not asking:
             wake = Wake(queue.key, place.session, is_turn=True)
