@@ -244,6 +244,8 @@ class RocksEngine:
         """The first patch that is not known to be merged."""
         self._sweep: bytes | None = None
         """The position of the sweep that ``settle`` is running, if any."""
+        self._is_sweep_for_level_0 = False
+        """Whether that sweep ends as soon as the compaction of level 0 fits again."""
         self._failures_before_sweep = 0
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
@@ -396,12 +398,18 @@ class RocksEngine:
     def _check_space(self) -> None:
         """Start a sweep if space is short. Short entries can rewrite keys faster than RocksDB compacts."""
         self._unchecked_bytes = 0
-        buffer = self._buffer_bytes
-        for_level_0 = level_0_compaction_bytes(self._db) + _LEVEL_0_MARGIN_BUFFERS * buffer
-        if shutil.disk_usage(self.path).free < max(_SWEEP_BUFFERS * buffer, for_level_0):
+        free = shutil.disk_usage(self.path).free
+        if free < _SWEEP_BUFFERS * self._buffer_bytes:
             self._begin_sweep()
+        elif self._sweep is None and not self._level_0_fits(free):
+            self._begin_sweep(is_for_level_0=True)
 
-    def _begin_sweep(self) -> None:
+    def _level_0_fits(self, free: int) -> bool:
+        margin = _LEVEL_0_MARGIN_BUFFERS * self._buffer_bytes
+        return level_0_compaction_bytes(self._db) + margin <= free
+
+    def _begin_sweep(self, *, is_for_level_0: bool = False) -> None:
+        self._is_sweep_for_level_0 = is_for_level_0
         self._failures_before_sweep = background_failures(self._db)
         self._sweep = b""
 
@@ -534,8 +542,13 @@ class RocksEngine:
 
     def _continue_sweep(self, after: bytes) -> bytes | None:
         """Return the next position, or None if the sweep is complete or cannot get the space for its step."""
-        was_compacting = not self._closed and is_compacting(self._db)
-        position = self.reclaim(after, shutil.disk_usage(self.path).free - self._buffer_bytes)
+        if self._closed:
+            return None
+        was_compacting = is_compacting(self._db)
+        free = shutil.disk_usage(self.path).free
+        if self._is_sweep_for_level_0 and self._level_0_fits(free):
+            return None
+        position = self.reclaim(after, free - self._buffer_bytes)
         if position != after:
             return position
         if was_compacting and background_failures(self._db) == self._failures_before_sweep:

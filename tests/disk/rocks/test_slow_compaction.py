@@ -65,3 +65,13 @@ def test_sweep_waits_for_a_running_compaction_until_it_ends_or_fails(engine, mon
     monkeypatch.setattr(engine_module, ending, lambda _: int(ending == "background_failures"))
     engine.settle()
     assert engine.is_settled
+
+
+def test_batches_wait_only_until_level_0_fits_again(engine, monkeypatch):
+    limit_volume(monkeypatch, lambda: 12 * BUFFER)
+    for key in range(8):
+        rewrite(engine, key)
+    assert not engine.is_settled
+    limit_volume(monkeypatch, lambda: 20 * BUFFER)
+    engine.settle()
+    assert engine.is_settled
