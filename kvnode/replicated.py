@@ -26,6 +26,7 @@ T = TypeVar("T")
 
 _PAUSE_S: Final = 1.0
 """The delay before campaigning again after the lock was lost or the cluster was unreachable."""
+_STOP_WARNING_S: Final = 10.0
 
 
 class Replicated(Generic[T]):
@@ -167,9 +168,8 @@ async def take_part(
                     finally:
                         await callbacks.call(on_follower)
             except (LockLost, NotNow) as error:
-                if (
-                    campaign.cancelling() > cancellations
-                ):  # a callback failed during the cancellation
+                # A callback's error may have replaced the cancellation.
+                if campaign.cancelling() > cancellations:
                     raise asyncio.CancelledError from error
                 await asyncio.sleep(_PAUSE_S)
 
@@ -177,7 +177,7 @@ async def take_part(
 async def _lead(work: Awaitable[object] | None) -> None:
     """Run the leader's coroutine, and wait for the cancellation that ends the term."""
     if work is not None:
-        # In a task of its own, the coroutine cannot prolong the term by suppressing its cancellation.
+        # It needs a task of its own, because it may catch the cancellation and return.
         task = asyncio.ensure_future(work)
         try:
             await asyncio.wait([task])
@@ -194,7 +194,11 @@ async def _stop(task: asyncio.Future[object]) -> None:
     task.cancel()
     while not task.done():
         with suppress(asyncio.CancelledError):
-            await asyncio.wait([task])
+            await asyncio.wait([task], timeout=_STOP_WARNING_S)
+            if not task.done():
+                runtime.LOG.warning(
+                    "kvnode: on_leader was cancelled, but still runs; take_part waits for it"
+                )
     if not task.cancelled() and (error := task.exception()) is not None:
         runtime.LOG.error("on_leader failed at the end of its term", exc_info=error)
 

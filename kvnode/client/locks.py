@@ -396,7 +396,7 @@ class Mutex(Held):
                 .commit()
             )
         except TransactionFailed:
-            if self.index:  # a mere waiter has no key to remove
+            if self.index:  # a waiter has no key to remove
                 await self._release_without_transaction()
         except KvnodeError:  # a transaction cannot name every key, and a proxy may not pass it
             await self._release_without_transaction()

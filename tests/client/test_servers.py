@@ -118,6 +118,26 @@ imported = set(sys.modules)
 gevent.get_hub()
 print(*set(sys.modules) - imported, end="")
 """
+LOSE_THREE_LOCKS = """
+from gevent import monkey
+monkey.patch_all()
+import asyncio, sys, time
+from kvnode.client import SyncKvnodeClient
+
+kv, started, ended = SyncKvnodeClient(sys.argv[1]), [], []
+
+async def on_lost():
+    started.append(None)
+    while len(started) < 3:
+        await asyncio.sleep(0.01)
+    ended.append(kv.leader())
+
+locks = [kv.lock(f"greenlets/{name}", on_lost=on_lost) for name in "abc"]
+assert all(lock.acquire() for lock in locks)
+kv.delete_tree("greenlets/")
+while len(ended) < 3:
+    time.sleep(0.01)
+"""
 SEND_TASKS = """
 import celery, sys
 app = celery.Celery()
@@ -333,6 +353,12 @@ def test_recipes_survive_a_random_sequence_of_faults(tmp_path: Path) -> None:
     python = install(tmp_path, "django", "celery[redis]")
     with Cluster(tmp_path / "cluster") as cluster:
         endure(cluster, python, list(COMMANDS), faults, outage_s=120, ttl_s=15, seed=seed)
+
+
+@pytest.mark.integration
+def test_coroutine_callbacks_overlap_under_gevent(tmp_path: Path, address: str) -> None:
+    command = [install(tmp_path), "-c", LOSE_THREE_LOCKS, address]
+    subprocess.run(command, cwd=tmp_path, check=True, timeout=HANG_S)
 
 
 @pytest.mark.integration

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import inspect
 import os
+import sys
 from collections import deque
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from contextvars import copy_context
+from importlib import import_module
 
 from kvnode.client.concurrency import background, runtime
 
@@ -55,9 +56,12 @@ def run_in_new_loop(pending: Awaitable[object]) -> None:
 
     if asyncio._get_running_loop() is None:
         run()
-    else:  # the synchronous client was called from a coroutine, as in a notebook
-        with concurrent.futures.ThreadPoolExecutor(1) as thread:
-            thread.submit(copy_context().run, run).result()
+        return
+    # The loop is the caller's, as in a notebook, or another greenlet's, so this needs a native thread.
+    is_gevent = background.has_green_threads() and "gevent" in sys.modules
+    pools = import_module("gevent.threadpool" if is_gevent else "concurrent.futures")
+    with pools.ThreadPoolExecutor(1) as thread:
+        thread.submit(copy_context().run, run).result()
 
 
 class CallbackThread:

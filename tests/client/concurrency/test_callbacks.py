@@ -106,7 +106,7 @@ async def test_snapshot_callbacks_are_awaited(kv):
     assert (sizes.get_nowait(), reports.qsize()) == (len(archive), 1)
 
 
-async def test_leader_stops_before_its_successor_starts(kv):
+async def test_leader_stops_before_its_successor_starts(kv, caplog):
     events, leaders = [], asyncio.Queue()
 
     def start(name):
@@ -134,6 +134,7 @@ async def test_leader_stops_before_its_successor_starts(kv):
     await until(lambda: "b starts" in events)
     assert events == ["a starts", "a stops", "a follows", "b starts"]
     assert not leaders.empty()
+    assert "on_leader was cancelled, but still runs" in caplog.text
     await cancel(second)
 
 
