@@ -129,7 +129,7 @@ class LockedRun:
             on_extended=program.extend_deadline,
             is_isolated=False,  # a loop that cannot extend the deadline must not keep the lock
             replaces_session=False,
-            release_s=RELEASE_S,
+            release_s=min(RELEASE_S, 2 * self.client.requester.timeout_s),
             give_up_s=GIVE_UP_S,
             is_quiet=True,
         )
@@ -183,7 +183,7 @@ class LockedRun:
         return environment
 
     def _report_release(self, holding: Holding[Lock]) -> None:
-        assert holding.release is not None, "the holding has ended"
+        assert holding.release is not None, "called before the release"
         if holding.release.failure:
             print_message(
                 "kvnode: the lock was not released, and becomes free when its session expires: "
