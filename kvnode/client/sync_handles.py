@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import warnings
 from collections.abc import Callable, Coroutine
@@ -53,15 +54,23 @@ class _Blocking(ContextDecorator):
         return call
 
     def _around_function(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        decorated = super().__call__(function)
+        """Only its first call shows that a function returns a coroutine, as another decorator's may."""
+        blocking = super().__call__(function)
+        returns_coroutines = False
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
-            result = decorated(*args, **kwargs)
-            if isinstance(result, CoroutineType | GeneratorType | AsyncGeneratorType):
+            nonlocal returns_coroutines
+            if returns_coroutines and asyncio._get_running_loop() is not None:
+                return self._around_coroutine(function)(*args, **kwargs)
+            result = blocking(*args, **kwargs)
+            if isinstance(result, CoroutineType):
+                returns_coroutines = True
+                return self._around_coroutine(lambda: result)()
+            if isinstance(result, GeneratorType | AsyncGeneratorType):
                 message = (
                     f"the body of {result.__qualname__} runs only after kvnode's decorator has ended; "
-                    "use a with block inside it, or apply the decorator directly to the async def"
+                    "decorate the function that iterates over it"
                 )
                 warnings.warn(message, RuntimeWarning, stacklevel=2)
             return result

@@ -194,13 +194,17 @@ async def test_outage_in_on_follower_does_not_undo_a_cancellation(kv):
     await cancel(campaign)
 
 
-async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_loop(sync):
+@pytest.mark.parametrize(
+    "wrap", [lambda work: work, lambda work: lambda *args: work(*args)], ids=["direct", "stacked"]
+)
+async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_loop(sync, wrap):
     inside = []
 
     def contenders():
         return sum("decorated" in session.name for session in sync.sessions())
 
     @sync.lock("decorated")
+    @wrap
     async def work(number):
         inside.append(number)
         if not everyone_waits.is_set():
@@ -210,7 +214,9 @@ async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_
         return inside.pop()
 
     everyone_waits = asyncio.Event()
-    assert await asyncio.gather(*map(work, range(3))) == [0, 1, 2]
+    first = asyncio.create_task(work(0))
+    await until(lambda: inside)
+    assert await asyncio.gather(first, work(1), work(2)) == [0, 1, 2]
     assert not contenders()
 
 
