@@ -339,7 +339,9 @@ class Mutex(Held):
 
     async def _step(self, pairs: Sequence[KVPair], deadline: float) -> _Outcome:
         if pairs and pairs[0].flags != LOCK_FLAGS:
-            raise BadRequest(f"{self.key} is not used as a lock")
+            raise BadRequest(
+                f"{self.key} is not used as a lock: its flags are {pairs[0].flags}, not {LOCK_FLAGS}"
+            )
         if not self._why_lost(pairs):
             self.index = pairs[0].modify_index
             return "held"
