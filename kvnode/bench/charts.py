@@ -29,10 +29,18 @@ class Trace(NamedTuple):
 
 
 class Event(NamedTuple):
-    """A moment that a time chart marks."""
+    """A position that a line chart marks."""
 
     label: str
-    second: float
+    position: float
+
+
+class Axis(NamedTuple):
+    """A horizontal axis from 0 to ``end``, with the position of each value."""
+
+    label: str
+    positions: Sequence[float]
+    end: int
 
 
 class _Scale:
@@ -94,32 +102,41 @@ def time_chart(
     title: str, traces: Sequence[Trace], events: Sequence[Event], *, logarithmic: bool = False
 ) -> str:
     """Return a line chart with one value for each second, and a vertical line for each event."""
-    scale = _Scale(traces, logarithmic=logarithmic)
     seconds = max(1, *(len(trace.values) for trace in traces))
-    unit = (_RIGHT - _LEFT) / seconds
+    axis = Axis("seconds", [second + 0.5 for second in range(seconds)], seconds)
+    return line_chart(title, axis, traces, events, logarithmic=logarithmic)
+
+
+def line_chart(
+    title: str, axis: Axis, traces: Sequence[Trace], events: Sequence[Event], *, logarithmic: bool
+) -> str:
+    """Return a line chart with one value for each position, and a vertical line for each event."""
+    scale = _Scale(traces, logarithmic=logarithmic)
+    unit = (_RIGHT - _LEFT) / axis.end
     marks = [
-        _label(_LEFT + second * unit, _BOTTOM + 18, str(second))
-        for second in range(0, seconds + 1, _step(seconds / 12))
+        _label(_LEFT + position * unit, _BOTTOM + 18, str(position))
+        for position in range(0, axis.end + 1, _step(axis.end / 12))
     ]
     for event in events:
-        x = _LEFT + min(event.second, seconds) * unit
+        x = _LEFT + min(event.position, axis.end) * unit
         marks.append(f'<path class="event" d="M{x:.1f} {_TOP}V{_BOTTOM}"/>')
-        offset, anchor = (5, "start") if event.second < seconds / 2 else (-5, "end")
+        offset, anchor = (5, "start") if event.position < axis.end / 2 else (-5, "end")
         marks.append(_label(x + offset, _TOP + 12, event.label, anchor))
     for trace in traces:
         path, command = "", "M"
-        for second, value in enumerate(trace.values):
+        for position, value in zip(axis.positions, trace.values, strict=False):
             if value is not None:
-                x, y = _LEFT + (second + 0.5) * unit, scale.y(value)
+                x, y = _LEFT + position * unit, scale.y(value)
                 path += f"{command}{x:.1f} {y:.1f}"
-                if seconds <= _MARKERS_MAX:
-                    tip = f"<title>{escape(trace.label)} at {second} s: {value:,.2f}</title>"
+                if len(axis.positions) <= _MARKERS_MAX:
+                    place = f"{int(position)} {axis.label}"
+                    tip = f"<title>{escape(trace.label)} at {place}: {value:,.2f}</title>"
                     marks.append(
                         f'<circle cx="{x:.1f}" cy="{y:.1f}" r="3" fill="{trace.color}">{tip}</circle>'
                     )
             command = "M" if value is None else "L"
         marks.append(f'<path d="{path}" {_stroke(trace)} pointer-events="none"/>')
-    return _figure(title, "seconds", traces, scale, marks)
+    return _figure(title, axis.label, traces, scale, marks)
 
 
 def bar_chart(title: str, axis: str, labels: Sequence[str], traces: Sequence[Trace]) -> str:

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from kvnode.bench.connection import NO_RESPONSE, BenchConnection, BenchResponse
 from kvnode.bench.fixtures import INSTANCES, Fixtures
-from kvnode.bench.keys import KeyTracker
+from kvnode.bench.keys import KeyTracker, writer_of
 from kvnode.bench.plan import VALUE_BYTES_MIN, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.net.error_texts import is_definite_rejection
@@ -60,7 +60,7 @@ class BenchClient:
         fixtures = self._fixtures
         match operation:
             case Operation.GET:
-                reply = await self._read(self._path(key) + "?raw")
+                reply = await self._get(self.connection, key)
             case Operation.PUT:
                 reply = await self._put(key, *self._keys.next_value())
             case Operation.STALE:
@@ -94,6 +94,20 @@ class BenchClient:
         """Send a PUT request to any route."""
         return _classify(await self.connection.request("PUT", path, body))
 
+    async def remove(self, key: int) -> Reply:
+        """Delete a key by compare-and-set if it holds a value of this run, and otherwise leave it."""
+        current = await self._read(self._path(key) + "?raw")
+        if writer_of(current.response.body) != self._keys.run_id:
+            return current
+        path = f"{self._path(key)}?cas={current.response.consul_index}"
+        return _classify_conditional(await self.connection.request("DELETE", path))
+
+    async def _get(self, connection: BenchConnection, key: int) -> Reply:
+        response = await connection.request("GET", self._path(key) + "?raw")
+        if response.status in (200, 404):
+            self._keys.check(key, response.body if response.status == 200 else None)
+        return _classify_read(response)
+
     def _path(self, key: int) -> str:
         return "/v1/kv/" + quote(self._keys.names[key], safe="/")
 
@@ -101,9 +115,8 @@ class BenchClient:
         return _classify_read(await self.connection.request("GET", path))
 
     async def _put(self, key: int, put: int, value: bytes, query: str = "") -> Reply:
-        reply = await self.put(self._path(key) + query, value)
-        if query and reply.outcome is _ANSWERED and reply.response.body.strip() == b"false":
-            reply = Reply(reply.response, RequestOutcome.REFUSED)
+        response = await self.connection.request("PUT", self._path(key) + query, value)
+        reply = _classify_conditional(response)
         self._keys.note(key, put, reply.outcome)
         return reply
 
@@ -114,7 +127,7 @@ class BenchClient:
         steps = [{"Verb": "set", "Key": names[each], "Value": encoded} for each in written]
         steps.append({"Verb": "get", "Key": names[key]})
         reply = await self.put("/v1/txn", json.dumps([{"KV": step} for step in steps]).encode())
-        for each in written:
+        for each in set(written):
             self._keys.note(each, put, reply.outcome)
         return reply
 
@@ -130,7 +143,7 @@ class BenchClient:
         began, watcher, path = monotonic(), self._watcher, self._path(key) + "?raw"
         if not await watcher.is_open():
             return Reply(NO_RESPONSE, RequestOutcome.REFUSED)
-        seen = _classify_read(await watcher.request("GET", path))
+        seen = await self._get(watcher, key)
         if seen.outcome is not _ANSWERED:
             return Reply(seen.response, RequestOutcome.REFUSED)  # nothing was written
         pending = watcher.request("GET", f"{path}&index={seen.response.consul_index}")
@@ -145,7 +158,7 @@ class BenchClient:
         seen = _classify_read(await pending)
         if seen.outcome is _ANSWERED and not seen.response.body.startswith(value[:VALUE_BYTES_MIN]):
             # A blocking query may return without a change. The put has been acknowledged by now.
-            seen = _classify_read(await watcher.request("GET", path))
+            seen = await self._get(watcher, key)
         return Reply(seen.response, seen.outcome, setup_s)
 
 
@@ -161,3 +174,10 @@ def _classify(response: BenchResponse) -> Reply:
 def _classify_read(response: BenchResponse) -> Reply:
     """Classify a read of keys, for which a missing key is a valid result."""
     return Reply(response, _ANSWERED) if response.status == 404 else _classify(response)
+
+
+def _classify_conditional(response: BenchResponse) -> Reply:
+    """Classify a write, whose response is ``false`` if its condition did not hold."""
+    if response.status == 200 and response.body.strip() == b"false":
+        return Reply(response, RequestOutcome.REFUSED)
+    return _classify(response)

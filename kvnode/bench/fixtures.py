@@ -9,6 +9,9 @@ from typing import Final, NamedTuple
 
 from kvnode.bench.plan import BenchPlan, Operation
 
+NAME_PREFIX: Final = "kvnode-bench-"
+_ADDRESS: Final = "192.0.2.1"
+"""Reserved for documentation by RFC 5737."""
 SERVICES: Final = 20
 INSTANCES: Final = SERVICES * 10
 _SESSION_MARGIN_S: Final = 600
@@ -31,24 +34,31 @@ class Fixtures:
         may_have_node: Whether a registration may have created the catalog node.
     """
 
-    def __init__(self, plan: BenchPlan, run_id: str) -> None:
-        """Determine the fixtures that the plan's mix needs."""
+    def __init__(self, plan: BenchPlan, run_id: str, lifetime_s: float) -> None:
+        """Determine the fixtures that the plan's mix needs for ``lifetime_s``."""
         operations = {operation for operation, weight in plan.mix.items() if weight}
         self.needs_session = bool(operations & {Operation.LOCK, Operation.RENEW})
         self.needs_services = bool(operations & {Operation.HEALTH, Operation.REGISTER})
-        self.node = f"kvnode-bench-{run_id}"
+        self.node = NAME_PREFIX + run_id
         self.session = ""
         self.may_have_node = False
-        self._duration_s = plan.duration_s
+        self._lifetime_s = lifetime_s
 
     def service(self, instance: int) -> str:
         """Return the name of the service that an instance belongs to."""
         return f"{self.node}-{instance % SERVICES}"
 
-    def create_session(self) -> SetupRequest:
+    def register_node(self) -> SetupRequest:
+        """Return the request that registers the node without services."""
+        body = {"Node": self.node, "Address": _ADDRESS}
+        return SetupRequest("/v1/catalog/register", json.dumps(body).encode())
+
+    def create_session(self, *, on_own_node: bool = False) -> SetupRequest:
         """Return the request for a session that survives node failures, and expires after a crashed run."""
         session: dict[str, object] = {"Name": self.node, "Checks": [], "LockDelay": "0s"}
-        if (ttl_s := ceil(self._duration_s) + _SESSION_MARGIN_S) <= _SESSION_TTL_MAX_S:
+        if on_own_node:
+            session |= {"Node": self.node, "NodeChecks": []}
+        if (ttl_s := ceil(self._lifetime_s) + _SESSION_MARGIN_S) <= _SESSION_TTL_MAX_S:
             session["TTL"] = f"{ttl_s}s"
         return SetupRequest("/v1/session/create", json.dumps(session).encode())
 
@@ -60,7 +70,7 @@ class Fixtures:
         if output:
             body["SkipNodeUpdate"] = True
         else:
-            body["Address"] = "192.0.2.1"  # reserved for documentation by RFC 5737
+            body["Address"] = _ADDRESS
             body["Service"] = {
                 "ID": name,
                 "Service": self.service(instance),

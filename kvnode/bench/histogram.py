@@ -6,6 +6,7 @@ from bisect import bisect_left
 from math import ceil, log
 from typing import Final
 
+PERCENTILES: Final = {"p50": 0.5, "p90": 0.9, "p95": 0.95, "p99": 0.99, "p99.9": 0.999, "max": 1.0}
 _GROWTH: Final = 1.02
 _LOG_GROWTH: Final = log(_GROWTH)
 _MIN_S: Final = 1e-6
@@ -40,13 +41,24 @@ class Histogram:
 
     def percentile(self, share: float) -> float:
         """Return the duration at quantile ``share`` (0 to 1), or 0 if the histogram is empty."""
-        wanted = ceil(share * self.count)
+        return self._at_rank(ceil(share * self.count))
+
+    def _at_rank(self, wanted: int) -> float:
         seen = 0
         for bucket, count in enumerate(self._buckets):
             seen += count
             if count and seen >= wanted:
                 return min(_MIN_S * _GROWTH**bucket, self.greatest)
         return self.greatest
+
+    def percentiles_ms(self, failures: int = 0) -> dict[str, float | None]:
+        """Return ``PERCENTILES`` with ``failures`` ranked slowest. One without a sample is None."""
+        figures: dict[str, float | None] = dict.fromkeys(PERCENTILES)
+        for name, share in PERCENTILES.items():
+            rank = ceil(share * (self.count + failures))
+            if 0 < rank <= self.count:
+                figures[name] = round(self._at_rank(rank) * 1000, 3)
+        return figures
 
     def bins(self) -> list[dict[str, float]]:
         """Return the non-empty bins of the series 1, 2, 5, 10 ms and so on, by upper limit."""

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import random
 import re
+import secrets
 from typing import NamedTuple
 
 from kvnode.bench.plan import BenchPlan, RequestOutcome
 
 
-def is_benchmark_value(value: bytes) -> bool:
-    """Whether some benchmark run wrote a value, of which the beginning suffices."""
-    return re.fullmatch(rb"[0-9a-f]{8}-[0-9]+-v+", value) is not None
+def writer_of(value: bytes) -> str:
+    """Return the ID of the run that wrote a value, or an empty string. The value's beginning suffices."""
+    match = re.fullmatch(rb"([0-9a-f]{8})-[0-9]+-v+", value)
+    return match[1].decode() if match else ""
 
 
 class LostWrite(NamedTuple):
@@ -27,19 +28,39 @@ class LostWrite(NamedTuple):
 class KeyTracker:
     """The keys of a benchmark. Every put has a unique number, which is part of its value.
 
-    Only one connection writes a key, one request at a time.
+    Only one connection writes a key, one request at a time. The same client reads it, so no write
+    is acknowledged while a read is in flight.
+
+    Attributes:
+        run_id: Independent of the seed, so that a run never takes another's values for its own.
+        lost: The first contradiction that was read from each key.
+        other_runs: The IDs of other runs whose values were read.
+        attempted: The number of writes since ``begin``.
+        acknowledged: How many of those were acknowledged.
+        confirmed: How many of the acknowledged writes a read returned.
     """
 
     def __init__(self, plan: BenchPlan) -> None:
         """Generate the names of the keys."""
         self.names = [f"{plan.prefix}{number:08d}" for number in range(plan.keys)]
-        self.run_id = f"{random.Random(plan.seed or None).getrandbits(32):08x}"
+        self.run_id = secrets.token_hex(4)
+        self.lost: dict[int, LostWrite] = {}
+        self.other_runs: set[str] = set()
+        self.attempted = self.acknowledged = self.confirmed = 0
+        self._unconfirmed: set[int] = set()
+        self._has_begun = False
         self.puts = 0
         self._value_bytes = plan.value_bytes
         self._acknowledged = [0] * plan.keys
         """The number of each key's last acknowledged put, or 0 if there is none or it was deleted since."""
         self._maybe: set[tuple[int, int]] = set()
         """The key and put number of each write with an unknown outcome. It stays, as it may apply late."""
+
+    def begin(self) -> None:
+        """Start to check reads and to count writes, once every key has its initial value."""
+        self._has_begun = True
+        self.attempted = self.acknowledged = 0
+        self._unconfirmed.clear()
 
     def next_value(self) -> tuple[int, bytes]:
         """Return a new put number, and a value that contains it."""
@@ -55,13 +76,23 @@ class KeyTracker:
             put: The number of the put, or 0 for a delete.
             outcome: The outcome of the request.
         """
+        self.attempted += 1
         if outcome is RequestOutcome.ANSWERED:
+            self.acknowledged += 1
+            self._unconfirmed.add(key)
             self._acknowledged[key] = put
         elif outcome is RequestOutcome.UNKNOWN:
             self._maybe.add((key, put))
 
-    def check(self, key: int, value: bytes | None) -> LostWrite | None:
-        """Return ``LostWrite`` if a key's stored value (None if it is missing) is not a permitted one."""
+    def note_writer(self, value: bytes) -> None:
+        """Record a collision if another run wrote a key's current value."""
+        if (writer := writer_of(value)) not in ("", self.run_id):
+            self.other_runs.add(writer)
+
+    def check(self, key: int, value: bytes | None) -> None:
+        """Check the result of a linearizable read, which is None if the key is missing."""
+        if not self._has_begun:
+            return
         run_id, _, rest = (value or b"").partition(b"-")
         digits = rest.partition(b"-")[0]
         if value is None:
@@ -70,6 +101,11 @@ class KeyTracker:
             put, found = int(digits), f"write {int(digits)}"
         else:
             put, found = -1, "a value that this run did not write"
-        if put == self._acknowledged[key] or (key, put) in self._maybe:
-            return None
-        return LostWrite(self.names[key], self._acknowledged[key], found)
+            self.note_writer(value)
+        if put == self._acknowledged[key]:
+            self.confirmed += key in self._unconfirmed
+        elif (key, put) in self._maybe:
+            self._acknowledged[key] = put  # it took effect, so the earlier value must not return
+        else:
+            self.lost.setdefault(key, LostWrite(self.names[key], self._acknowledged[key], found))
+        self._unconfirmed.discard(key)

@@ -16,7 +16,7 @@ from typing import Final
 from kvnode.bench.client import BenchClient, Reply
 from kvnode.bench.connection import BenchResponse
 from kvnode.bench.fixtures import INSTANCES, Fixtures, SetupRequest
-from kvnode.bench.keys import KeyTracker, LostWrite, is_benchmark_value
+from kvnode.bench.keys import KeyTracker, LostWrite, writer_of
 from kvnode.bench.plan import BenchPlan, Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.errors import BadRequest, PeerUnreachable
@@ -38,15 +38,19 @@ class Load:
         results: The measurements, which can be read during the run.
         keys: The permitted values of each key.
         fixtures: The session and the services.
-        fill_s: The time limit of each step of ``fill``, and of ``verify``.
+        fill_s: How long ``fill``, ``verify`` and ``clean`` continue without progress.
+        progress: How far one of those three has come, or empty.
+        is_stopped: Whether ``stop`` was called.
     """
 
-    def __init__(self, plan: BenchPlan) -> None:
-        """Prepare the run without connecting."""
+    def __init__(self, plan: BenchPlan, lifetime_s: float = 0.0) -> None:
+        """Prepare the run without connecting. ``lifetime_s`` is the total duration of several runs."""
         self.plan = plan
         self.results = Results(plan, monotonic)
         self.keys = KeyTracker(plan)
-        self.fixtures = Fixtures(plan, self.keys.run_id)
+        self.fixtures = Fixtures(plan, self.keys.run_id, lifetime_s or plan.duration_s)
+        self.progress = ""
+        self.is_stopped = False
         self.fill_s = max(30.0, plan.timeout_s * 3)
         self._owns_keys = False
         self._was_denied = False
@@ -61,7 +65,7 @@ class Load:
             PeerUnreachable: Some data could not be read or written.
         """
         for key, response in (await self._prepare(Operation.GET, "read")).items():
-            if response.status == 200 and not is_benchmark_value(response.body):
+            if response.status == 200 and not writer_of(response.body):
                 raise BadRequest(
                     f"the benchmark would overwrite {self.keys.names[key]}; choose another --prefix"
                 )
@@ -69,16 +73,11 @@ class Load:
         if Operation.LOCK in self.results.tallies:  # a crashed run may have left locks
             await self._prepare(Operation.DELETE, "unlocked")
         await self._prepare(Operation.PUT, "written")
+        self.keys.begin()
         if self.fixtures.needs_session:
-            created = await self._put_all([self.fixtures.create_session()])
-            self._require(
-                len(created), 1, "sessions could be created", "a --mix without lock and renew"
-            )
-            self.fixtures.session = json.loads(created[0].body)["ID"]
+            await self._create_session()
         if self.fixtures.needs_services:
-            self.fixtures.may_have_node = True  # also if the requests are interrupted
-            created = await self._put_all([*map(self.fixtures.register, range(INSTANCES))])
-            self.fixtures.may_have_node = not self._was_denied
+            created = await self._register([*map(self.fixtures.register, range(INSTANCES))])
             self._require(
                 len(created),
                 INSTANCES,
@@ -86,8 +85,27 @@ class Load:
                 "a --mix without health and register",
             )
 
+    async def _create_session(self) -> None:
+        """Use the server's node, or the run's own if the token may not touch the sessions of others."""
+        fixtures = self.fixtures
+        created = await self._put_all([fixtures.create_session()])
+        if self._was_denied and await self._register([fixtures.register_node()]):
+            self.results.reasons.clear()
+            created = await self._put_all([fixtures.create_session(on_own_node=True)])
+        self._require(
+            len(created), 1, "sessions could be created", "a --mix without lock and renew"
+        )
+        fixtures.session = json.loads(created[0].body)["ID"]
+
+    async def _register(self, requests: Sequence[SetupRequest]) -> dict[int, BenchResponse]:
+        had_node = self.fixtures.may_have_node
+        self.fixtures.may_have_node = True  # also if the requests are interrupted
+        created = await self._put_all(requests)
+        self.fixtures.may_have_node = had_node or not self._was_denied
+        return created
+
     async def _prepare(self, operation: Operation, verb: str) -> dict[int, BenchResponse]:
-        responses = await self._on_each_key(operation)
+        responses = await self._on_each_key(operation, verb)
         if self._was_denied:
             self._owns_keys = False
         self._require(
@@ -106,39 +124,43 @@ class Load:
                 f"{self.results.summarize_reasons() or 'no node responded'}{advice}"
             )
 
+    def reset(self, plan: BenchPlan) -> None:
+        """Start new results for another ``run`` on the same data, with another rate or duration."""
+        self.plan = plan
+        self.results = Results(plan, monotonic)
+
     async def run(self) -> None:
         """Send requests for ``duration_s``, then wait up to ``timeout_s`` for those in flight."""
         began = monotonic()
         self._end = began + self.plan.duration_s
         self.results.begin(began)
+        if self.is_stopped:
+            self.stop()
         try:
             await self._on_each_client(partial(self._mix, began))
         finally:
             self.results.end(min(monotonic(), self._end))
 
     def stop(self) -> None:
-        """End ``run`` early. It still waits for the requests in flight."""
+        """End every phase but ``clean`` early. Each still waits for its requests in flight."""
+        self.is_stopped = True
         if (now := monotonic()) < self._end:
             self._end = now
             self.results.interrupted = True
 
     async def verify(self) -> list[LostWrite]:
-        """Read every key, and return those whose value is not permitted.
+        """Read every key, and return those for which this or an earlier get found a loss.
 
         Raises:
             PeerUnreachable: Some keys could not be read, so the verification is inconclusive.
         """
-        found = await self._on_each_key(Operation.GET)
+        found = await self._on_each_key(Operation.GET, "read back")
         if len(found) < self.plan.keys:
             raise PeerUnreachable(
                 f"{self.plan.keys - len(found)} keys could not be read back: "
                 f"{self.results.summarize_reasons()}"
             )
-        checked = (
-            self.keys.check(key, response.body if response.status == 200 else None)
-            for key, response in sorted(found.items())
-        )
-        return [lost for lost in checked if lost is not None]
+        return sorted(self.keys.lost.values())
 
     async def clean(self, *, keep_keys: bool = False) -> list[str]:
         """Delete the benchmark's data, but no other keys under the prefix. Describe what may remain."""
@@ -149,7 +171,9 @@ class Load:
         if removals and len(await self._put_all(removals, patient=False)) < len(removals):
             left.append(f"the session or catalog node {self.fixtures.node}")
         if not keep_keys:
-            deleted = await self._on_each_key(Operation.DELETE, patient=False)
+            deleted = await self._send_all(
+                "keys deleted", self.plan.keys, BenchClient.remove, patient=False
+            )
             if len(deleted) < self.plan.keys:
                 left.append(f"{self.plan.keys - len(deleted)} keys under {self.plan.prefix}")
         return left
@@ -164,35 +188,48 @@ class Load:
 
         await asyncio.gather(*map(run, range(self.plan.connections)))
 
-    async def _on_each_key(
-        self, operation: Operation, *, patient: bool = True
-    ) -> dict[int, BenchResponse]:
+    async def _on_each_key(self, operation: Operation, verb: str) -> dict[int, BenchResponse]:
         return await self._send_all(
-            self.plan.keys, lambda client, key: client.perform(operation, key), patient=patient
+            f"keys {verb}",
+            self.plan.keys,
+            lambda client, key: client.perform(operation, key),
+            patient=True,
         )
 
     async def _put_all(
         self, requests: Sequence[SetupRequest], *, patient: bool = True
     ) -> dict[int, BenchResponse]:
         return await self._send_all(
-            len(requests), lambda client, number: client.put(*requests[number]), patient=patient
+            "catalog and session requests",
+            len(requests),
+            lambda client, number: client.put(*requests[number]),
+            patient=patient,
         )
 
     async def _send_all(
-        self, count: int, send: Callable[[BenchClient, int], Awaitable[Reply]], *, patient: bool
+        self,
+        label: str,
+        count: int,
+        send: Callable[[BenchClient, int], Awaitable[Reply]],
+        *,
+        patient: bool,
     ) -> dict[int, BenchResponse]:
-        """Send ``count`` numbered requests, retrying for up to ``fill_s``. Return the successful responses.
+        """Send ``count`` numbered requests, until none succeeds for ``fill_s``. Return the successes.
 
-        Unless ``patient``, a client gives up once no address has responded.
+        Unless ``patient``, a client gives up once no address has responded, but ignores ``stop``.
         """
         responses: dict[int, BenchResponse] = {}
         statuses: set[int] = set()
         end = monotonic() + self.fill_s
 
         async def work(client: BenchClient) -> None:
+            nonlocal end
             left = list(range(client.number, count, self.plan.connections))
             failures = 0
-            while left and monotonic() < end and (patient or failures <= len(self.plan.addresses)):
+            while left and monotonic() < end:
+                gives_up = self.is_stopped if patient else failures > len(self.plan.addresses)
+                if gives_up:
+                    return
                 failures += 1
                 if await client.connection.is_open():
                     response, outcome, _ = await send(client, left[-1])
@@ -200,12 +237,16 @@ class Load:
                     failures = 0 if response.status else failures
                     if outcome is RequestOutcome.ANSWERED:
                         responses[left.pop()] = response
+                        end = monotonic() + self.fill_s
+                        self.progress = f"{len(responses):,} of {count:,} {label}"
                         continue
                     await self._note_failure(response)
                     if response.status in _FINAL_STATUSES:
                         return
 
+        self.progress = f"0 of {count:,} {label}"
         await self._on_each_client(work)
+        self.progress = ""
         self._was_denied = statuses == {403}
         return responses
 
@@ -228,7 +269,9 @@ class Load:
                     due, next_due = next_due, next_due + interval
                 (operation,) = client.random.choices(operations, cum_weights=weights)
                 reply = await client.perform(operation, client.random.choice(client.own_keys))
-                self.results.note(operation, reply.outcome, due + reply.setup_s, monotonic())
+                completed = monotonic()
+                self.results.busy_s += completed - now
+                self.results.note(operation, reply.outcome, due + reply.setup_s, completed)
                 if reply.outcome is not RequestOutcome.ANSWERED:
                     await self._note_failure(reply.response)
         finally:

@@ -1,14 +1,17 @@
-"""Records the server's version and each change of the leader during a benchmark."""
+"""Records the server's version, each change of the leader, and other runs' writes during a benchmark."""
 
 from __future__ import annotations
 
 import asyncio
 import re
 from contextlib import closing
+from itertools import cycle
 from time import monotonic
 from typing import Final
+from urllib.parse import quote
 
 from kvnode.bench.connection import BenchConnection
+from kvnode.bench.keys import KeyTracker
 from kvnode.bench.plan import BenchPlan
 from kvnode.bench.results import Results
 
@@ -36,6 +39,16 @@ async def observe(plan: BenchPlan, results: Results) -> None:
                 response = await connection.request("GET", paths.pop(0))
                 results.server = _server(response.body, is_kvnode=bool(unmeasured.nodes))
             await asyncio.sleep(_POLL_S)
+
+
+async def detect_other_runs(plan: BenchPlan, keys: KeyTracker) -> None:
+    """Sample the keys until cancelled. A mix without gets would see only another run's cleanup, as a loss."""
+    with closing(BenchConnection(plan, Results(plan, monotonic), 0)) as connection:
+        for name in cycle(keys.names):
+            if await connection.is_open():
+                path = f"/v1/kv/{quote(name)}?raw"
+                keys.note_writer((await connection.request("GET", path)).body)
+                await asyncio.sleep(_POLL_S)
 
 
 def _server(body: bytes, *, is_kvnode: bool) -> str:

@@ -67,6 +67,8 @@ class BenchPlan:
     """The weight of each operation."""
     connections: int = 32
     duration_s: float = 10.0
+    rounds: int = 1
+    """The number of equal parts of ``duration_s`` that are also measured separately."""
     rate: float = 0.0
     """Total requests per second. With 0, each connection sends its next request as soon as it has a
     response.

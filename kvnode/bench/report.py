@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from html import escape
+from math import ceil
 from typing import Final
 
-from kvnode.bench.charts import Event, Trace, bar_chart, time_chart
-from kvnode.bench.summary import OPERATION_COLUMNS, RunSummary, side_by_side
+from kvnode.bench.charts import Axis, Event, Trace, bar_chart, line_chart, time_chart
+from kvnode.bench.comparison import compare, side_by_side
+from kvnode.bench.summary import OPERATION_COLUMNS, STEP_COLUMNS, RunSummary, step_rows
+from kvnode.bench.verdicts import Verdict
 
 _COLORS: Final = ("#2f7ed8", "#e07b00", "#b04fc4")
 """One color for each series. A comparison has one for each run, and dashes for its series."""
@@ -22,9 +25,10 @@ text { fill: currentColor; font-size: 12px }
 .grid { stroke: #8884 }
 .event { stroke: currentColor; stroke-dasharray: 4 3 }
 h1 { font-size: 1.5rem; overflow-wrap: anywhere }
-header { margin: 1rem 0; padding: .6rem 1rem; border-left: 5px solid #888; background: #8881 }
+header { margin: .5rem 0; padding: .4rem 1rem; border-left: 5px solid #888; background: #8881 }
 header.passed { border-color: #2e9e5b; background: #2e9e5b18 }
 header.failed { border-color: #d93b3b; background: #d93b3b18 }
+header.warning { border-color: #d99a1b; background: #d99a1b18 }
 header h2, header p { margin: .15rem 0 }
 section { overflow-x: auto }
 table { border-collapse: collapse; font-variant-numeric: tabular-nums }
@@ -42,7 +46,9 @@ def render(runs: Sequence[RunSummary]) -> str:
         '<!doctype html>\n<html lang="en">\n<meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',
         f"<title>{title}</title>\n<style>{_STYLE}</style>\n<h1>{title}</h1>",
+        _banner(compare(*runs)) if len(runs) == 2 else "",
         *map(_headline, runs),
+        *(_capacity(run) for run in runs if run.steps),
         *_results(runs),
         *_charts(runs),
         _table(
@@ -67,19 +73,43 @@ def _headline(run: RunSummary) -> str:
     if run.leader_changes:
         text += ". A new leader was seen at " + ", ".join(f"{at:g} s" for at in run.leader_changes)
     facts = [run.name, run.server, f"{run.date:%Y-%m-%d %H:%M %Z}" if run.date else ""]
-    return (
-        f'<header class="{run.verdict.state}"><h2>{escape(run.verdict.text)}</h2>\n'
-        f"<p>{text}.</p>\n<p>{escape(' · '.join(filter(None, facts)))}</p></header>"
-    )
+    verdicts = sorted(run.verdicts.values(), key=lambda verdict: verdict.state != "failed")
+    summary = f"<p>{escape(' · '.join(filter(None, facts)))}<br>\n{text}.</p>"
+    return "\n".join([summary, *map(_banner, verdicts)])
+
+
+def _banner(verdict: Verdict) -> str:
+    detail = f"<p>{escape(verdict.detail)}</p>" if verdict.detail else ""
+    return f'<header class="{verdict.state}"><h2>{escape(verdict.text)}</h2>{detail}</header>'
+
+
+def _capacity(run: RunSummary) -> str:
+    rates = [step.rate for step in run.steps]
+    traces = [
+        Trace("p50", _COLORS[0], [step.p50_ms for step in run.steps]),
+        Trace("p99", _COLORS[1], [step.p99_ms for step in run.steps]),
+    ]
+    traces += [
+        Trace(each.text, "#888", [each.limit] * len(rates), _DASHES[1])
+        for each in run.thresholds
+        if each.metric in ("p50", "p99") and not each.operation
+    ]
+    capacity = run.figures.get("capacity per second")
+    events = [Event("capacity", capacity)] if capacity else []
+    axis = Axis("requests per second", rates, ceil(max(rates)))
+    chart = line_chart("Latency in milliseconds by load", axis, traces, events, logarithmic=True)
+    table = _table(f"Steps of {run.name}", STEP_COLUMNS, step_rows(run.steps))
+    return f"{chart}\n{table}\n<p>The figures below are for the rate {escape(run.settings['rate'])}.</p>"
 
 
 def _results(runs: Sequence[RunSummary]) -> Iterator[str]:
     if len(runs) == 1:
         yield _table("Operations", OPERATION_COLUMNS, runs[0].operations)
         return
+    headings, *rows = side_by_side(runs)
+    yield _table("Comparison", headings, rows)
     for run in runs:
         yield _table(f"Operations of {run.name}", OPERATION_COLUMNS, run.operations)
-    yield _table("Comparison", ["", *(run.name for run in runs), "change"], side_by_side(runs))
 
 
 def _charts(runs: Sequence[RunSummary]) -> Iterator[str]:

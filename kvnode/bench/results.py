@@ -10,6 +10,7 @@ from typing import Any
 
 from kvnode.bench.histogram import Histogram
 from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
+from kvnode.bench.rounds import Round
 from kvnode.bench.series import Series
 
 _REASONS_MAX = 20
@@ -39,6 +40,7 @@ class Results:
         connections_lost: How often a connection broke or could not be opened.
         reasons: The number of failures, by message.
         unsent: The number of requests that were due at the plan's rate, but never sent.
+        busy_s: The total time for which connections had an operation in progress.
         interrupted: Whether the run was stopped early.
         server: The product and version of the first server that responded, or empty.
         leader_changes: The seconds into the run at which a new leader was seen.
@@ -55,6 +57,10 @@ class Results:
         self.server = ""
         self.leader_changes: list[float] = []
         self._date = datetime.now(UTC)
+        self.busy_s = 0.0
+        self._all = Histogram()
+        self._rounds = [Round() for _ in range(plan.rounds)]
+        self._round_s = plan.duration_s / plan.rounds
         self._plan = plan
         self._clock = clock
         self._series = Series(plan.duration_s)
@@ -76,12 +82,17 @@ class Results:
     def note(self, operation: Operation, outcome: RequestOutcome, due: float, now: float) -> None:
         """Record a request that was scheduled at ``due`` and completed at ``now``."""
         stats, second = self.tallies[operation], self._series.at(now - self._began)
+        number = int((now - self._began) / self._round_s)
+        current_round = self._rounds[min(number, len(self._rounds) - 1)]
         if outcome is not RequestOutcome.ANSWERED:
+            current_round.unsuccessful += 1
             stats.unanswered[outcome] += 1
             second.unsuccessful += 1
             return
         stats.times.add(now - due)
         second.times.add(now - due)
+        current_round.add(operation, now - due)
+        self._all.add(now - due)
         if operation in WRITES:
             self._note_gap(now)
             self._acknowledged_at = now
@@ -116,6 +127,11 @@ class Results:
         """The number of successful requests."""
         return sum(stats.answered for stats in self.tallies.values())
 
+    @property
+    def unsuccessful(self) -> int:
+        """The number of requests with an error or without a response."""
+        return sum(stats.unanswered.total() for stats in self.tallies.values())
+
     def summarize_reasons(self) -> str:
         """Return the three most frequent failure messages."""
         return "; ".join(f"{reason} ({count})" for reason, count in self.reasons.most_common(3))
@@ -124,6 +140,9 @@ class Results:
         """Return the results as a JSON document. Latencies are in milliseconds."""
         seconds, plan = self.seconds, self._plan
         has_writes = any(op in WRITES for op in self.tallies)
+        finished = (
+            self._rounds[: int(seconds / self._round_s)] if self.interrupted else self._rounds
+        )
         return {
             "settings": {
                 "addresses": [str(address) for address in plan.addresses],
@@ -145,6 +164,7 @@ class Results:
                     "per_second": round(stats.answered / seconds, 1) if seconds else 0.0,
                     **{outcome.value: stats.unanswered[outcome] for outcome in _UNANSWERED},
                     "latency_ms": stats.times.document(),
+                    "all_latency_ms": stats.times.percentiles_ms(stats.unanswered.total()),
                     "histogram": stats.times.bins(),
                 }
                 for op, stats in self.tallies.items()
@@ -156,5 +176,8 @@ class Results:
             "failures": dict(self.reasons.most_common()),
             "unsent": self.unsent if plan.rate else None,
             "interrupted": self.interrupted,
+            "all_latency_ms": self._all.percentiles_ms(self.unsuccessful),
+            "busy_connections": round(self.busy_s / seconds, 4) if seconds else 0.0,
+            "rounds": [each.document(self._round_s) for each in finished],
             "series": self._series.document(seconds),
         }

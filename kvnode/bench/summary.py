@@ -7,18 +7,19 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from math import isfinite
-from typing import Any, Final, Literal, NamedTuple
+from math import inf, isfinite
+from typing import Any, Final, NamedTuple
 
+from kvnode.bench.capacity import Step
+from kvnode.bench.thresholds import FAILURES, Threshold, missed_rate, unsuccessful
+from kvnode.bench.verdicts import Verdict, verdicts
 from kvnode.errors import BadRequest
 
-FAILURES: Final = ("refused", "unknown", "failed")
 PERCENTILES: Final = ("p50", "p90", "p99", "p99.9", "max")
 OPERATION_COLUMNS: Final = (
     "operation", "answered", "per second", *(f"{name} ms" for name in PERCENTILES), *FAILURES,
 )  # fmt: skip
-_UNSENT_TOLERATED: Final = 0.01
-"""The share of requests that may be unsent, because a few become due just before the end of any run."""
+STEP_COLUMNS: Final = ("rate", "per second", "p50 ms", "p99 ms", "unsuccessful", "target")
 
 
 class Point(NamedTuple):
@@ -32,13 +33,6 @@ class Point(NamedTuple):
     max_ms: float | None
 
 
-class Verdict(NamedTuple):
-    """The result of ``--verify``."""
-
-    state: Literal["passed", "failed", "unknown"]
-    text: str
-
-
 @dataclass(frozen=True, slots=True)
 class RunSummary:
     """The results of a run. Those of earlier versions of kvnode leave some attributes empty."""
@@ -46,7 +40,12 @@ class RunSummary:
     name: str
     date: datetime | None
     server: str
-    verdict: Verdict
+    verdicts: dict[str, Verdict]
+    steps: list[Step]
+    """The steps of a capacity search, by rate."""
+    thresholds: list[Threshold]
+    rounds: dict[str, list[float]]
+    """The value in each round for some labels of ``figures``. A latency is infinite if it is a failure."""
     leader_changes: list[float]
     """The seconds into the run at which a new leader was seen."""
     operations: list[tuple[str, ...]]
@@ -88,7 +87,10 @@ class RunSummary:
             name,
             date=datetime.fromisoformat(document["date"]) if "date" in document else None,
             server=str(document.get("server") or ""),
-            verdict=_verdict(document.get("verified")),
+            verdicts=verdicts(document),
+            steps=sorted(Step(**step) for step in document.get("capacity", {}).get("steps", ())),
+            thresholds=[*map(Threshold.parse, document.get("thresholds", ()))],
+            rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],
             settings={key: _setting(value) for key, value in document["settings"].items()},
@@ -114,16 +116,18 @@ def _setting(value: object) -> str:
     return "unlimited" if value is None else str(value)
 
 
-def _verdict(verified: Mapping[str, Any] | None) -> Verdict:
-    if verified is None:
-        return Verdict("unknown", "Not verified: the run had no --verify.")
-    keys, lost = verified["keys"], len(verified["lost"])
-    if lost:
-        text = f"Verification failed: {lost:,} of {keys:,} keys lost an acknowledged write."
-        return Verdict("failed", text)
-    if not keys:
-        return Verdict("unknown", "Not verified: the keys could not be read back.")
-    return Verdict("passed", f"Verification passed: all {keys:,} keys hold their writes.")
+def _rounds(document: Mapping[str, Any]) -> dict[str, list[float]]:
+    values: dict[str, list[float]] = {}
+    for each in document.get("rounds", ()):
+        figures = {
+            "total per second": each["per_second"],
+            "unsuccessful": each["unsuccessful"],
+            "total p99 ms": each["p99_ms"],
+            **{f"{name} p50 ms": latency for name, latency in each["p50_ms"].items()},
+        }
+        for label, figure in figures.items():
+            values.setdefault(label, []).append(inf if figure is None else _number(figure))
+    return values
 
 
 def _row(name: str, figures: Mapping[str, Any]) -> tuple[str, ...]:
@@ -131,7 +135,10 @@ def _row(name: str, figures: Mapping[str, Any]) -> tuple[str, ...]:
         name,
         str(figures["answered"]),
         f"{figures['per_second']:,.0f}",
-        *(f"{figures['latency_ms'][column]:.2f}" for column in PERCENTILES),
+        *(
+            f"{figures['latency_ms'][column]:.2f}" if figures["answered"] else "-"
+            for column in PERCENTILES
+        ),
         *(str(figures[outcome]) for outcome in FAILURES),
     )
 
@@ -139,7 +146,7 @@ def _row(name: str, figures: Mapping[str, Any]) -> tuple[str, ...]:
 def _figures(document: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
     operations = document["operations"]
     yield "total per second", document["per_second"]
-    yield "unsuccessful", sum(each[name] for each in operations.values() for name in FAILURES)
+    yield "unsuccessful", unsuccessful(document)
     yield "connections lost", document["connections_lost"]
     if document["longest_gap_ms"] is not None:
         yield "longest gap between writes ms", document["longest_gap_ms"]
@@ -148,6 +155,14 @@ def _figures(document: Mapping[str, Any]) -> Iterator[tuple[str, float]]:
         if operation["answered"]:
             for percentile in ("p50", "p99", "max"):
                 yield f"{name} {percentile} ms", operation["latency_ms"][percentile]
+    optional = {
+        "total p99 ms": document.get("all_latency_ms", {}).get("p99"),
+        "generator lateness p99 ms": document.get("generator", {})
+        .get("lateness_ms", {})
+        .get("p99"),
+        "capacity per second": document.get("capacity", {}).get("rate"),
+    }
+    yield from ((label, figure) for label, figure in optional.items() if figure is not None)
 
 
 def _series(document: Mapping[str, Any]) -> Iterator[Point]:
@@ -167,7 +182,8 @@ def _warnings(document: Mapping[str, Any]) -> Iterator[str]:
     rate, seconds = document["settings"]["rate"], document["seconds"]
     if document.get("interrupted"):
         yield f"the results cover {seconds:.1f} of {document['settings']['duration_s']:g} s"
-    if rate and (unsent := document.get("unsent", 0)) > max(1, rate * seconds * _UNSENT_TOLERATED):
+    if missed_rate(document):
+        unsent = document["unsent"]
         yield (
             f"missed --rate {rate:g}: {unsent:,} of {rate * seconds:,.0f} requests were never sent; "
             "the cluster or this client is saturated, or --connections is too low"
@@ -180,16 +196,11 @@ def format_figure(figure: float | None) -> str:
     """Format a figure with at most two decimals."""
     if figure is None:
         return "-"
-    return f"{figure:,.0f}" if figure >= 100 or figure.is_integer() else f"{figure:.2f}"
+    return f"{figure:,.0f}" if figure >= 100 or figure % 1 == 0 else f"{figure:.2f}"
 
 
-def side_by_side(runs: Sequence[RunSummary]) -> list[list[str]]:
-    """Return a row for each figure: its label, its value in each run, and for two runs the change."""
-    rows = []
-    for label in dict.fromkeys(label for run in runs for label in run.figures):
-        figures = [run.figures.get(label) for run in runs]
-        rows.append([label, *map(format_figure, figures)])
-        if len(runs) == 2:
-            before, after = figures
-            rows[-1].append(f"{after / before - 1:+.1%}" if before and after is not None else "-")
-    return rows
+def step_rows(steps: Sequence[Step]) -> Iterator[list[str]]:
+    """Yield a row of ``STEP_COLUMNS`` for each step."""
+    for step in steps:
+        figures = (step.rate, step.per_second, step.p50_ms, step.p99_ms, step.unsuccessful)
+        yield [*map(format_figure, figures), step.result]

@@ -15,8 +15,8 @@ something.
 - ``splitter.py`` separates options from arguments, and ``arguments.py`` passes them to typer.
   ``durations.py`` and ``inputs.py`` parse input; ``formatting.py``, ``output.py`` and ``streams.py`` write
   output, and ``hints.py`` adds advice to it.
-- ``acl/``, ``archives/``, ``cluster/``, ``keys/`` and ``watching/`` hold the logic that commands share, by
-  subject. ``lock_holders.py`` names the holders of locks.
+- ``acl/``, ``archives/``, ``benchmarking/``, ``cluster/``, ``keys/`` and ``watching/`` hold the logic that
+  commands share, by subject. ``lock_holders.py`` names the holders of locks.
 - ``migration/`` compares Consul with this cluster, for ``migrate check``.
 - ``help.py`` formats ``--help``, from which ``scripts/cli_docs.py`` generates the reference page.
 - ``container_probe.py`` is the image's health check.

@@ -24,7 +24,7 @@ SECTIONS: Final = {
         "Access control": "login logout acl quota",
         "Inspect the cluster": "status members usage info monitor debug",
         "Operate the cluster": "snapshot migrate operator join leave force-leave reload",
-        "Tools": "bench bench-report completion version",
+        "Tools": "bench bench-report bench-clean completion version",
         "Internal": "kubernetes",
     },
     "kvnode kv": {

@@ -6,10 +6,12 @@ import json
 import signal
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvnode import __version__
+from kvnode.bench.load import Load
 from kvnode.bench.plan import Operation
 from kvnode.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
@@ -40,20 +42,34 @@ def test_short_run_reports_results_and_deletes_its_keys(run: Run) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("keep", [False, True])
-def test_ctrl_c_prints_the_results_so_far(
-    run: Run, monkeypatch: pytest.MonkeyPatch, keep: bool
+@pytest.mark.parametrize(
+    ("keep", "number"),
+    [
+        (False, signal.SIGINT),
+        (True, signal.SIGINT),
+        (False, signal.SIGTERM),
+        (False, signal.SIGHUP),
+    ],
+)
+def test_signal_prints_the_results_so_far(
+    run: Run,
+    monkeypatch: pytest.MonkeyPatch,
+    keep: bool,
+    number: int,
+    request: pytest.FixtureRequest,
 ) -> None:
+    previous = signal.signal(number, signal.default_int_handler)  # nohup would have ignored it
+    request.addfinalizer(lambda: signal.signal(number, previous))
     note = Results.note
 
     def interrupt_at_the_tenth(results: Results, *arguments: Any) -> None:
         note(results, *arguments)
         if results.answered == 10:
-            signal.raise_signal(signal.SIGINT)
+            signal.raise_signal(number)
 
     monkeypatch.setattr(Results, "note", interrupt_at_the_tenth)
     done = run("bench", "-d", "1h", "-c", "1", "--keys", "2", "-o", "json", *["--keep"] * keep)
-    assert done.exit_code == 130, done.stderr
+    assert done.exit_code == 128 + number, done.stderr
     document = json.loads(done.stdout)
     assert document["interrupted"]
     assert document["requests"] >= 10
@@ -71,14 +87,18 @@ def test_saved_runs_are_compared(run: Run, tmp_path: Path) -> None:
     second.write_text(json.dumps(document | {"per_second": 150, "failures": {"500 <script>": 1}}))
     for name in ("series", "unsent", "interrupted", "date", "server", "leader_changes_s"):
         del document[name]
+    for name in ("rounds", "generator", "all_latency_ms", "thresholds", "verdicts"):
+        del document[name]
     for figures in document["operations"].values():
-        del figures["histogram"]
+        del figures["histogram"], figures["all_latency_ms"]
     document["settings"]["connections"] = 1
     first.write_text(json.dumps(document | {"per_second": 100}), encoding="utf-16")
     done = run("bench-report", str(first), str(second), "--html", str(page))
     assert done.stdout.splitlines()[1].split() == ["total", "per", "second", "100", "150", "+50.0%"]
     assert "differ in connections: 1 and 2" in done.stderr
     assert "500 &lt;script&gt;" in page.read_text()
+    assert (done.exit_code, "may be noise" in done.stderr) == (0, True)
+    assert run("bench-report", str(first), str(second), "--fail-if-slower").exit_code == 1
 
 
 @pytest.mark.slow
@@ -135,6 +155,10 @@ def test_default_output_is_a_table(run: Run) -> None:
         ["--mix", "fly"],
         ["--mix", ""],
         ["--value-bytes", "1"],
+        ["--find-capacity"],
+        ["--max-rate=5"],
+        ["--threshold=lock.p99<1s"],
+        ["--threshold=gap<1s", "--mix=get"],
         ["--html", "missing/report.html"],
     ],
 )
@@ -155,3 +179,24 @@ def test_value_above_the_limit_is_sent_once(run: Run) -> None:
     done = run("bench", "--value-bytes", "1000000", "-c", "1", "--keys", "3")
     assert done.exit_code == 1
     assert "max size: 524288 bytes. The setting is value_bytes_max. (1)" in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("threshold", "code"), [("p99<60s", 0), ("p99<0.1ms", 1)])
+def test_threshold_sets_the_exit_code(run: Run, threshold: str, code: int) -> None:
+    done = run("bench", "-d", "0.05", "--rounds=2", "-c", "1", "--keys=1", "--threshold", threshold)
+    assert done.exit_code == code, done.stderr
+
+
+@pytest.mark.slow
+def test_clean_removes_only_the_data_of_one_run(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Load, "clean", AsyncMock(return_value=[]))
+    words = ("bench", "-d", "0.1", "-c", "2", "-o", "json")
+    first = json.loads(run(*words, "--keys=6", "--mix=production").stdout)["run_id"]
+    second = json.loads(run(*words, "--keys=2", "--mix=renew").stdout)["run_id"]
+    run("kv", "import", "kvnode-bench/00000005=real", f"kvnode-bench/copy={first}-1-vvv")
+    assert run("bench-clean", first).stdout.split()[4:] == [first, "3", "1", "1"]
+    assert run("bench-clean").stdout.split()[4:] == [second, "2", "1", "0"]
+    assert run("bench-clean", first).exit_code == 1
+    assert run("bench-clean", second).exit_code == 0
+    assert run("kv", "list").stdout.count("kvnode-bench/") == 2

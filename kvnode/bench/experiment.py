@@ -1,0 +1,162 @@
+"""Runs a benchmark's warm-up, measurement and verification, and returns their JSON document."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any, Final
+
+from kvnode.bench.capacity import STEPS_MAX, CapacitySearch, Step
+from kvnode.bench.lateness import Lateness
+from kvnode.bench.load import Load
+from kvnode.bench.observer import detect_other_runs, observe
+from kvnode.bench.plan import WRITES, BenchPlan
+from kvnode.bench.thresholds import Threshold
+from kvnode.bench.verdicts import verdicts
+from kvnode.errors import BadRequest, PeerUnreachable
+
+_STOP_GRACE_S: Final = 3.0
+"""The wait for writes in flight, which could create their data again after the cleanup."""
+
+
+class Experiment:
+    """One invocation of ``kvnode bench``. Call ``run``, and then always ``load.clean``.
+
+    Attributes:
+        load: The data, and the results of the current stage.
+        stage: A label for the warm-up or for a step of the search, otherwise empty.
+    """
+
+    def __init__(
+        self,
+        plan: BenchPlan,
+        *,
+        verify: bool = False,
+        warmup_s: float = 0.0,
+        thresholds: Sequence[Threshold] = (),
+        search: CapacitySearch | None = None,
+    ) -> None:
+        """Prepare the experiment without connecting.
+
+        Raises:
+            BadRequest: A threshold needs an operation that the mix lacks.
+        """
+        self.load = Load(plan, warmup_s + plan.duration_s * (STEPS_MAX if search else 1))
+        self.stage = ""
+        self._plan = replace(plan, rate=search.first_rate) if search else plan
+        self._verifies = verify
+        self._warmup_s = warmup_s
+        self._thresholds = thresholds
+        self._search = search
+        self._document: dict[str, Any] = {}
+        self._unread = "interrupted"
+        """The reason why the keys were not read back, or empty."""
+        self._deadline: asyncio.Timeout | None = None
+        operations = self.load.results.tallies
+        for each in thresholds:
+            if each.operation not in ("", *(op.value for op in operations)):
+                raise BadRequest(f"--threshold {each.text} needs {each.operation} in --mix")
+            if each.metric == "gap" and WRITES.isdisjoint(operations):
+                raise BadRequest(f"--threshold {each.text} needs a write in --mix")
+
+    async def run(self, on_step: Callable[[Step], None] = lambda _: None) -> dict[str, Any]:
+        """Return the document, which is empty if ``stop`` came before the measurement.
+
+        Raises:
+            BadRequest: A key exists, and no benchmark wrote it.
+            PeerUnreachable: The data could not be created.
+        """
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(None) as self._deadline:
+                    await self._run_stages(on_step)
+        except PeerUnreachable as error:
+            if not self._document and not self.load.is_stopped:
+                raise
+            self._unread = str(error)
+        finally:
+            self._deadline = None
+        return self._conclude() if self._document else {}
+
+    def stop(self) -> None:
+        """Make ``run`` return the results so far."""
+        if self._deadline and not self.load.is_stopped:
+            self._deadline.reschedule(asyncio.get_running_loop().time() + _STOP_GRACE_S)
+        self.load.stop()
+
+    async def _run_stages(self, on_step: Callable[[Step], None]) -> None:
+        load = self.load
+        await load.fill()
+        if self._warmup_s:
+            self.stage = "warm-up"
+            load.reset(replace(self._plan, duration_s=self._warmup_s))
+            await load.run()
+        if load.is_stopped:
+            return
+        if self._search is None:
+            await self._measure("", self._plan)
+        else:
+            await self._run_steps(self._search, on_step)
+        if self._verifies:
+            await load.verify()
+            self._unread = ""
+
+    async def _run_steps(self, search: CapacitySearch, on_step: Callable[[Step], None]) -> None:
+        while rate := search.next_rate():
+            await self._measure(f"rate {rate:,g}", replace(self._plan, rate=rate))
+            if self.load.is_stopped:
+                return
+            on_step(search.note(self._document))
+
+    async def _measure(self, stage: str, plan: BenchPlan) -> None:
+        self.stage = stage
+        self.load.reset(plan)
+        lateness = Lateness()
+        observers = [lateness.measure(), observe(plan, self.load.results)]
+        if self._verifies:
+            observers.append(detect_other_runs(plan, self.load.keys))
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(observer) for observer in observers]
+            try:
+                await self.load.run()
+            finally:
+                self._document = self.load.results.document() | {"generator": lateness.document()}
+                for task in tasks:
+                    task.cancel()
+
+    def _conclude(self) -> dict[str, Any]:
+        document = self._document | (self._search.document() if self._search else {})
+        document["run_id"] = self.load.keys.run_id
+        document["interrupted"] = self.load.is_stopped
+        document["warmup_s"] = self._warmup_s
+        document["thresholds"] = [each.text for each in self._thresholds]
+        if self._verifies:
+            document |= self._verification()
+        document["verdicts"] = {name: each.document() for name, each in verdicts(document).items()}
+        return document
+
+    def _verification(self) -> dict[str, Any]:
+        keys = self.load.keys
+        lost = sorted(keys.lost.values())
+        obstacle = self._unread
+        if keys.other_runs:
+            lost = []  # the other run's writes and deletes look like losses
+            others = ", ".join(sorted(keys.other_runs))
+            obstacle = f"another run ({others}) wrote the same keys; give each run its own --prefix"
+        elif self.load.is_stopped:
+            obstacle = "the run was interrupted"
+        elif keys.attempted and not keys.acknowledged:
+            obstacle = "no write was acknowledged during the load"
+        return {
+            "verified": {
+                "keys": 0 if obstacle else self._plan.keys,
+                "lost": [each._asdict() for each in lost],
+            },
+            "verification": {
+                "acknowledged": keys.acknowledged,
+                "confirmed": keys.confirmed,
+                "inconclusive": obstacle or None,
+            },
+        }

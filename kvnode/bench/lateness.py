@@ -1,0 +1,58 @@
+"""Measures the load generator's own delays, which are part of every latency that it reports."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Mapping
+from time import thread_time
+from typing import Any, Final
+
+from kvnode.bench.histogram import Histogram
+
+_TICK_S: Final = 0.01
+_CPU_SATURATED: Final = 0.9
+_LATENESS_NORMAL_MS: Final = {"p50": 2.0, "p99": 5.0}
+"""The timers of an idle process can be this late."""
+_LATENCY_SHARE: Final = 0.25
+"""A request is delayed twice, when it is sent and when it is read, so this can be half of its latency."""
+
+
+class Lateness:
+    """The delay of a periodic timer, which does not depend on the server."""
+
+    def __init__(self) -> None:
+        """Start to count CPU time."""
+        self._delays = Histogram()
+        self._began = time.monotonic()
+        self._cpu_s = thread_time()
+
+    async def measure(self) -> None:
+        """Take samples until cancelled. A stall counts for every tick that it delays."""
+        due = time.monotonic() + _TICK_S
+        while True:
+            await asyncio.sleep(max(0.001, due - time.monotonic()))
+            now = time.monotonic()
+            while due <= now:
+                self._delays.add(now - due)
+                due += _TICK_S
+
+    def document(self) -> dict[str, Any]:
+        """Return the lateness, and the CPU usage as a share of one core."""
+        cpu = (thread_time() - self._cpu_s) / (time.monotonic() - self._began)
+        return {"lateness_ms": self._delays.percentiles_ms(), "cpu": round(cpu, 2)}
+
+
+def generator_limit(run: Mapping[str, Any]) -> str:
+    """Describe how the generator limited a run, or return an empty string if it did not."""
+    generator = run.get("generator")
+    if not generator:
+        return ""
+    if generator["cpu"] >= _CPU_SATURATED:
+        return f"it used {generator['cpu']:.0%} of its one core"
+    for name, normal_ms in _LATENESS_NORMAL_MS.items():
+        late_ms = generator["lateness_ms"][name]
+        latency_ms = run["all_latency_ms"][name]
+        if late_ms and latency_ms and late_ms > max(normal_ms, latency_ms * _LATENCY_SHARE):
+            return f"it ran {late_ms:.1f} ms late at {name}, where it measured {latency_ms:.1f} ms"
+    return ""

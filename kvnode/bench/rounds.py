@@ -1,0 +1,33 @@
+"""The measurements of one round of a run. Their spread tells a change from noise."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Any
+
+from kvnode.bench.histogram import Histogram
+from kvnode.bench.plan import Operation
+
+
+class Round:
+    """The requests that completed within one round."""
+
+    def __init__(self) -> None:
+        """Create an empty round."""
+        self.unsuccessful = 0
+        self._all = Histogram()
+        self._operations: defaultdict[Operation, Histogram] = defaultdict(Histogram)
+
+    def add(self, operation: Operation, latency_s: float) -> None:
+        """Record a successful request."""
+        self._all.add(latency_s)
+        self._operations[operation].add(latency_s)
+
+    def document(self, seconds: float) -> dict[str, Any]:
+        """Return the figures that a comparison tests."""
+        return {
+            "per_second": round(self._all.count / seconds, 1),
+            "unsuccessful": self.unsuccessful,
+            "p99_ms": self._all.percentiles_ms(self.unsuccessful)["p99"],
+            "p50_ms": {op.value: times.document()["p50"] for op, times in self._operations.items()},
+        }

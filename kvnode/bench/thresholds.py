@@ -1,0 +1,93 @@
+"""Parses thresholds such as ``p99<20ms``, and checks the document of a run against them."""
+
+from __future__ import annotations
+
+import operator
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from kvnode.bench.histogram import PERCENTILES
+from kvnode.errors import BadRequest
+
+FAILURES: Final = ("refused", "unknown", "failed")
+_UNSENT_TOLERATED: Final = 0.01
+"""The share of requests that may be unsent, because a few become due just before the end of any run."""
+_SYNTAX: Final = re.compile(r"(?:([a-z]+)\.)?([a-z0-9.]+)([<>]=?)([0-9]+(?:\.[0-9]+)?)(.*)")
+_RELATIONS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+_UNITS: Final = {
+    **{name: {"ms": 1, "s": 1000} for name in (*PERCENTILES, "gap")},
+    "errors": {"%": 1},
+    "rate": {"/s": 1, "": 1},
+}
+"""The factors of each metric's units. Measurements are in the first."""
+
+
+class Threshold(NamedTuple):
+    """A limit for one figure of a run."""
+
+    text: str
+    operation: str
+    """Empty for all operations together."""
+    metric: str
+    relation: str
+    limit: float
+
+    @classmethod
+    def parse(cls, text: str) -> Threshold:
+        """Parse a threshold.
+
+        Raises:
+            BadRequest: The metric, its unit or the direction of the limit is invalid.
+        """
+        if match := _SYNTAX.fullmatch(text.replace(" ", "")):
+            operation, metric, relation, number, unit = match.groups("")
+            factor = _UNITS.get(metric, {}).get(unit)
+            has_direction = relation.startswith(">" if metric == "rate" else "<")
+            if factor and has_direction and (not operation or metric in PERCENTILES):
+                return cls(match[0], operation, metric, relation, float(number) * factor)
+        raise BadRequest(
+            f"--threshold: {text!r} is invalid; write 'p99<20ms', 'put.max<1s', 'errors<0.1%', "
+            f"'gap<2s' or 'rate>500', in quotes. The percentiles are {', '.join(PERCENTILES)}"
+        )
+
+    def measure(self, run: Mapping[str, Any]) -> float | None:
+        """Return the figure, or None if the run has no sample for it."""
+        figure: float | None
+        if self.metric == "rate":
+            figure = run["capacity"]["rate"] if "capacity" in run else run["per_second"]
+        elif self.metric == "gap":
+            figure = run["longest_gap_ms"]
+        elif self.metric == "errors":
+            sent = run["requests"] + unsuccessful(run)
+            figure = 100 * unsuccessful(run) / sent if sent else None
+        else:
+            scope = run["operations"][self.operation] if self.operation else run
+            figure = scope["all_latency_ms"][self.metric]
+        return figure
+
+
+def unsuccessful(run: Mapping[str, Any]) -> int:
+    """Return the number of requests with an error or without a response."""
+    return sum(each[name] for each in run["operations"].values() for name in FAILURES)
+
+
+def missed_rate(run: Mapping[str, Any]) -> bool:
+    """Whether a run sent fewer requests than its rate required."""
+    due = (run["settings"]["rate"] or 0) * run["seconds"]
+    return bool((run.get("unsent") or 0) > max(1, due * _UNSENT_TOLERATED))
+
+
+def misses(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> Iterator[str]:
+    """Yield each reason why a run missed its target. A failure is one, unless ``errors`` has a threshold."""
+    for threshold in thresholds:
+        figure = threshold.measure(run)
+        if figure is None:
+            yield f"{threshold.text} (too few successful requests)"
+        elif not _RELATIONS[threshold.relation](figure, threshold.limit):
+            unit = next(iter(_UNITS[threshold.metric]))
+            yield f"{threshold.text} (was {figure:,.2f} {unit})"
+    if unsuccessful(run) and all(each.metric != "errors" for each in thresholds):
+        yield f"{unsuccessful(run):,} unsuccessful"
+    if missed_rate(run):
+        yield f"{run['unsent']:,} requests never sent"

@@ -1,0 +1,152 @@
+"""Judges the document of a run. The text, the JSON, the report and the exit code show these verdicts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final, Literal, NamedTuple
+
+from kvnode.bench.lateness import generator_limit
+from kvnode.bench.thresholds import FAILURES, Threshold, missed_rate, misses, unsuccessful
+
+_UNCHECKED: Final = ("stale", "list", "recurse", "health", "register", "renew")
+_LIMITS: Final = {
+    "cluster": "",
+    "max_rate": "The search ended at --max-rate.",
+    "generator": "The load generator was the limit. Run it on an idle machine.",
+    "connections": "All connections were busy before the cluster slowed down. Raise --connections.",
+    "interrupted": "The search was interrupted.",
+}
+
+
+class Verdict(NamedTuple):
+    """A conclusion about a run or a comparison."""
+
+    state: Literal["passed", "failed", "warning", "unknown"]
+    text: str
+    detail: str = ""
+    """The limits of the conclusion, or advice."""
+    is_fatal: bool = False
+    """Whether the command exits with 1."""
+    message: str = ""
+    """Replaces ``text`` on standard error, where scripts match the wording."""
+
+    def document(self) -> dict[str, str]:
+        """Return the fields of the JSON output."""
+        return {"state": self.state, "text": self.text, "detail": self.detail}
+
+
+def verdicts(run: Mapping[str, Any]) -> dict[str, Verdict]:
+    """Return the verdicts that apply to a run, by subject."""
+    subjects = {
+        "capacity": _capacity(run),
+        "requests": _requests(run),
+        "thresholds": _thresholds(run),
+        "verification": _verification(run),
+        "generator": _generator(run),
+    }
+    return {subject: verdict for subject, verdict in subjects.items() if verdict}
+
+
+def _requests(run: Mapping[str, Any]) -> Verdict | None:
+    if not run["requests"]:
+        reasons = [f"{reason} ({count})" for reason, count in run["failures"].items()]
+        message = "kvnode: no request succeeded: " + "; ".join(reasons[:3])
+        return Verdict("failed", "No request succeeded.", is_fatal=True, message=message)
+    if failures := unsuccessful(run):
+        text = (
+            f"{failures:,} of {failures + run['requests']:,} requests had an error or no response."
+        )
+        detail = "The latencies of each operation cover only its successful requests."
+        broken = [
+            name
+            for name, each in run["operations"].items()
+            if not each["answered"] and any(each[outcome] for outcome in FAILURES)
+        ]
+        if broken:
+            return Verdict("failed", f"{text} No {' or '.join(broken)} succeeded.", detail)
+        return Verdict("warning", text, detail)
+    if missed_rate(run):
+        return Verdict(
+            "warning", f"The rate was missed: {run['unsent']:,} requests were never sent."
+        )
+    return None
+
+
+def _verification(run: Mapping[str, Any]) -> Verdict:
+    if "verified" not in run:
+        return Verdict("unknown", "Not verified: the run had no --verify.")
+    keys = run["verified"]["keys"]
+    counts = run.get("verification", {})
+    if lost := len(run["verified"]["lost"]):
+        loss = f"{lost} of {run['settings']['keys']} keys lost an acknowledged write"
+        return Verdict(
+            "failed", f"Verification failed: {loss}.", is_fatal=True, message=f"kvnode: {loss}"
+        )
+    if not keys:
+        reason = counts.get("inconclusive") or "the keys could not be read back"
+        message = f"kvnode: not verified: {reason}"
+        return Verdict(
+            "unknown",
+            f"Not verified: {reason}.",
+            "The result is inconclusive.",
+            is_fatal=True,
+            message=message,
+        )
+    message = f"verified: all {keys} keys hold their acknowledged writes"
+    if counts.get("acknowledged") == 0:
+        detail = "The load wrote no key, so only the initial values were checked."
+        return Verdict("unknown", "No write was verified under load.", detail, message=message)
+    text = f"Verification passed: all {keys:,} keys hold their writes."
+    return Verdict("passed", text, _coverage(run), message=message)
+
+
+def _coverage(run: Mapping[str, Any]) -> str:
+    counts = run.get("verification")
+    if not counts:
+        return "Only the final values were checked."
+    confirmed, acknowledged = counts["confirmed"], counts["acknowledged"]
+    text = f"Reads confirmed {confirmed:,} of {acknowledged:,} acknowledged writes."
+    if confirmed < acknowledged:
+        text += " The others were overwritten before a get could check them."
+    if confirmed < acknowledged / 2:
+        text += " Give get more weight in --mix."
+    if unchecked := [name for name in _UNCHECKED if name in run["operations"]]:
+        text += f" Not checked: {', '.join(unchecked)}."
+    return text
+
+
+def _thresholds(run: Mapping[str, Any]) -> Verdict | None:
+    texts = run.get("thresholds")
+    if not texts:
+        return None
+    if run["interrupted"]:
+        return Verdict("unknown", "Thresholds not checked: the run was interrupted.")
+    if "capacity" in run and texts == run["capacity"]["target"]:
+        return None
+    if missed := list(misses(run, [*map(Threshold.parse, texts)])):
+        return Verdict("failed", f"Thresholds missed: {', '.join(missed)}.", is_fatal=True)
+    return Verdict("passed", f"Thresholds met: {', '.join(texts)}.")
+
+
+def _capacity(run: Mapping[str, Any]) -> Verdict | None:
+    capacity = run.get("capacity")
+    if not capacity:
+        return None
+    target = ", ".join(capacity["target"])
+    limit = _LIMITS[capacity["limit"]]
+    if not capacity["rate"]:
+        return Verdict("failed", f"None of the tested rates met {target}.", limit, is_fatal=True)
+    result = f"{capacity['rate']:,g} requests per second at {target}."
+    detail = f"Each rate ran for {run['settings']['duration_s']:g} s; rarer stalls may be missing."
+    if limit:
+        return Verdict("warning", f"Capacity: at least {result}", f"{limit} {detail}")
+    return Verdict("passed", f"Capacity: {result}", detail)
+
+
+def _generator(run: Mapping[str, Any]) -> Verdict | None:
+    if limit := generator_limit(run):
+        advice = (
+            "The cluster may be faster. Use an idle machine, or several generators at lower rates."
+        )
+        return Verdict("warning", f"The load generator was a limit: {limit}.", advice)
+    return None

@@ -1,0 +1,1 @@
+"""The terminal side of ``kvnode bench``: its progress, its signals and its printed results."""

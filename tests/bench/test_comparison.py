@@ -1,0 +1,64 @@
+"""A comparison finds a planted slowdown, and does not report noise."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+from yarl import URL
+
+from kvnode.bench.comparison import compare, p_value, side_by_side
+from kvnode.bench.plan import Operation, RequestOutcome
+from kvnode.bench.results import Results
+from kvnode.bench.summary import RunSummary
+from tests.bench.fake_store import plan
+
+
+def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200) -> RunSummary:
+    """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
+    random = Random(seed)
+    settings = plan(URL("http://unused"), "put get", duration_s=rounds, rounds=rounds, rate=rate)
+    results = Results(settings, lambda: 0)
+    results.begin(1)
+    run_s = 0.005 * random.uniform(0.97, 1.03)
+    for second in range(1, rounds + 1):
+        round_s = run_s * random.uniform(0.95, 1.05)
+        for number in range(rate):
+            operation, factor = (Operation.GET, 1) if number % 5 else (Operation.PUT, put_factor)
+            latency_s = round_s * factor * random.lognormvariate(0, 0.2)
+            results.note(operation, RequestOutcome.ANSWERED, second - latency_s, second)
+    for _ in range(failures):
+        results.note(Operation.PUT, RequestOutcome.UNKNOWN, rounds, rounds)
+    results.end(rounds + 1)
+    return RunSummary.of("run", results.document())
+
+
+def test_at_most_one_of_ten_identical_pairs_differs():
+    texts = [compare(measured(seed), measured(seed + 10)).text for seed in range(10)]
+    assert texts.count("No clear difference.") >= 9
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_slowdown_of_one_operation_by_30_percent_is_found(seed):
+    fast, slow = measured(seed), measured(seed + 10, put_factor=1.3)
+    assert compare(fast, slow).state == "failed"
+    assert "is faster" in compare(slow, fast).text
+    assert {row[0]: row[-1] for row in side_by_side([fast, slow])}["put p50 ms"] == "worse"
+
+
+@pytest.mark.parametrize("change", [{"rounds": 4}, {"failures": 1}, {"rate": 100}])
+def test_unfair_comparison_is_inconclusive(change):
+    verdict = compare(measured(1), measured(2, put_factor=0.5, **change))
+    assert (verdict.state, verdict.is_fatal) == ("unknown", True)
+
+
+def test_slowdown_that_the_spread_hides_is_not_green():
+    verdict = compare(measured(2, rounds=5), measured(12, rounds=5, put_factor=1.3))
+    assert verdict.state == "warning"
+    assert "could hide a slowdown" in verdict.detail
+
+
+def test_p_value_is_exact():
+    assert p_value(range(5), range(5, 10)) == 2 / 252
+    assert p_value([1, 2, 6], [3, 4, 7, 8]) == 2 * 4 / 35
+    assert p_value([1] * 5, [1] * 5) == 1

@@ -1,0 +1,263 @@
+"""Each verdict fails on a planted fault, and passes on a sound store."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from random import Random
+
+import pytest
+from aiohttp import web
+
+from kvnode.bench.capacity import CapacitySearch
+from kvnode.bench.experiment import Experiment
+from kvnode.bench.load import Load
+from kvnode.bench.report import render
+from kvnode.bench.summary import RunSummary
+from kvnode.bench.thresholds import Threshold
+from kvnode.errors import BadRequest
+from tests.bench.fake_store import bench_clock, fake_store, plan
+
+__all__ = ["bench_clock"]
+pytestmark = pytest.mark.slow
+
+
+def experiment(url, mix="put get", thresholds="", **more) -> Experiment:
+    limits = [*map(Threshold.parse, thresholds.split())]
+    settings = {"rate": 100, "duration_s": 3} | more
+    return Experiment(plan(url, mix, **settings), verify=True, thresholds=limits)
+
+
+async def finish(trial: Experiment) -> RunSummary:
+    document = await trial.run()
+    await trial.load.clean()
+    return RunSummary.parse("run", json.dumps(document, allow_nan=False).encode())
+
+
+def states(run: RunSummary) -> dict[str, str]:
+    return {subject: verdict.state for subject, verdict in run.verdicts.items()}
+
+
+def at(seconds, action) -> None:
+    asyncio.get_running_loop().call_later(seconds, action)
+
+
+async def test_sound_store_passes_and_the_unchecked_operations_are_named():
+    async with fake_store() as (store, url):
+        trial = experiment(url, "put get delete stale", "p99<20ms put.max<1s rate>90 gap<1s")
+        run = await finish(trial)
+    assert states(run) == {"thresholds": "passed", "verification": "passed"}
+    assert 12 < trial.load.keys.confirmed < trial.load.keys.acknowledged
+    assert "Not checked: stale." in run.verdicts["verification"].detail
+    assert not store.data
+
+
+async def test_loss_that_is_overwritten_later_is_found():
+    async with fake_store() as (store, url):
+        snapshot = {}
+        at(0.5, lambda: snapshot.update(store.data))
+        at(1, lambda: store.data.update(snapshot))
+        run = RunSummary.of("run", await experiment(url).run())
+    assert not snapshot.items() & store.data.items()
+    assert states(run) == {"verification": "failed"}
+    assert run.verdicts["verification"].is_fatal
+
+
+@pytest.mark.parametrize(("query", "state"), [("raw", "failed"), ("raw&stale", "passed")])
+async def test_old_value_is_a_fault_unless_the_read_allows_it(query, state):
+    def lag(request, _):
+        if request.query_string == query and snapshot:
+            return web.Response(body=snapshot[request.path.removeprefix("/v1/kv/")])
+        return None
+
+    async with fake_store() as (store, url):
+        snapshot = {}
+        store.override = lag
+        at(0.5, lambda: snapshot.update(store.data))
+        at(1.5, snapshot.clear)
+        assert states(await finish(experiment(url, "put get stale"))) == {"verification": state}
+
+
+async def test_writes_that_apply_after_their_timeout_raise_no_alarm():
+    async with fake_store() as (store, url):
+        random = Random(1)
+        store.delay_s = lambda: 0.4 if random.random() < 0.05 else 0.005
+        run = await finish(experiment(url, "put get delete", timeout_s=0.05))
+    assert states(run) == {"requests": "warning", "verification": "passed"}
+
+
+@pytest.mark.parametrize("mix", ["put get", "put"])
+async def test_overlapping_runs_are_inconclusive(mix):
+    async with fake_store() as (store, url):
+        first = asyncio.create_task(finish(experiment(url, mix)))
+        await asyncio.sleep(0.5)
+        runs = [await finish(experiment(url, mix, duration_s=2.3)), await first]
+    for run in runs:
+        verdict = run.verdicts["verification"]
+        assert (verdict.state, verdict.is_fatal) == ("unknown", True)
+        assert "another run" in verdict.text
+    assert not store.data
+
+
+async def test_failing_puts_have_no_latency_and_verify_nothing():
+    def reject_puts(request, data):
+        return web.Response(status=429) if request.method == "PUT" and len(data) == 12 else None
+
+    async with fake_store() as (store, url):
+        store.override = reject_puts
+        run = await finish(experiment(url, thresholds="p99<1s errors<90%", duration_s=1))
+    assert states(run) == {"requests": "failed", "thresholds": "failed", "verification": "unknown"}
+    assert run.verdicts["verification"].is_fatal
+    assert run.operations[0][3:8] == ("-",) * 5
+    assert 'class="passed"' not in render([run])
+
+
+async def test_load_without_writes_is_neither_green_nor_an_error():
+    async with fake_store() as (_, url):
+        verdict = (await finish(experiment(url, "get", duration_s=0.2))).verdicts["verification"]
+    assert (verdict.state, verdict.is_fatal) == ("unknown", False)
+
+
+@pytest.mark.parametrize(
+    ("thresholds", "state"),
+    [("p50<1s", "failed"), ("p50<1s errors<2%", "passed"), ("errors<0.5%", "failed")],
+)
+async def test_one_failure_misses_the_target_unless_errors_are_allowed(thresholds, state):
+    async with fake_store() as (store, url):
+        errors = []
+        at(0.5, lambda: errors.append(web.Response(status=500)))
+        store.override = lambda request, _: (
+            errors.pop() if errors and request.method == "PUT" else None
+        )
+        run = await finish(experiment(url, thresholds=thresholds, duration_s=1))
+    assert states(run)["thresholds"] == state
+
+
+async def test_stalled_server_misses_thresholds_and_the_generator_is_not_blamed():
+    async with fake_store() as (store, url):
+        pause = asyncio.Event()
+        at(1, lambda: setattr(store, "pause", pause))
+        at(2, pause.set)
+        run = await finish(experiment(url, thresholds="p90<100ms gap<500ms"))
+    assert states(run) == {"thresholds": "failed", "verification": "passed"}
+    assert run.verdicts["thresholds"].text.count("(was") == 2
+
+
+def block_the_loop():
+    end = time.monotonic() + 0.2
+    while time.monotonic() < end:
+        pass
+
+
+async def test_late_generator_reports_itself():
+    async with fake_store() as (_, url):
+        at(0.5, block_the_loop)
+        run = await finish(experiment(url, duration_s=1))
+    assert "ms late at p99" in run.verdicts["generator"].text
+
+
+async def test_saturated_generator_reports_itself(monkeypatch):
+    monkeypatch.setattr("kvnode.bench.lateness.thread_time", time.monotonic)
+    async with fake_store() as (_, url):
+        run = await finish(experiment(url, duration_s=0.2))
+    assert "100% of its one core" in run.verdicts["generator"].text
+
+
+async def search(url, target="p99<50ms", max_rate=0, **more) -> RunSummary:
+    limits = [*map(Threshold.parse, target.split())]
+    settings = plan(url, "put get", duration_s=1, **more)
+    steps = CapacitySearch(limits, 0, max_rate)
+    return await finish(Experiment(settings, warmup_s=0.1, thresholds=limits, search=steps))
+
+
+@pytest.mark.parametrize("capacity", [70, 330])
+async def test_known_capacity_is_found(capacity):
+    free_at = 0.0
+
+    def queue():
+        nonlocal free_at
+        now = time.monotonic()
+        free_at = max(free_at, now) + 1 / capacity
+        return free_at - now
+
+    async with fake_store() as (store, url):
+        store.delay_s = queue
+        run = await search(url, "p99<50ms rate>200", connections=12)
+    assert run.figures["capacity per second"] == pytest.approx(capacity, rel=0.15)
+    assert states(run)["capacity"] == "passed"
+    assert run.verdicts["thresholds"].is_fatal == (capacity < 200)
+    assert "by load" in render([run])
+
+
+@pytest.mark.parametrize(
+    ("option", "settings"),
+    [("--connections", {"connections": 1}), ("--max-rate", {"max_rate": 150})],
+)
+async def test_search_names_a_limit_that_is_not_the_cluster(option, settings):
+    async with fake_store() as (_, url):
+        verdict = (await search(url, **settings)).verdicts["capacity"]
+    assert "at least" in verdict.text
+    assert option in verdict.detail
+
+
+async def test_search_does_not_take_a_late_generator_for_the_capacity():
+    async with fake_store() as (_, url):
+        at(1.6, block_the_loop)
+        assert "generator was the limit" in (await search(url)).verdicts["capacity"].detail
+
+
+async def test_search_for_an_impossible_target_fails():
+    async with fake_store() as (_, url):
+        assert (await search(url, "p50<1ms")).verdicts["capacity"].is_fatal
+
+
+@pytest.mark.parametrize("text", ["p99", "p99<20", "p99>1s", "rate<5", "put.gap<1s", "p42<1s"])
+def test_invalid_threshold_is_rejected(text):
+    with pytest.raises(BadRequest):
+        Threshold.parse(text)
+
+
+async def test_slow_fill_continues_while_it_makes_progress():
+    async with fake_store() as (store, url):
+        store.delay_s = lambda: 0.4
+        load = Load(plan(url, "put", connections=1))
+        load.fill_s = 1
+        progress = []
+        at(7, lambda: progress.append(load.progress))
+        await load.fill()
+    assert (len(store.data), progress) == (12, ["5 of 12 keys written"])
+
+
+async def test_stop_during_the_fill_leaves_nothing():
+    async with fake_store() as (store, url):
+        trial = experiment(url)
+        store.override = lambda _, data: trial.stop() if data else None
+        assert await trial.run() == {}
+        assert await trial.load.clean() == []
+    assert not store.data
+
+
+async def test_stop_does_not_wait_for_a_stalled_server_or_pass_a_verdict():
+    async with fake_store() as (store, url):
+        trial = experiment(url, thresholds="p50<1s", timeout_s=3600)
+        pause = asyncio.Event()
+        at(0.5, lambda: setattr(store, "pause", pause))
+        at(1, trial.stop)
+        began = time.monotonic()
+        run = RunSummary.of("run", await trial.run())
+        assert time.monotonic() - began < 5
+        pause.set()
+    assert "passed" not in states(run).values()
+
+
+async def test_cleanup_spares_a_key_that_changes_just_before_its_deletion():
+    real = {"kvnode-bench/00000000": b"real"}
+    async with fake_store() as (store, url):
+        load = Load(plan(url, "put", connections=1, keys=1))
+        await load.fill()
+        store.override = lambda request, data: (
+            data.update(real) if request.method == "DELETE" else None
+        )
+        assert await load.clean() == []
+    assert store.data == real
