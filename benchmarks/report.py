@@ -34,6 +34,12 @@ TITLES = {
     "everyday": "Everyday requests, 32 connections",
     "secure": "With TLS and ACLs, 32 connections",
 }
+_RATIO = (
+    "The ratio in bold is the median over the rounds of Consul's figure divided by kvnode's in the same "
+    "round; above 1, kvnode is better."
+)
+_MACHINE = re.compile(r"(?s)\nThe machine has .*?\sms\.|\nThe machine is the same as above\.")
+_SAME_MACHINE = "\nThe machine is the same as above."
 _OVERVIEW = "Peak throughput"
 """The title of the section with the conditions and the plot of the latest run of throughput suites."""
 _ORDER = [*(table.title for table in TABLES.values()), _OVERVIEW, *TITLES.values()]
@@ -97,16 +103,35 @@ def _wrap(text: str) -> str:
 
 
 def _conditions(results: Mapping[str, Any], programs: Iterable[str], other_cores: float) -> str:
-    """Return the command, the versions of ``programs``, and a description of the machine."""
+    """Return the command, the versions of ``programs``, and the load of other processes."""
     facts, arguments = results["facts"], results["arguments"]
     command = f'make bench BENCH_ARGS="{arguments}"' if arguments else "make bench"
     versions = ", ".join(f"{NAMES.get(name, name)} {facts['versions'][name]}" for name in programs)
-    return (
-        f"`{command}`: {versions}. The machine has "
+    return f"`{command}`: {versions}. Other processes used {other_cores:.2f} cores on average."
+
+
+def _machine(results: Mapping[str, Any]) -> str:
+    facts = results["facts"]
+    return "\n" + _wrap(
+        "The machine has "
         f"{facts['cores']} cores ({facts['processor']}), Linux {facts['kernel']}, Python "
         f"{facts['python']}, and {facts['file_system']} with a median `fdatasync` of "
-        f"{facts['fdatasync_ms']['p50']} ms. Other processes used {other_cores:.2f} cores on average."
+        f"{facts['fdatasync_ms']['p50']} ms."
     )
+
+
+def _restate_machines(text: str, *, once: bool) -> str:
+    """Describe the machine only where it changes, or else in each section, so that one can be replaced."""
+    previous = ""
+
+    def restate(match: re.Match[str]) -> str:
+        nonlocal previous
+        if match[0] in (previous, _SAME_MACHINE):
+            return _SAME_MACHINE if once else previous
+        previous = match[0]
+        return previous
+
+    return _MACHINE.sub(restate, text)
 
 
 def _failures(results: Mapping[str, Any], suite: str | None) -> list[str]:
@@ -131,13 +156,14 @@ def _fixed_rate_sections(results: Mapping[str, Any]) -> dict[str, str]:
         order = " / ".join(NAMES[system] for system in systems)
         caption = f"Figures are for {order}: {table.length.format(**results)}."
         if len(systems) > 1 and "consul" in systems:
-            caption += " The ratio in bold is Consul's figure divided by kvnode's; above 1, kvnode is better."
+            caption += f" {_RATIO}"
         other_cores = fmean(each.figures["other_cores"] for each in measurements)
         conditions = _conditions(results, systems, other_cores)
         parts = [
             _wrap(caption),
             _markdown_table(table_rows(table, measurements, systems)),
-            _wrap(f"Measured at commit {results['facts']['commit']} with {conditions}"),
+            _wrap(f"Measured at commit {results['facts']['commit']} with {conditions}")
+            + _machine(results),
             *_failures(results, suite),
         ]
         sections[table.title] = "\n\n".join(parts)
@@ -148,7 +174,10 @@ def _overview(results: Mapping[str, Any], image: str) -> str:
     """Return the conditions of the throughput suites, their failures, and the plot in the file ``image``."""
     other_cores = fmean(sample.other_cores for sample in samples_of(results))
     conditions = _conditions(results, results["facts"]["versions"], other_cores)
-    parts = [_wrap(f"The latest throughput run was {conditions}"), *_failures(results, None)]
+    parts = [
+        _wrap(f"The latest throughput run was {conditions}") + _machine(results),
+        *_failures(results, None),
+    ]
     if image:
         parts.append(f"![The ratios of the latest throughput run]({image})")
     return "\n\n".join(parts)
@@ -173,12 +202,14 @@ def markdown(results: Mapping[str, Any], image: str = "", earlier: str = "") -> 
 
     The sections in ``earlier``, a previous return value, are retained unless the run measured their suite.
     """
+    earlier = _restate_machines(earlier, once=False)
     sections = dict(re.findall(r"(?ms)^### ([^\n]+)\s+(.*?)\s*(?=^###|\Z)", earlier))
     sections |= _fixed_rate_sections(results)
     if results["samples"]:
         sections[_OVERVIEW] = _overview(results, image)
         sections |= _throughput_sections(results)
-    return "\n\n".join(f"### {title}\n\n{sections[title]}" for title in _ORDER if title in sections)
+    text = "\n\n".join(f"### {title}\n\n{sections[title]}" for title in _ORDER if title in sections)
+    return _restate_machines(text, once=True)
 
 
 def svg(results: Mapping[str, Any]) -> str:

@@ -83,3 +83,13 @@ def test_zero_and_void_figures_have_no_ratio_and_the_failure_is_listed_with_its_
     assert "| Written at rest, KiB/s | 0.0 / 5.0 | 300 / - |" in direct
     assert f"- {failure}" in direct
     assert failure not in through_address
+
+
+def test_machine_is_described_once_and_survives_a_run_on_another():
+    both = [measurement(suite, "1", "kvnode", 2) for suite in ("fleet", "latency")]
+    earlier = markdown(results_of(measurements=both))
+    assert earlier.count("The machine has") == 1
+    other = results_of(measurements=both[:1])
+    other["facts"]["cores"] = 64
+    text = markdown(other, earlier=earlier)
+    assert text.index("has 64 cores") < text.index("has ? cores")
