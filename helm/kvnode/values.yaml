@@ -757,7 +757,7 @@ tests:
 loadTest:
   # -- Provide a suspended CronJob that runs `kvnode bench --verify` against the release (docs/operations/kubernetes/maintenance.md).
   enabled: false
-  # -- Arguments of `kvnode bench`.
+  # -- Arguments of `kvnode bench`. Keep gets in the mix, because they detect lost writes.
   args: ["--mix=put=20,get=80", --connections=32, --duration=60]
 
 # ## Names

@@ -46,7 +46,8 @@ spec:
             - --duration=60
             # Each pod uses its own keys, so several can run in parallel.
             - --prefix=load-test/$(POD_NAME)/
-            # Read back every acknowledged write. Delete a pod during the run to test failover.
+            # Check every get for lost writes, so keep gets in the mix.
+            # Delete a pod during the run to test failover.
             - --verify
             - --output=json
           env:

@@ -5,6 +5,7 @@
 #   until kubectl logs -f job/kvnode-load-test; do sleep 2; done                    # waits for the pod
 #
 # The log has the result as JSON. For more load than one client can generate, raise `parallelism`.
+# To find the capacity, add the arguments --find-capacity and --threshold=p99<20ms. Each step takes --duration.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

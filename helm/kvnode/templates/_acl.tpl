@@ -22,7 +22,8 @@ metrics:
 jobs:
   Name: kvnode-jobs
   Description: For helm test, the load test and scaling down
-  Rules: {{ .Files.Get "files/jobs.hcl" | quote }}
+  {{- $loadTest := ternary (.Files.Get "files/load-test.hcl") "" .Values.loadTest.enabled }}
+  Rules: {{ print (.Files.Get "files/jobs.hcl") $loadTest | quote }}
 {{- if .Values.dnsService.enabled }}
 {{- /* Releases of chart 0.2.0 had to create their own policy for DNS, probably under the obvious name. */}}
 dns:

@@ -269,6 +269,31 @@ def test_bench_sends_the_token(url: str) -> None:
     assert run(url, "", *words).exit_code != 0
 
 
+@pytest.mark.integration
+@pytest.mark.usefixtures("counted_bench")
+def test_chart_load_test_runs_any_mix_but_cannot_touch_other_sessions(
+    url: str, tmp_path: Path
+) -> None:
+    values = "acl: {enabled: true}\nloadTest: {enabled: true}"
+    file = tmp_path / "access.json"
+    file.write_text(json.dumps(document(tmp_path, values)))
+    assert run(url, MANAGEMENT, "acl", "apply", str(file)).exit_code == 0
+    job = the(render("helm-4", values), "CronJob")["spec"]["jobTemplate"]
+    words = job["spec"]["template"]["spec"]["containers"][0]["args"]
+    for mix in ("production", "lock,watch,txn"):
+        done = run(
+            url, TOKENS["jobs"], *words, f"--mix={mix}", "-d", "0.5", "--keys=32", "-o", "json"
+        )
+        assert done.exit_code == 0, done.output
+        assert json.loads(done.stdout)["failures"] == {}
+    assert json.loads(run(url, MANAGEMENT, "bench-clean", "-o", "json").stdout) == []
+    with SyncKvnodeClient(url, token=MANAGEMENT) as client:
+        session = client.request("PUT", "/v1/session/create").json()["ID"]
+        run(url, TOKENS["jobs"], "session", "destroy", session)
+        assert client.request("GET", f"/v1/session/info/{session}").json()
+        assert run(url, MANAGEMENT, "session", "destroy", session).exit_code == 0
+
+
 def test_large_document_is_applied_and_pruned(url: str, tmp_path: Path) -> None:
     file = tmp_path / "many.json"
     words = ("acl", "apply", "--owner", "many", "--prune", str(file))
