@@ -143,7 +143,15 @@ def test_service_discovery(terminal: Terminal) -> None:
 def test_benchmark(terminal: Terminal) -> None:
     terminal.run("make up")
     with Page("docs/tutorials/benchmark.md") as page:
-        reports = terminal.follow(*page.before("kill -9"))
+        terminal.follow(*page.before("--find-capacity"))
+        search = page.next("--find-capacity").text.replace(
+            "--duration 5", "--duration 1 --max-rate 100"
+        )
+        # The verdict depends on the machine's speed, so tests/bench checks it on virtual time.
+        terminal.run(search.strip() + " || [ $? = 1 ]")
+        assert "by load" in (terminal.folder / "capacity.html").read_text()
+        reports = terminal.run(page.next("--rounds").text.replace("--duration 5", "--duration 0.3"))
+        assert "range before" in reports
         assert all(page.inline(name) in reports for name in ("p50", "p99", "total per second"))
         terminal.follow(page.next("kill -9"))
         terminal.fail("curl localhost:$port/health/live")
