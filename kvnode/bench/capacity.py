@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from kvnode.bench.lateness import generator_limit
+from kvnode.bench.lateness import generator_limit, response_s
 from kvnode.bench.thresholds import Threshold, misses, unsuccessful
 from kvnode.errors import BadRequest
 
@@ -103,10 +103,5 @@ class CapacitySearch:
             return "generator"
         # A saturated server also occupies all connections, but each of its responses takes longer.
         is_busy = run["busy_connections"] >= run["settings"]["connections"] * _BUSY_SHARE
-        unloaded_s = min(map(_response_s, self._runs.values()))
-        return "connections" if is_busy and _response_s(run) < unloaded_s * _SLOWDOWN else "cluster"
-
-
-def _response_s(run: dict[str, Any]) -> float:
-    """Return the mean time from sending a request to its response, by Little's law."""
-    return float(run["busy_connections"] / run["per_second"]) if run["per_second"] else inf
+        unloaded_s = min(map(response_s, self._runs.values()))
+        return "connections" if is_busy and response_s(run) < unloaded_s * _SLOWDOWN else "cluster"

@@ -72,6 +72,8 @@ def _obstacle(before: RunSummary, after: RunSummary) -> str:
             verdict = run.verdicts.get(subject)
             if verdict and (verdict.is_fatal or verdict.state == "failed"):
                 return f"the {subject} of {run.name} failed"
+        if "generator" in run.verdicts:  # a busy machine both causes and hides changes
+            return f"the load generator was a limit in {run.name}; repeat it on an idle machine"
     return ""
 
 
@@ -112,7 +114,9 @@ def side_by_side(runs: Sequence[RunSummary]) -> list[list[str]]:
         for heading, run in zip(headings, runs, strict=True):
             columns.append([heading, *(_range(run.rounds.get(label)) for label in labels)])
         if len(runs) == 2:
-            columns.append(["result", *(_difference(label, *runs) for label in labels)])
+            is_fair = not _obstacle(*runs)
+            results = [_difference(label, *runs) if is_fair else _UNTESTED for label in labels]
+            columns.append(["result", *results])
     return [list(row) for row in zip(*columns, strict=True)]
 
 

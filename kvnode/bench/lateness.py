@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from math import inf
 from time import thread_time
 from typing import Any, Final
 
@@ -53,6 +54,14 @@ def generator_limit(run: Mapping[str, Any]) -> str:
     for name, normal_ms in _LATENESS_NORMAL_MS.items():
         late_ms = generator["lateness_ms"][name]
         latency_ms = run["all_latency_ms"][name]
+        if latency_ms and name == "p50":
+            # A starved generator builds up a backlog, which would dwarf the lateness that caused it.
+            latency_ms = min(latency_ms, response_s(run) * 1000)
         if late_ms and latency_ms and late_ms > max(normal_ms, latency_ms * _LATENCY_SHARE):
-            return f"it ran {late_ms:.1f} ms late at {name}, where it measured {latency_ms:.1f} ms"
+            return f"it ran {late_ms:.1f} ms late at {name}, for requests that took {latency_ms:.1f} ms"
     return ""
+
+
+def response_s(run: Mapping[str, Any]) -> float:
+    """Return the mean time from sending a request to its response, by Little's law."""
+    return float(run["busy_connections"] / run["per_second"]) if run["per_second"] else inf

@@ -99,7 +99,8 @@ def _capacity(run: RunSummary) -> str:
     axis = Axis("requests per second", rates, ceil(max(rates)))
     chart = line_chart("Latency in milliseconds by load", axis, traces, events, logarithmic=True)
     table = _table(f"Steps of {run.name}", STEP_COLUMNS, step_rows(run.steps))
-    return f"{chart}\n{table}\n<p>The figures below are for the rate {escape(run.settings['rate'])}.</p>"
+    rate = escape(run.settings["rate"].removesuffix(".0"))
+    return f"{chart}\n{table}\n<p>The figures below are for {rate} requests per second.</p>"
 
 
 def _results(runs: Sequence[RunSummary]) -> Iterator[str]:

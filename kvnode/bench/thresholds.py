@@ -88,6 +88,7 @@ def misses(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> Iterator[
             unit = next(iter(_UNITS[threshold.metric]))
             yield f"{threshold.text} (was {figure:,.2f} {unit})"
     if unsuccessful(run) and all(each.metric != "errors" for each in thresholds):
-        yield f"{unsuccessful(run):,} unsuccessful"
+        reason = next(iter(run["failures"]), "no response")
+        yield f"{unsuccessful(run):,} unsuccessful ({reason})"
     if missed_rate(run):
         yield f"{run['unsent']:,} requests never sent"

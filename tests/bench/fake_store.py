@@ -40,7 +40,7 @@ class FakeStore:
         if self.pause is not None:
             await self.pause.wait()
         body = await request.read()
-        await asyncio.sleep(self.delay_s())
+        await asyncio.sleep(self.delay_s() if request.path.startswith("/v1/kv/") else 0.005)
         special = self.override(request, self.data)
         if special is not None:
             return special

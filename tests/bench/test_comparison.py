@@ -14,7 +14,7 @@ from kvnode.bench.summary import RunSummary
 from tests.bench.fake_store import plan
 
 
-def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200) -> RunSummary:
+def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=1) -> RunSummary:
     """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
     random = Random(seed)
     settings = plan(URL("http://unused"), "put get", duration_s=rounds, rounds=rounds, rate=rate)
@@ -30,7 +30,8 @@ def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200) -> RunSum
     for _ in range(failures):
         results.note(Operation.PUT, RequestOutcome.UNKNOWN, rounds, rounds)
     results.end(rounds + 1)
-    return RunSummary.of("run", results.document())
+    generator = {"cpu": 0.1, "lateness_ms": {"p50": 0.5, "p99": late_ms}}
+    return RunSummary.of("run", results.document() | {"generator": generator})
 
 
 def test_at_most_one_of_ten_identical_pairs_differs():
@@ -46,7 +47,7 @@ def test_slowdown_of_one_operation_by_30_percent_is_found(seed):
     assert {row[0]: row[-1] for row in side_by_side([fast, slow])}["put p50 ms"] == "worse"
 
 
-@pytest.mark.parametrize("change", [{"rounds": 4}, {"failures": 1}, {"rate": 100}])
+@pytest.mark.parametrize("change", [{"rounds": 4}, {"failures": 1}, {"rate": 100}, {"late_ms": 9}])
 def test_unfair_comparison_is_inconclusive(change):
     verdict = compare(measured(1), measured(2, put_factor=0.5, **change))
     assert (verdict.state, verdict.is_fatal) == ("unknown", True)

@@ -12,6 +12,7 @@ from aiohttp import web
 
 from kvnode.bench.capacity import CapacitySearch
 from kvnode.bench.experiment import Experiment
+from kvnode.bench.lateness import generator_limit
 from kvnode.bench.load import Load
 from kvnode.bench.report import render
 from kvnode.bench.summary import RunSummary
@@ -155,6 +156,16 @@ async def test_late_generator_reports_itself():
         at(0.5, block_the_loop)
         run = await finish(experiment(url, duration_s=1))
     assert "ms late at p99" in run.verdicts["generator"].text
+
+
+def test_backlog_does_not_hide_a_starved_generator():
+    run = {
+        "generator": {"cpu": 0.2, "lateness_ms": {"p50": 15, "p99": 40}},
+        "all_latency_ms": {"p50": 900, "p99": 2000},
+        "busy_connections": 32,
+    }
+    assert generator_limit(run | {"per_second": 1000})
+    assert not generator_limit(run | {"per_second": 100})
 
 
 async def test_saturated_generator_reports_itself(monkeypatch):
