@@ -32,7 +32,7 @@ header.warning { border-color: #d99a1b; background: #d99a1b18 }
 header h2, header p { margin: .15rem 0 }
 section { overflow-x: auto }
 table { border-collapse: collapse; font-variant-numeric: tabular-nums }
-th, td { padding: .15rem .8rem; border-bottom: 1px solid #8884; text-align: right }
+th, td { padding: .15rem .55rem; border-bottom: 1px solid #8884; text-align: right }
 th:first-child, td:first-child { text-align: left; padding-left: 0 }
 """
 

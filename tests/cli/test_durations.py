@@ -45,8 +45,8 @@ def _options(command: Any) -> Iterator[Any]:
 
 
 def test_every_time_option_accepts_units() -> None:
-    """The only float option that is not a duration is the benchmark's rate."""
+    """The only float options that are not durations are the benchmark's rates."""
     options = list(_options(get_command(app)))
     assert len([option for option in options if option.metavar == "DURATION"]) > 20
     numbers = {o.opts[0] for o in options if isinstance(o.default, float) and o.metavar is None}
-    assert numbers == {"--rate"}
+    assert numbers == {"--rate", "--max-rate"}
