@@ -42,18 +42,28 @@ def _difference(label: str, before: RunSummary, after: RunSummary) -> str:
     if min(len(old), len(new)) < _ROUNDS_MIN:
         return _UNTESTED
     if p_value(old, new) <= _SIGNIFICANCE:
-        if _has_worse_median(label, before, after):
-            return "worse"
-        if _has_worse_median(label, after, before):
-            return "better"
+        for result, runs in (("worse", (before, after)), ("better", (after, before))):
+            if _has_worse_median(label, *runs, allowance_ms=_generator_delay_ms(label, *runs)):
+                return result
     return "no clear difference"
 
 
-def _has_worse_median(label: str, baseline: RunSummary, run: RunSummary) -> bool:
+def _generator_delay_ms(label: str, baseline: RunSummary, run: RunSummary) -> float:
+    """Return the latency that a later generator adds, once when it sends and once when it reads."""
+    if not label.endswith(" ms"):
+        return 0.0
+    percentile = label.split()[-2]
+    old, new = (each.lateness_ms.get(percentile) or 0.0 for each in (baseline, run))
+    return 2 * max(0.0, new - old)
+
+
+def _has_worse_median(
+    label: str, baseline: RunSummary, run: RunSummary, allowance_ms: float = 0.0
+) -> bool:
     old, new = median(baseline.rounds[label]), median(run.rounds[label])
     if label.endswith("per second"):
         return old > new * (1 + _MARGIN)
-    return new > old * (1 + _MARGIN)
+    return new - allowance_ms > old * (1 + _MARGIN)
 
 
 def differing_settings(before: RunSummary, after: RunSummary) -> list[str]:
@@ -93,7 +103,8 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
         text = f"Inconclusive: {after.name} has more unsuccessful requests."
         return Verdict("unknown", text, detail, is_fatal=True)
     if doubtful := [label for label in tested if _has_worse_median(label, before, after)]:
-        advice = f"The spread could hide a slowdown of {', '.join(doubtful)}; use more --rounds."
+        advice = f"Noise could hide a slowdown of {', '.join(doubtful)}. "
+        advice += "Use more --rounds, or an idle machine."
         return Verdict("warning", "No clear difference.", advice)
     if better := [label for label in results if results[label] == "better"]:
         return Verdict("passed", f"{after.name} is faster: {', '.join(better)}.", detail)

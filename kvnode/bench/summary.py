@@ -44,6 +44,8 @@ class RunSummary:
     steps: list[Step]
     """The steps of a capacity search, by rate."""
     thresholds: list[Threshold]
+    lateness_ms: dict[str, float | None]
+    """The load generator's lateness by percentile."""
     rounds: dict[str, list[float]]
     """The value in each round for some labels of ``figures``. A latency is infinite if it is a failure."""
     leader_changes: list[float]
@@ -90,6 +92,7 @@ class RunSummary:
             verdicts=verdicts(document),
             steps=sorted(Step(**step) for step in document.get("capacity", {}).get("steps", ())),
             thresholds=[*map(Threshold.parse, document.get("thresholds", ()))],
+            lateness_ms=dict(document.get("generator", {}).get("lateness_ms", {})),
             rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],

@@ -14,7 +14,7 @@ from kvnode.bench.summary import RunSummary
 from tests.bench.fake_store import plan
 
 
-def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=1) -> RunSummary:
+def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=0.5) -> RunSummary:
     """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
     random = Random(seed)
     settings = plan(URL("http://unused"), "put get", duration_s=rounds, rounds=rounds, rate=rate)
@@ -30,7 +30,7 @@ def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=1
     for _ in range(failures):
         results.note(Operation.PUT, RequestOutcome.UNKNOWN, rounds, rounds)
     results.end(rounds + 1)
-    generator = {"cpu": 0.1, "lateness_ms": {"p50": 0.5, "p99": late_ms}}
+    generator = {"cpu": 0.1, "lateness_ms": {"p50": late_ms, "p99": late_ms}}
     return RunSummary.of("run", results.document() | {"generator": generator})
 
 
@@ -57,6 +57,10 @@ def test_slowdown_that_the_spread_hides_is_not_green():
     verdict = compare(measured(2, rounds=5), measured(12, rounds=5, put_factor=1.3))
     assert verdict.state == "warning"
     assert "could hide a slowdown" in verdict.detail
+
+
+def test_slowdown_that_a_later_generator_explains_is_not_blamed_on_the_cluster():
+    assert compare(measured(1), measured(1, put_factor=1.3, late_ms=1.5)).state == "warning"
 
 
 def test_p_value_is_exact():
