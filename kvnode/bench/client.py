@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from random import Random
 from time import monotonic
 from typing import Final, NamedTuple, assert_never
@@ -96,10 +96,18 @@ class BenchClient:
 
     async def remove(self, key: int) -> Reply:
         """Delete a key by compare-and-set if it holds a value of this run, and otherwise leave it."""
-        current = await self._read(self._path(key) + "?raw")
-        if writer_of(current.response.body) != self._keys.run_id:
-            return current
-        path = f"{self._path(key)}?cas={current.response.consul_index}"
+        current = await self.connection.request("GET", self._path(key), whole_body=True)
+        if current.status != 200:
+            return _classify_read(current)
+        try:
+            (entry,) = json.loads(current.body)
+            # X-Consul-Index would not do, because it can be higher, as after a snapshot restore.
+            value, index = b64decode(entry["Value"] or ""), entry["ModifyIndex"]
+        except (ValueError, LookupError, TypeError):
+            return Reply(current, RequestOutcome.FAILED)
+        if writer_of(value) != self._keys.run_id:
+            return Reply(current._replace(body=b""), _ANSWERED)  # the caller retains each response
+        path = f"{self._path(key)}?cas={index}"
         return _classify_conditional(await self.connection.request("DELETE", path))
 
     async def _get(self, connection: BenchConnection, key: int) -> Reply:

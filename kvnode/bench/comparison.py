@@ -66,6 +66,13 @@ def _has_worse_median(
     return new - allowance_ms > old * (1 + _MARGIN)
 
 
+def _may_be_worse(label: str, baseline: RunSummary, run: RunSummary) -> bool:
+    """Also consider the latency of the whole run, because a median ignores stalls in a few rounds."""
+    limit = max(baseline.rounds[label]) * (1 + _MARGIN)
+    has_stalls = label.endswith(" ms") and run.figures.get(label, 0.0) > limit
+    return has_stalls or _has_worse_median(label, baseline, run)
+
+
 def differing_settings(before: RunSummary, after: RunSummary) -> list[str]:
     """Return the names of the settings that differ, except for the addresses."""
     names = [name for name in before.settings if name != "addresses"]
@@ -102,7 +109,7 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
     if after.figures["unsuccessful"] > before.figures["unsuccessful"]:
         text = f"Inconclusive: {after.name} has more unsuccessful requests."
         return Verdict("unknown", text, detail, is_fatal=True)
-    if doubtful := [label for label in tested if _has_worse_median(label, before, after)]:
+    if doubtful := [label for label in tested if _may_be_worse(label, before, after)]:
         advice = f"Noise could hide a slowdown of {', '.join(doubtful)}. "
         advice += "Use more --rounds, or an idle machine."
         return Verdict("warning", "No clear difference.", advice)

@@ -14,7 +14,7 @@ from kvnode.bench.results import Results
 _RETRY_S: Final = 0.1
 """The delay before reconnecting. It grows with each consecutive failure."""
 _RETRY_MAX_S: Final = 1.0
-_BODY_PREFIX_BYTES: Final = 512
+BODY_PREFIX_BYTES: Final = 512
 
 
 class BenchResponse(NamedTuple):
@@ -23,7 +23,7 @@ class BenchResponse(NamedTuple):
     status: int
     """The status code, or 0 if the connection broke or the request timed out."""
     body: bytes
-    """The beginning of the body."""
+    """The beginning of the body, unless the request had ``whole_body``."""
     retry_later: bool
     """Whether the response has a Retry-After header."""
     consul_index: int = 0
@@ -50,6 +50,7 @@ class BenchConnection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._failures = 0
         """The number of consecutive failures."""
+        self._whole_body = False
         self._closed = False
 
     async def is_open(self) -> bool:
@@ -74,9 +75,10 @@ class BenchConnection(asyncio.Protocol):
         return self._transport is not None
 
     def request(
-        self, method: str, path: str, body: bytes | None = None
+        self, method: str, path: str, body: bytes | None = None, *, whole_body: bool = False
     ) -> asyncio.Future[BenchResponse]:
         """Send a request immediately. Its response arrives within the plan's ``timeout_s``."""
+        self._whole_body = whole_body
         self._response = self._loop.create_future()
         if self._transport is None:
             self._finish(NO_RESPONSE)
@@ -150,9 +152,11 @@ class BenchConnection(asyncio.Protocol):
             self._index = int(value)
 
     def on_body(self, body: bytes) -> None:
-        """Buffer the beginning of the body."""
-        if len(self._body) < _BODY_PREFIX_BYTES:
-            self._body += body[:_BODY_PREFIX_BYTES]
+        """Buffer the body or its beginning."""
+        if self._whole_body:
+            self._body += body
+        elif len(self._body) < BODY_PREFIX_BYTES:
+            self._body += body[:BODY_PREFIX_BYTES]
 
     def on_message_complete(self) -> None:
         """Complete the pending request."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 import secrets
+from collections import Counter
 from typing import NamedTuple
 
-from kvnode.bench.plan import BenchPlan, RequestOutcome
+from kvnode.bench.connection import BODY_PREFIX_BYTES
+from kvnode.bench.plan import VALUE_BYTES_MIN, BenchPlan, RequestOutcome
 
 
 def writer_of(value: bytes) -> str:
@@ -53,8 +55,10 @@ class KeyTracker:
         self._value_bytes = plan.value_bytes
         self._acknowledged = [0] * plan.keys
         """The number of each key's last acknowledged put, or 0 if there is none or it was deleted since."""
-        self._maybe: set[tuple[int, int]] = set()
-        """The key and put number of each write with an unknown outcome. It stays, as it may apply late."""
+        self._maybe: Counter[tuple[int, int]] = Counter()
+        """The writes with an unknown outcome, by key and put number. Each may apply late, but only once."""
+        self._earlier: set[bytes] = set()
+        """The beginnings of the values from before this run. Their return is a loss, not a collision."""
 
     def begin(self) -> None:
         """Start to check reads and to count writes, once every key has its initial value."""
@@ -65,8 +69,10 @@ class KeyTracker:
     def next_value(self) -> tuple[int, bytes]:
         """Return a new put number, and a value that contains it."""
         self.puts += 1
-        value = f"{self.run_id}-{self.puts}-".encode()
-        return self.puts, value.ljust(self._value_bytes, b"v")
+        return self.puts, self._value(self.puts, self._value_bytes)
+
+    def _value(self, put: int, size: int) -> bytes:
+        return f"{self.run_id}-{put}-".encode().ljust(size, b"v")
 
     def note(self, key: int, put: int, outcome: RequestOutcome) -> None:
         """Record the outcome of a write.
@@ -82,16 +88,18 @@ class KeyTracker:
             self._unconfirmed.add(key)
             self._acknowledged[key] = put
         elif outcome is RequestOutcome.UNKNOWN:
-            self._maybe.add((key, put))
+            self._maybe[key, put] += 1
 
     def note_writer(self, value: bytes) -> None:
         """Record a collision if another run wrote a key's current value."""
-        if (writer := writer_of(value)) not in ("", self.run_id):
+        writer = writer_of(value)
+        if writer not in ("", self.run_id) and value[:VALUE_BYTES_MIN] not in self._earlier:
             self.other_runs.add(writer)
 
     def check(self, key: int, value: bytes | None) -> None:
         """Check the result of a linearizable read, which is None if the key is missing."""
         if not self._has_begun:
+            self._earlier.add((value or b"")[:VALUE_BYTES_MIN])
             return
         run_id, _, rest = (value or b"").partition(b"-")
         digits = rest.partition(b"-")[0]
@@ -99,12 +107,16 @@ class KeyTracker:
             put, found = 0, "nothing"
         elif run_id == self.run_id.encode() and digits.isdigit():
             put, found = int(digits), f"write {int(digits)}"
+            expected = self._value(put, min(self._value_bytes, BODY_PREFIX_BYTES))
+            if value[:BODY_PREFIX_BYTES] != expected:
+                put, found = -1, f"a corrupt value of {found}"
         else:
             put, found = -1, "a value that this run did not write"
             self.note_writer(value)
         if put == self._acknowledged[key]:
             self.confirmed += key in self._unconfirmed
-        elif (key, put) in self._maybe:
+        elif self._maybe[key, put]:
+            self._maybe[key, put] -= 1
             self._acknowledged[key] = put  # it took effect, so the earlier value must not return
         else:
             self.lost.setdefault(key, LostWrite(self.names[key], self._acknowledged[key], found))

@@ -92,3 +92,8 @@ def misses(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> Iterator[
         yield f"{unsuccessful(run):,} unsuccessful ({reason})"
     if missed_rate(run):
         yield f"{run['unsent']:,} requests never sent"
+    if not run["settings"]["rate"] and all(each.metric != "gap" for each in thresholds):
+        # No request becomes due during an outage, so it barely affects the percentiles and the errors.
+        whole_seconds = run["series"][: int(run["seconds"])]
+        if outage_s := sum(not second["answered"] for second in whole_seconds):
+            yield f"no request succeeded for {outage_s} s"

@@ -125,7 +125,8 @@ def _thresholds(run: Mapping[str, Any]) -> Verdict | None:
         return None
     if missed := list(misses(run, [*map(Threshold.parse, texts)])):
         return Verdict("failed", f"Thresholds missed: {', '.join(missed)}.", is_fatal=True)
-    return Verdict("passed", f"Thresholds met: {', '.join(texts)}.")
+    detail = "" if run["settings"]["rate"] else "Without --rate, the percentiles understate stalls."
+    return Verdict("passed", f"Thresholds met: {', '.join(texts)}.", detail)
 
 
 def _capacity(run: Mapping[str, Any]) -> Verdict | None:

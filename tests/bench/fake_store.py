@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from base64 import b64encode
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from zlib import crc32
@@ -55,6 +56,9 @@ class FakeStore:
         elif "keys" in request.query:
             found = [k for k in self.data if k.startswith(key)]
             return web.json_response(found, status=200 if found else 404)
+        elif not request.query and key in self.data:
+            entry = {"Value": b64encode(self.data[key]).decode(), "ModifyIndex": int(index)}
+            return web.json_response([entry])
         else:
             value = self.data.get(key)
             return web.Response(

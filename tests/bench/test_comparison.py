@@ -14,7 +14,9 @@ from kvnode.bench.summary import RunSummary
 from tests.bench.fake_store import plan
 
 
-def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=0.5) -> RunSummary:
+def measured(
+    seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=0.5, stalls=0
+) -> RunSummary:
     """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
     random = Random(seed)
     settings = plan(URL("http://unused"), "put get", duration_s=rounds, rounds=rounds, rate=rate)
@@ -22,7 +24,7 @@ def measured(seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=0
     results.begin(1)
     run_s = 0.005 * random.uniform(0.97, 1.03)
     for second in range(1, rounds + 1):
-        round_s = run_s * random.uniform(0.95, 1.05)
+        round_s = run_s * random.uniform(0.95, 1.05) + (0.5 if second <= stalls else 0)
         for number in range(rate):
             operation, factor = (Operation.GET, 1) if number % 5 else (Operation.PUT, put_factor)
             latency_s = round_s * factor * random.lognormvariate(0, 0.2)
@@ -67,3 +69,10 @@ def test_p_value_is_exact():
     assert p_value(range(5), range(5, 10)) == 2 / 252
     assert p_value([1, 2, 6], [3, 4, 7, 8]) == 2 * 4 / 35
     assert p_value([1] * 5, [1] * 5) == 1
+
+
+@pytest.mark.parametrize("put_factor", [1.0, 0.5])
+def test_stalls_in_a_few_rounds_are_not_green(put_factor):
+    verdict = compare(measured(1), measured(1, stalls=3, put_factor=put_factor))
+    assert verdict.state == "warning"
+    assert "slowdown of total p99 ms" in verdict.detail

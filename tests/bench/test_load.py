@@ -46,7 +46,7 @@ async def test_lost_acknowledged_write_is_detected() -> None:
         keys = sorted(store.data)
         older = f"{load.keys.run_id}-1-"
         del store.data[keys[0]]
-        store.data[keys[1]] = older.encode()
+        store.data[keys[1]] = older.encode().ljust(100, b"v")
         store.data[keys[2]] = b"of somebody else"
         lost = await load.verify()
         assert [item.key for item in lost] == keys[:3]
@@ -120,7 +120,9 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         assert again.results.tallies[Operation.PUT].unanswered[RequestOutcome.UNKNOWN] > 0
         store.override = lambda request, data: None
         assert await again.verify() == []
-        store.data = {key: f"{load.keys.run_id}-{first}-".encode() for key in filled}
+        store.data = {
+            key: f"{load.keys.run_id}-{first}-".encode().ljust(100, b"v") for key in filled
+        }
         assert await again.verify() == []
 
 

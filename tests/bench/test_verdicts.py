@@ -9,11 +9,14 @@ from random import Random
 
 import pytest
 from aiohttp import web
+from yarl import URL
 
 from kvnode.bench.capacity import CapacitySearch
 from kvnode.bench.experiment import Experiment
+from kvnode.bench.keys import KeyTracker
 from kvnode.bench.lateness import generator_limit
 from kvnode.bench.load import Load
+from kvnode.bench.plan import RequestOutcome
 from kvnode.bench.report import render
 from kvnode.bench.summary import RunSummary
 from kvnode.bench.thresholds import Threshold
@@ -272,3 +275,54 @@ async def test_cleanup_spares_a_key_that_changes_just_before_its_deletion():
         )
         assert await load.clean() == []
     assert store.data == real
+
+
+@pytest.mark.parametrize("is_delete", [False, True])
+def test_write_with_an_unknown_outcome_can_apply_only_once(is_delete):
+    keys = KeyTracker(plan(URL("http://unused"), "put"))
+    keys.begin()
+    unknown, value = (0, None) if is_delete else keys.next_value()
+    keys.note(0, unknown, RequestOutcome.UNKNOWN)
+    for is_lost in (False, True):
+        keys.note(0, keys.next_value()[0], RequestOutcome.ANSWERED)
+        keys.check(0, value)
+        keys.check(0, value)
+        assert bool(keys.lost) == is_lost
+
+
+@pytest.mark.parametrize("value_bytes", [100, 5000])
+@pytest.mark.parametrize(
+    ("corrupt", "state"),
+    [
+        (lambda value: value, "passed"),
+        (lambda value: value[:50], "failed"),
+        (lambda value: value.replace(b"v", b"\0"), "failed"),
+    ],
+)
+async def test_corrupt_value_is_not_verified(corrupt, state, value_bytes):
+    async with fake_store() as (store, url):
+        store.override = lambda _, data: data.update({key: corrupt(data[key]) for key in data})
+        run = await finish(experiment(url, duration_s=0.2, value_bytes=value_bytes))
+    assert states(run)["verification"] == state
+
+
+async def test_rollback_to_the_values_of_an_earlier_run_is_a_loss():
+    async with fake_store() as (store, url):
+        await Load(plan(url, "put")).fill()
+        snapshot = dict(store.data)
+        at(0.5, lambda: store.data.update(snapshot))
+        run = await finish(experiment(url, duration_s=1))
+    assert states(run) == {"verification": "failed"}
+
+
+@pytest.mark.parametrize(
+    ("stall_s", "thresholds", "state"),
+    [(0, "p99<20ms", "passed"), (2, "p99<20ms", "failed"), (2, "p99<20ms gap<3s", "passed")],
+)
+async def test_outage_misses_the_thresholds_of_a_run_without_a_rate(stall_s, thresholds, state):
+    async with fake_store() as (store, url):
+        pause = asyncio.Event()
+        at(0.5, lambda: setattr(store, "pause", pause))
+        at(0.5 + stall_s, pause.set)
+        trial = experiment(url, thresholds=thresholds, rate=0, connections=1, duration_s=3.001)
+        assert states(await finish(trial))["thresholds"] == state

@@ -7,6 +7,7 @@ import re
 from base64 import b64decode
 from collections import defaultdict
 from dataclasses import dataclass, field
+from time import sleep
 from typing import Annotated, Final
 from urllib.parse import quote
 
@@ -20,6 +21,8 @@ from kvnode.client import KvnodeClient
 
 _NAME: Final = re.compile(NAME_PREFIX + "([0-9a-f]{8})")
 _CONCURRENCY: Final = 16
+_QUIET_S: Final = 2.0
+"""A run counts as ended if its data does not change for this long."""
 _COLUMNS: Final = ("run", "keys", "sessions", "nodes")
 
 
@@ -42,8 +45,8 @@ def bench_clean(
     """Remove the data that a killed benchmark left.
 
     Removes the run's session, its catalog node with its services, and the keys that still hold its values.
-    Other keys under the prefix stay. Exits with 1 if the run has no data. Without an ID, lists the runs that
-    have data, including those in progress, and removes nothing.
+    Other keys under the prefix stay. Exits with 1 if the run has no data, or writes a key within two seconds.
+    Without an ID, lists the runs that have data, including those in progress, and removes nothing.
 
     Examples: kvnode bench-clean · kvnode bench-clean 5f3a9c01
     """
@@ -52,6 +55,9 @@ def bench_clean(
         if run_id not in runs:
             fail(f"found no data of run {run_id}; check the ID, --prefix and the token")
         data = runs[run_id]
+        sleep(_QUIET_S)
+        if cluster.call(lambda client: _find(client, prefix)).get(run_id) != data:
+            fail(f"run {run_id} is still writing, so nothing was removed; stop it first")
         cluster.call(lambda client: _remove(client, data))
         runs = {run_id: data}
         print_message(f"removed the data of run {run_id}; looked for its keys under {prefix}")

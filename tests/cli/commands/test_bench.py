@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
+from urllib.request import Request, urlopen
 
 import pytest
+from yarl import URL
 
 from kvnode import __version__
 from kvnode.bench.load import Load
 from kvnode.bench.plan import Operation
 from kvnode.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
+from kvnode.client import SyncKvnodeClient
 from kvnode.errors import BadRequest
+from tests.bench.fake_store import plan
 from tests.cli.shared_nodes import Run
+from tests.support.processes import Agent
+from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.usefixtures("counted_bench")
 
@@ -191,6 +198,7 @@ def test_threshold_sets_the_exit_code(run: Run, threshold: str, code: int) -> No
 @pytest.mark.slow
 def test_clean_removes_only_the_data_of_one_run(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Load, "clean", AsyncMock(return_value=[]))
+    monkeypatch.setattr("kvnode.cli.commands.bench_clean.sleep", lambda _: None)
     words = ("bench", "-d", "0.1", "-c", "2", "-o", "json")
     first = json.loads(run(*words, "--keys=6", "--mix=production").stdout)["run_id"]
     second = json.loads(run(*words, "--keys=2", "--mix=renew").stdout)["run_id"]
@@ -200,3 +208,32 @@ def test_clean_removes_only_the_data_of_one_run(run: Run, monkeypatch: pytest.Mo
     assert run("bench-clean", first).exit_code == 1
     assert run("bench-clean", second).exit_code == 0
     assert run("kv", "list").stdout.count("kvnode-bench/") == 2
+
+
+def test_clean_spares_a_run_that_is_still_writing(
+    run: Run, cluster_of_one: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("kv", "import", "kvnode-bench/00000000=0123abcd-1-v", "kvnode-bench/00000001=0123abcd-2-v")
+    client = SyncKvnodeClient(cluster_of_one)
+    monkeypatch.setattr(
+        "kvnode.cli.commands.bench_clean.sleep",
+        lambda _: client.request("DELETE", "/v1/kv/kvnode-bench/00000001"),
+    )
+    with client:
+        done = run("bench-clean", "0123abcd")
+    assert (done.exit_code, "still writing" in done.stderr) == (1, True)
+    assert "kvnode-bench/00000000" in run("kv", "list").stdout
+
+
+@pytest.mark.slow
+def test_keys_are_deleted_after_a_snapshot_restore(tmp_path: Path) -> None:
+    with Agent("-dev", "--http-port=0", "--peer-port=0", cwd=tmp_path) as node:
+        url = node.ready()
+        load = Load(plan(URL(url), "put", value_bytes=5000))
+        asyncio.run(load.fill())
+        with urlopen(f"{url}/v1/snapshot", timeout=HANG_S) as saved:
+            restore = Request(f"{url}/v1/snapshot", saved.read(), method="PUT")
+        urlopen(restore, timeout=HANG_S).close()
+        assert asyncio.run(load.clean()) == []
+        with SyncKvnodeClient(url) as client:
+            assert client.request("GET", "/v1/kv/kvnode-bench/?keys").status == 404
