@@ -235,6 +235,10 @@ def test_a_misspelt_variable_is_reported() -> None:
     assert [notice.event for notice in loaded.notices] == ["variable_ignored"]
 
 
+def test_token_of_the_other_cluster_is_not_reported() -> None:
+    assert not load(DIR, {"KVNODE_OTHER_TOKEN": "x"}).notices
+
+
 def test_lower_case_variable_is_reported() -> None:
     loaded = load(DIR, {"Kvnode_Http_Port": "80", "kvnode_home": "x"})
     assert loaded.config.http_port == 8500

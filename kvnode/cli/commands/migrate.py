@@ -140,12 +140,15 @@ def _exit_incomplete(
 
 def _report(findings: Findings, ignored: Collection[Subject]) -> Iterator[str]:
     compared = {subject: each for subject, each in findings.items() if OTHER_PHASE not in each}
+    postponed = ", ".join(subject for subject in findings if subject not in compared)
     for level, title in ((Level.NOT_COMPARED, "Not compared:"), (Level.NOTE, "Notes:")):
         lines = [
             f"- {subject}: {line}"
-            for subject, texts in messages(findings, level).items()
+            for subject, texts in messages(compared, level).items()
             for line in _first(texts)
         ]
+        if postponed and level is Level.NOT_COMPARED:
+            lines.append(f"- {postponed}: {OTHER_PHASE.message}")
         if lines:
             yield from (title, *lines, "")
     for subject, problems in messages(compared, Level.PROBLEM).items():

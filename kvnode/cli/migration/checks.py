@@ -29,6 +29,11 @@ def registered_checks(checks: Iterable[Record]) -> list[Record]:
     ]
 
 
+def may_be_probe(check: Record) -> bool:
+    """Whether a check is a probe, or its type is unknown."""
+    return "Type" not in check or is_probe(check)
+
+
 def is_probe(check: Record) -> bool:
     """Whether the cluster runs a check. Clients update the others, by their IDs."""
     return check.get("Type", "") not in ("", "ttl")
@@ -76,4 +81,4 @@ def _compare(label: str, theirs: Record, ours: Record) -> Iterator[Finding]:
 def _target(check: Record) -> tuple[str, ...]:
     """Return a probe's target, or nothing if its output does not show it. A URL may contain a secret."""
     match = _TARGET.match(re.sub(r"//[^/\s]*@", "//", check["Output"]))
-    return match.groups("") if match and is_probe(check) else ()
+    return match.groups("") if match and may_be_probe(check) else ()

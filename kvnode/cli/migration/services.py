@@ -9,7 +9,13 @@ from collections.abc import Iterator
 from dataclasses import replace
 from operator import attrgetter
 
-from kvnode.cli.migration.checks import check_findings, check_label, is_probe, registered_checks
+from kvnode.cli.migration.checks import (
+    check_findings,
+    check_label,
+    is_probe,
+    may_be_probe,
+    registered_checks,
+)
 from kvnode.cli.migration.features import is_in_mesh
 from kvnode.cli.migration.findings import Finding, difference, not_compared, note, problem
 from kvnode.cli.migration.inventory import Inventory, Registration
@@ -20,6 +26,7 @@ from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, PASSING, WARNI
 
 def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
     """Compare the whole catalogs."""
+    consul = _without_unknown_types(consul)
     yield from _instances(consul, kvnode)
     yield from _nodes(consul, kvnode)
     yield from _node_checks(consul, kvnode)
@@ -28,6 +35,32 @@ def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
             "the TTLs, hosts, headers, thresholds and DeregisterCriticalServiceAfter of agents' checks",
             "Consul does not report them",
         )
+    for check in registered_checks(consul.checks):
+        if "Type" not in check:
+            yield not_compared(
+                f"the type of the check {check['CheckID']}", "Consul does not report it"
+            )
+
+
+def _without_unknown_types(consul: Inventory) -> Inventory:
+    """Remove the empty type that an agent reports for a top-level ``check`` in its files.
+
+    On an external node, an empty type is the stored value, so it is still compared.
+    """
+    members = consul.member_nodes()
+
+    def clean(check: Record) -> Record:
+        if check.get("Type") or check["Node"] not in members:
+            return check
+        return {name: value for name, value in check.items() if name != "Type"}
+
+    return replace(
+        consul,
+        checks=[*map(clean, consul.checks)],
+        registrations=[
+            each._replace(checks=[*map(clean, each.checks)]) for each in consul.registrations
+        ],
+    )
 
 
 def external_service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
@@ -183,7 +216,7 @@ def _node_checks(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
     ours = _checks_by_node(kvnode)
     hosts = {each.node for each in consul.registrations}
     in_cluster = {
-        (check["CheckID"], is_probe(check))
+        check["CheckID"]: is_probe(check)
         for check in kvnode.checks
         if check["Node"] == CLUSTER_NODE
     }
@@ -194,7 +227,7 @@ def _node_checks(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
             continue
         for check in theirs[name]:
             label = check_label(check, owner)
-            if (check["CheckID"], is_probe(check)) in in_cluster:
+            if in_cluster.get(check["CheckID"]) in (is_probe(check), may_be_probe(check)):
                 yield note(
                     f"{label} belongs to the cluster in kvnode, where it fails no other service"
                 )

@@ -33,7 +33,10 @@ def setting_findings(consul: ConsulInventory, kvnode: KvnodeInventory) -> Iterat
     members: dict[Finding, list[str]] = defaultdict(list)
     for member in successors or kvnode.members:
         if not member.settings:
-            yield problem(f"the settings of {member.name} could not be read: {member.error}")
+            yield problem(
+                f"the settings of {member.name} could not be read: {member.error}; if it is down, "
+                f"start it, or remove it with: kvnode force-leave --prune {member.name}"
+            )
             continue
         for finding in (*_differences(theirs, member, consul), *_own_restrictions(member.settings)):
             members[finding].append(member.name)

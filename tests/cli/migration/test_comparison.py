@@ -274,3 +274,12 @@ def test_service_identity_covers_a_rule_for_reading_a_node() -> None:
     policies = {"0": Policy("p", 'node "web1" { policy = "read" }')}
     grantee = Grantee(frozenset(policies), has_service_identity=True)
     assert failed(replace(CONSUL, policies=policies, grantees={grantee}), KVNODE) == []
+
+
+@pytest.mark.parametrize(("node", "subjects"), [("web2", []), ("external", ["services"])])
+def test_empty_check_type_is_unknown_only_at_an_agent(node: str, subjects: list[str]) -> None:
+    nodes = {node: {"Address": "192.0.2.1"}}
+    theirs = check("ssh", "", node, ServiceID="")
+    consul = replace(CONSUL, nodes=nodes, checks=[*CONSUL.checks, theirs])
+    kvnode = replace(KVNODE, nodes=nodes, checks=[*KVNODE.checks, theirs | {"Type": "tcp"}])
+    assert failed(consul, kvnode) == subjects

@@ -124,6 +124,10 @@ IN_KVNODE = {
     "is warning only in kvnode": ("agent/check/warn/service:standby", None),
     "the node db1 is only in Consul": ("catalog/deregister", {"Node": "db1"}),
     "db1 differs in Meta.rack": ("catalog/register", EXTERNAL | {"NodeMeta": {"rack": "r3"}}),
+    "ping of the node db1 differs in Type": (
+        "catalog/register",
+        EXTERNAL | {"Check": PING | {"Type": "http"}},
+    ),
     "ping of the node db1 is only": ("catalog/deregister", {"Node": "db1", "CheckID": "ping"}),
     "ModifyIndex, Rules": ("acl/policy/{policy}", {"Name": "app", "Rules": 'acl = "write"'}),
     "the role team differs": ("acl/role/{role}", {"Name": "team"}),
@@ -196,6 +200,8 @@ def test_verdict_of_one_phase_requires_the_other(pair: Pair, phase: str, rest: s
     assert result.exit_code == 0
     assert "safe to switch" not in result.stdout
     assert rest in result.stdout.splitlines()[-1]
+    (line,) = (line for line in result.stdout.splitlines() if "other --phase" in line)
+    assert ("keys, locks" if phase == "services" else "settings, policies") in line
 
 
 def test_pair_is_safe_while_sessions_expire(

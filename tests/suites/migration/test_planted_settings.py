@@ -112,6 +112,7 @@ def test_weaker_or_silent_member_is_named(old: Api, tmp_path: Path) -> None:
             ]
         (problem,) = pair.check(*SERVICES)["problems"]
     assert "the settings of odd could not be read" in problem
+    assert "start it, or remove it with: kvnode force-leave --prune odd" in problem
 
 
 def test_host_is_compared_in_two_phases(old: Api, tmp_path: Path) -> None:
