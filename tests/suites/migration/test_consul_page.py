@@ -45,7 +45,8 @@ CURL_FAILED: Final = 22
 PROXY, PHASE = blocks("consul-proxy.md", "1.")
 REGISTER, CHECK = blocks("consul-proxy.md", "2.")
 (SWITCH,) = blocks("consul-proxy.md", "4.")
-END_SESSIONS, COPY_BACK, COPY_LOCK_KEY = blocks("consul-return.md", "2.")
+_, PAUSE, END_SESSIONS, _, _ = blocks("consul-return.md", "1.")
+PREPARE_COPY, COPY_BACK, COPY_LOCK_KEY = blocks("consul-return.md", "2.")
 
 
 class Site:
@@ -185,7 +186,7 @@ def test_rehearsal_move_and_way_back(site: Site) -> None:
 
     new("PUT", "kv/app/heartbeat?ttl=1h")
     new("DELETE", "kv/data/11?recurse")
-    for commands in ("phase kvnode-paused", END_SESSIONS, COPY_BACK, "phase consul"):
+    for commands in (PAUSE, END_SESSIONS, PREPARE_COPY, COPY_BACK, "phase consul"):
         site.run(commands)
     assert old.values() | {"app/heartbeat": b""} == new.values()
     assert old("GET", "session/list") == new("GET", "session/list") == []
@@ -205,7 +206,8 @@ def test_shell_without_kvnodes_address_changes_nothing_in_consul(site: Site) -> 
     site.old("PUT", f"kv/app/job/.lock?acquire={session}")
     before = site.old("GET", "kv/?recurse")
     after_trial = SWITCH.partition(" &&\n")[2]
-    for block in (REHEARSAL, after_trial, END_SESSIONS, COPY_BACK, COPY_LOCK_KEY, AGAIN):
+    way_back = (END_SESSIONS, PREPARE_COPY, COPY_BACK, COPY_LOCK_KEY)
+    for block in (REHEARSAL, after_trial, *way_back, AGAIN):
         site.run(f"unset KVNODE_HTTP_ADDR\n({block}) || exit 99", 99)
         assert site.old("GET", "kv/?recurse") == before, block
 

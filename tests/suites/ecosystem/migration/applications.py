@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from tests.suites.ecosystem.migration.clusters import CONSUL, READ_RULES, Clusters
 from tests.suites.ecosystem.migration.hosts import ADDRESSES, WEB_HOSTS, Hosts
+from tests.support.examples import Job
 from tests.support.procedures import Page
 from tests.support.waiting import block_until
 
@@ -147,6 +148,13 @@ class ForgottenClients:
         lock = f"consul lock -http-addr={url} -token={self.token} app/job '{_JOB}'"
         self._hosts.start(host, f"while :; do {lock} || sleep 2; done")
         return Client(self._hosts, host, "count", self.token, url)
+
+    def hold(self, key: str, url: str) -> Job:
+        """Acquire a lock on ``web2``. The job ends when it learns that the lock is lost."""
+        lock = f"consul lock -http-addr={url} -token={self.token} {key}"
+        job = self._hosts.start("web2", f"exec {lock} 'echo holding; exec sleep infinity'")
+        job.expect("holding")
+        return job
 
     @contextmanager
     def at_kvnode(self) -> Iterator[Client]:

@@ -69,22 +69,47 @@ class Site:
         secrets, numbers = self.vaults.verify(cluster), self.clients.verify(cluster)
         print(f"{cluster} has all {secrets} secrets and {numbers} numbers")
 
+    def _close_kvnode(self, page: Page, at_kvnode: Client, *, has_agents: bool) -> None:
+        """Overlook ``web2``. Each of its holders must lose its lock or make a command fail."""
+        hosts, terminal = self.hosts, self.terminal
+        stop_agent, pause = page.next("--now kvnode").text, page.next("phase").text
+        end_sessions = page.next("kvnode members").text
+        holders = [self.clients.hold("app/overlooked/direct", KVNODE)]
+        if has_agents:
+            holders.append(self.clients.hold("app/overlooked/agent", AGENTS["web2"]))
+            hosts.run("web1", stop_agent)
+            assert re.search("stop kvnode on .*web2", terminal.fail(end_sessions))
+            hosts.run("web2", stop_agent)
+        else:
+            hosts.run(PROXY, pause)
+        terminal.repeat(end_sessions, r"destroyed \d+ sessions")
+        for holder in holders:
+            holder.wait()
+
+        # This holder arrives just before the firewall closes.
+        session = self.clusters.request("PUT", f"{KVNODE}/v1/session/create", {"TTL": "1h"})["ID"]
+        assert self.clusters.request("PUT", f"{KVNODE}/v1/kv/app/late?acquire={session}")
+        hosts.run_on_each(KVNODE_SERVERS, page.next("nft").text)
+        terminal.follow(page.next("export"))
+        check_sessions = page.next("session list").text
+        assert re.search(f"{session}.*app/late", terminal.fail(check_sessions))
+        terminal.run(f"kvnode session destroy {session}")
+
+        if has_agents:  # the firewall must also block an agent that starts again
+            hosts.run("web2", "systemctl start kvnode")
+        for counter in (*self.clients.counters, self.clients.at_consul, at_kvnode):
+            counter.assert_blocked()
+        if has_agents:
+            hosts.run("web2", stop_agent)
+        terminal.run(f"({check_sessions})")
+
     def go_back(self, at_kvnode: Client, *, has_agents: bool) -> None:
-        """Follow the way back. With agents, kvnode's agent on ``web2`` is overlooked at first."""
+        """Follow the way back."""
         hosts, terminal = self.hosts, self.terminal
         self.clusters.request("PUT", f"{KVNODE}/v1/kv/app/leader?flags={LOCK_FLAGS}", "checkpoint")
         self.vaults.stop()
         with Page("docs/migrating/consul-return.md") as page:
-            stop_agent, pause = page.next("--now kvnode").text, page.next("phase").text
-            hosts.run(*(("web1", stop_agent) if has_agents else (PROXY, pause)))
-            hosts.run_on_each(KVNODE_SERVERS, page.next("nft").text)
-            for counter in (*self.clients.counters, self.clients.at_consul, at_kvnode):
-                counter.assert_blocked()
-            if has_agents:
-                hosts.run("web2", stop_agent)
-
-            terminal.follow(page.next("export"))
-            terminal.run(f"({page.next('session destroy').text})")
+            self._close_kvnode(page, at_kvnode, has_agents=has_agents)
             report = terminal.run(f"{page.next('--prune').text.strip()} || test $? = 3")
             assert "app/leader" in report
             terminal.follow(page.next("app/leader"))
@@ -198,6 +223,15 @@ def switch_agents_carelessly(site: Site) -> None:
     site.verify(KVNODE)
 
 
+def assert_reload_validates_consuls_files(hosts: Hosts) -> None:
+    for host in WEB_HOSTS:
+        unit = hosts.run(host, "cat /etc/systemd/system/kvnode.service.d/agent.conf")
+        (validate,) = re.findall("ExecReload=/opt/kvnode/bin/(.*)", unit)
+        hosts.run(host, validate)
+        hosts.write(host, "/etc/consul.d/broken.json", "{")
+        assert "broken.json" in hosts.terminal.fail(hosts.command(host, validate))
+
+
 def test_switch_with_agents_way_back_and_second_switch(terminal: Terminal) -> None:
     site = Site(terminal)
     site.clusters.start_consul_agents()
@@ -212,6 +246,7 @@ def test_switch_with_agents_way_back_and_second_switch(terminal: Terminal) -> No
     terminal.follow(PREPARATION.find("export CONSUL_HTTP_ADDR"), PREPARATION.find("before-retry"))
     site.prepare()
     switch_agents_carelessly(site)
+    assert_reload_validates_consuls_files(site.hosts)
 
 
 def test_switch_behind_a_proxy_and_way_back(terminal: Terminal) -> None:
