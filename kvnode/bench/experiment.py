@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -113,6 +113,11 @@ class Experiment:
     async def _measure(self, stage: str, plan: BenchPlan) -> None:
         self.stage = stage
         self.load.reset(plan)
+        await self.load.run(self._observing(plan))
+
+    @asynccontextmanager
+    async def _observing(self, plan: BenchPlan) -> AsyncIterator[None]:
+        """Run the observers during a measurement, and then store its document."""
         lateness = Lateness()
         observers = [lateness.measure(), observe(plan, self.load.results)]
         if self._verifies:
@@ -120,7 +125,7 @@ class Experiment:
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(observer) for observer in observers]
             try:
-                await self.load.run()
+                yield
             finally:
                 self._document = self.load.results.document() | {"generator": lateness.document()}
                 for task in tasks:

@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
-from functools import partial
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext
 from itertools import accumulate
 from math import ceil
 from time import monotonic
@@ -129,17 +128,25 @@ class Load:
         self.plan = plan
         self.results = Results(plan, monotonic)
 
-    async def run(self) -> None:
-        """Send requests for ``duration_s``, then wait up to ``timeout_s`` for those in flight."""
-        began = monotonic()
-        self._end = began + self.plan.duration_s
-        self.results.begin(began)
-        if self.is_stopped:
-            self.stop()
-        try:
-            await self._on_each_client(partial(self._mix, began))
-        finally:
-            self.results.end(min(monotonic(), self._end))
+    async def run(self, observers: AbstractAsyncContextManager[None] | None = None) -> None:
+        """Send requests for ``duration_s``, then wait up to ``timeout_s`` for those in flight.
+
+        The clock and ``observers`` start after connecting, because TLS handshakes would count as latency.
+        """
+        with self._clients() as clients:
+            connected = await asyncio.gather(*(client.connection.is_open() for client in clients))
+            async with observers or nullcontext():
+                began = monotonic()
+                self._end = began + self.plan.duration_s
+                self.results.begin(began)
+                for _ in range(connected.count(False)):
+                    self.results.note_lost_connection()
+                if self.is_stopped:
+                    self.stop()
+                try:
+                    await asyncio.gather(*(self._mix(began, client) for client in clients))
+                finally:
+                    self.results.end(min(monotonic(), self._end))
 
     def stop(self) -> None:
         """End every phase but ``clean`` early. Each still waits for its requests in flight."""
@@ -180,13 +187,17 @@ class Load:
 
     # -- the work of each client ----------------------------------------------------------------------
 
-    async def _on_each_client(self, work: Callable[[BenchClient], Awaitable[None]]) -> None:
-        async def run(number: int) -> None:
-            client = BenchClient(number, self.plan, self.results, self.keys, self.fixtures)
-            with closing(client):
-                await work(client)
-
-        await asyncio.gather(*map(run, range(self.plan.connections)))
+    @contextmanager
+    def _clients(self) -> Iterator[list[BenchClient]]:
+        clients = [
+            BenchClient(number, self.plan, self.results, self.keys, self.fixtures)
+            for number in range(self.plan.connections)
+        ]
+        try:
+            yield clients
+        finally:
+            for client in clients:
+                client.close()
 
     async def _on_each_key(self, operation: Operation, verb: str) -> dict[int, BenchResponse]:
         return await self._send_all(
@@ -245,7 +256,8 @@ class Load:
                         return
 
         self.progress = f"0 of {count:,} {label}"
-        await self._on_each_client(work)
+        with self._clients() as clients:
+            await asyncio.gather(*map(work, clients))
         self.progress = ""
         self._was_denied = statuses == {403}
         return responses

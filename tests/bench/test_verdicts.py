@@ -57,6 +57,20 @@ async def test_sound_store_passes_and_the_unchecked_operations_are_named():
     assert not store.data
 
 
+async def test_slow_handshakes_do_not_count_as_latency(monkeypatch):
+    loop = asyncio.get_running_loop()
+    connect = loop.create_connection
+
+    async def connect_slowly(*args, **options):
+        await asyncio.sleep(0.2)
+        return await connect(*args, **options)
+
+    monkeypatch.setattr(loop, "create_connection", connect_slowly)
+    async with fake_store() as (_, url):
+        run = await finish(experiment(url, thresholds="max<100ms"))
+    assert states(run)["thresholds"] == "passed"
+
+
 async def test_loss_that_is_overwritten_later_is_found():
     async with fake_store() as (store, url):
         snapshot = {}
