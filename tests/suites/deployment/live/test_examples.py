@@ -20,7 +20,6 @@ from tests.suites.deployment.live.cluster import (
     until,
 )
 from tests.support.deployment.charts import ROOT
-from tests.support.procedures import Page
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 
@@ -203,10 +202,11 @@ def test_application_uses_a_production_release_from_another_namespace(
     load_node_image(image, tmp_path_factory.mktemp("image"))
     kv.sh(guide("Production")[0])
     kv.edit(manifest, ".kv.svc", f".{kv.name}.svc")
-    publish, create_token, deploy = Page("docs/operations/kubernetes/application.md").rest()
-    publish = publish.edited("kubectl create namespace notes\n", "")
-    for block in (publish, create_token, deploy):
-        output = kv.sh(block.edited("-n notes", f"-n {second.name}").text)
+    (publish,) = guide("1. Publish the CA's certificate")
+    (create_token,) = guide("2. Create the application's token")
+    (deploy,) = guide("3. Deploy the application")
+    for block in (publish.removeprefix("kubectl create namespace notes\n"), create_token, deploy):
+        output = kv.sh(block.replace("-n notes", f"-n {second.name}"))
     assert "hello" in output
     assert kv.kvnode("kv get notes/latest") == "hello"
     assert [list(each["data"]) for each in second.get("secrets")["items"]] == [["token"]]
