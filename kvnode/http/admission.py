@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.errors import Overloaded
-from kvnode.http.usage import Shares, UsageTable
+from kvnode.http.usage import WINDOW_S, Shares, UsageTable
 
 LARGE_RESPONSE_BYTES: Final = 8 * 1024
 """Responses up to this size are not counted, because the limit on requests already bounds their total."""
@@ -55,6 +55,12 @@ class AdmissionControl:
         """The number of rejections, for the metrics."""
         self._idle: asyncio.Event | None = None
         self._slow: dict[object, tuple[float, Callable[[], None]]] = {}
+
+    def advance_usage(self, now: float) -> None:
+        """Update ``window``, and drop idle users."""
+        self.window = int(now // WINDOW_S)
+        self.tokens.expire(self.window)
+        self.addresses.expire(self.window)
 
     def enter(self) -> None:
         """Count the start of a request."""

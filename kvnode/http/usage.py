@@ -4,16 +4,43 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
-from typing import Final, final
+from typing import Final, NamedTuple, final
 
 WINDOW_S: Final = 10.0
 """Rates are averaged over the current window and the previous one."""
 READS: Final = 0
 WRITES: Final = 1
 REJECTED: Final = 2
-_IDLE_MAX: Final = 10_000
+DENIED: Final = 3
+BYTES: Final = 4
+_KINDS: Final = 5
+WRITE_COST: Final = 4
+"""The cost of a write, which every server stores. A read costs 1."""
+BYTES_PER_COST: Final = 1024
+IDLE_MAX: Final = 1_000
 """The number of users without a connection that are retained."""
+IDLE_WINDOWS: Final = 12
+"""A user without a connection is dropped after so many windows without a request."""
+TOKENS_PER_ADDRESS_MAX: Final = 32
+NO_TOKEN: Final = ""
+UNKNOWN_TOKENS: Final = "?"
+"""The key of the row that counts all secrets that the node cannot attribute to a token."""
+SAMPLED_KEY_BYTES_MAX: Final = 200
+_SAMPLES_MAX: Final = 16
+_COST_PER_SAMPLE: Final = 17
+"""It is prime, so that a client's loop of requests is rarely sampled at the same step each time."""
 _CANDIDATES: Final = 32
+
+
+class Sample(NamedTuple):
+    """A request that stands for the ``cost`` of its client since the previous sample."""
+
+    window: int
+    cost: int
+    route: str
+    """The method and the route's path."""
+    key: bytes
+    """The start of the key or prefix. Other names are omitted, because they may be secrets."""
 
 
 @final
@@ -24,31 +51,70 @@ class Usage:
         self.key: Final = key
         self.accessor = ""
         """The accessor ID of the token that was used last."""
+        self.description = ""
+        """That token's description, which names the client even after the token is deleted."""
+        self.secret_hash = 0
+        self.address = ""
+        """The address at which a token was seen last."""
+        self.tokens: Final[dict[str, None]] = {}
+        """The keys of the tokens that were seen at an address, oldest first."""
+        self.has_more_tokens = False
         self.connections = 0
         self.requests = 0
         """Requests in progress, including watchers."""
         self.watchers = 0
         """Blocking queries and endless streams."""
-        self._window = 0
-        self._current = [0, 0, 0]
-        self._previous = [0, 0, 0]
+        self.samples: Final[list[Sample]] = []
+        self.window = 0
+        """The window of the latest activity."""
+        self._unsampled_cost = 0
+        self._sampled_window = -1
+        self._current = [0] * _KINDS
+        self._previous = [0] * _KINDS
 
-    def count(self, kind: int, window: int) -> None:
-        """Count one of ``READS``, ``WRITES`` and ``REJECTED``."""
-        if window != self._window:
-            self._advance(window)
-        self._current[kind] += 1
+    def count(self, kind: int, window: int, amount: int = 1) -> None:
+        """Add to one of ``READS``, ``WRITES``, ``REJECTED``, ``DENIED`` and ``BYTES``."""
+        if window > self.window:
+            self.advance(window)
+        self._current[kind] += amount
 
-    def rates(self, now: float) -> list[float]:
-        """Return the reads, writes and rejections per second."""
-        self._advance(int(now // WINDOW_S))
-        seconds = WINDOW_S + now % WINDOW_S
-        return [(self._previous[kind] + self._current[kind]) / seconds for kind in range(3)]
+    def count_response(self, window: int, size: int, cost: int) -> bool:
+        """Count the bytes of a request and its response. Return whether to ``sample`` the request."""
+        if window > self.window:
+            self.advance(window)
+        self._current[BYTES] += size
+        self._unsampled_cost += cost
+        return self._unsampled_cost >= _COST_PER_SAMPLE or window != self._sampled_window
 
-    def _advance(self, window: int) -> None:
-        if window > self._window:
-            self._previous = self._current if window == self._window + 1 else [0, 0, 0]
-            self._current, self._window = [0, 0, 0], window
+    def sample(self, route: str, key: bytes) -> None:
+        """Retain a request in place of the oldest sample."""
+        if len(self.samples) == _SAMPLES_MAX:
+            del self.samples[0]
+        key = key[:SAMPLED_KEY_BYTES_MAX]
+        self.samples.append(Sample(self.window, self._unsampled_cost, route, key))
+        self._unsampled_cost %= _COST_PER_SAMPLE
+        self._sampled_window = self.window
+
+    def rate(self, kind: int, now: float) -> float:
+        """Return a count per second."""
+        age = int(now // WINDOW_S) - self.window
+        if age > 1:
+            return 0.0
+        total = self._current[kind] + (0 if age == 1 else self._previous[kind])
+        return total / (WINDOW_S + now % WINDOW_S)
+
+    def cost(self, now: float) -> float:
+        """Estimate the load in small reads per second. A connection and a watcher count as one each."""
+        requests = self.rate(READS, now) + WRITE_COST * self.rate(WRITES, now)
+        transfer = self.rate(BYTES, now) / BYTES_PER_COST
+        return self.connections + self.watchers + requests + self.rate(REJECTED, now) + transfer
+
+    def advance(self, window: int) -> None:
+        """Record activity in a window."""
+        if window > self.window:
+            self._previous = self._current if window == self.window + 1 else [0] * _KINDS
+            self._current = [0] * _KINDS
+            self.window = window
 
 
 @final
@@ -57,7 +123,9 @@ class UsageTable:
 
     def __init__(self) -> None:
         self.users: Final[dict[str, Usage]] = {}
-        self._idle: dict[str, None] = {}
+        self._idle: Final[dict[str, Usage]] = {}
+        self._by_secret_hash: Final[dict[int, Usage]] = {}
+        self._window = 0
 
     def connect(self, key: str) -> Usage:
         """Count a connection of a user."""
@@ -69,13 +137,55 @@ class UsageTable:
         return usage
 
     def disconnect(self, usage: Usage) -> None:
-        """Release a connection."""
+        """Release a connection. If too many users have none, those with the lowest cost are dropped."""
         usage.connections -= 1
         if not usage.connections:
-            self._idle[usage.key] = None
-            if len(self._idle) > _IDLE_MAX:
-                for key in list(self._idle)[: _IDLE_MAX // 10]:
-                    del self._idle[key], self.users[key]
+            usage.advance(self._window)
+            self._idle[usage.key] = usage
+            if len(self._idle) > IDLE_MAX:
+                self._drop_cheapest()
+
+    def expire(self, window: int) -> None:
+        """Drop the users that have been idle for ``IDLE_WINDOWS``."""
+        if window != self._window:
+            self._window = window
+            for usage in list(self._idle.values()):
+                if window - usage.window > IDLE_WINDOWS:
+                    self._drop(usage)
+
+    def record_secret(self, usage: Usage, secret: str) -> None:
+        """Record the latest valid secret of a user, for ``former_owner``."""
+        self._by_secret_hash.pop(usage.secret_hash, None)
+        usage.secret_hash = hash(secret)
+        self._by_secret_hash[usage.secret_hash] = usage
+
+    def former_owner(self, secret: str) -> Usage:
+        """Return the row that reports the requests with an invalid secret. No limit may depend on it."""
+        usage = self._by_secret_hash.get(hash(secret)) or self.users.get(UNKNOWN_TOKENS)
+        if usage is None:
+            usage = self.users[UNKNOWN_TOKENS] = self._idle[UNKNOWN_TOKENS] = Usage(UNKNOWN_TOKENS)
+        return usage
+
+    def record_address(self, token: Usage | None, host: Usage) -> None:
+        """Record that a token of this table, or a request without a token, was seen at an address."""
+        if token is not None:
+            token.address = host.key
+        host.tokens[NO_TOKEN if token is None else token.key] = None
+        if len(host.tokens) > TOKENS_PER_ADDRESS_MAX:
+            keys = [key for key in host.tokens if key != NO_TOKEN]
+            expired = [key for key in keys if key not in self.users]
+            host.has_more_tokens = host.has_more_tokens or not expired
+            for key in expired or keys[:1]:
+                del host.tokens[key]
+
+    def _drop_cheapest(self) -> None:
+        now = self._window * WINDOW_S
+        for usage in sorted(self._idle.values(), key=lambda each: each.cost(now))[: IDLE_MAX // 4]:
+            self._drop(usage)
+
+    def _drop(self, usage: Usage) -> None:
+        del self._idle[usage.key], self.users[usage.key]
+        self._by_secret_hash.pop(usage.secret_hash, None)
 
 
 @final

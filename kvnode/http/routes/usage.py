@@ -67,11 +67,11 @@ def routes(
 
 def _largest(table: UsageTable, count: int, now: float) -> list[Usage]:
     def size(usage: Usage) -> float:
-        return usage.connections + usage.watchers + sum(usage.rates(now))
+        return usage.cost(now)
 
     return [usage for usage in nlargest(count, table.users.values(), key=size) if size(usage)]
 
 
 def _counts(usage: Usage, now: float) -> dict[str, Any]:
-    rates = {name: round(rate, 2) for name, rate in zip(_RATES, usage.rates(now), strict=True)}
+    rates = {name: round(usage.rate(kind, now), 2) for kind, name in enumerate(_RATES)}
     return {"Connections": usage.connections, "Watchers": usage.watchers, **rates}

@@ -95,7 +95,14 @@ class AiohttpHandler:
             if result.endless:
                 shares.add(user, exchange, delegated.shed)
                 delegated.begin_wait()
-            await self._streams.send(request, reply, result, delegated.abort, head.found.route.path)
+            await self._streams.send(
+                request,
+                reply,
+                result,
+                delegated.abort,
+                head.found.route.path,
+                exchange.count_streamed,
+            )
         finally:
             shares.remove(user, exchange)
             exchange.leave()
@@ -120,6 +127,7 @@ class AiohttpHandler:
             # Authorize before the upload uses disk space.
             await self._pipeline.runner.authorize(route, exchange.request(b""), is_audited=False)
             async with self._uploads.receive(request) as upload:
+                exchange.count_streamed(upload.size)
                 delegated.begin_wait()
                 return await self._run(delegated, exchange.request(b"", upload))
         body = await self._read_body(request, route, exchange)

@@ -23,14 +23,23 @@ from kvnode.http.operations import Request
 from kvnode.http.parameters import CONDITIONAL_HEADERS
 from kvnode.http.query_options import parse_options, secret_of
 from kvnode.http.request_counters import BLOCKING, OVERLOAD, STREAM, RequestCounters
-from kvnode.http.router import Priority, Route
+from kvnode.http.router import Group, Priority, Route
 from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import CLIENT_CLOSED, AccessLog
 from kvnode.http.server.compression import Compressor, accepts_gzip
 from kvnode.http.server.headers import RequestHead, is_blocking
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
-from kvnode.http.usage import READS, REJECTED, WRITES, Usage
+from kvnode.http.usage import (
+    BYTES,
+    BYTES_PER_COST,
+    DENIED,
+    READS,
+    REJECTED,
+    WRITE_COST,
+    WRITES,
+    Usage,
+)
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.encoding.records import named
@@ -45,6 +54,7 @@ _SMALL_USER_REQUESTS: Final = 16
 _FORM_WARNING: Final = warning_head(
     "the value is the whole multipart form; to store only a file, use curl --data-binary @FILE"
 )
+_DESCRIPTION_MAX: Final = 256
 _NOBODY: Final = Usage("")
 _NO_CERTIFICATE: Final = Response(
     403,
@@ -102,6 +112,7 @@ class Client:
         self.host = self.user = _NOBODY
         """The usage of the address, and of the user."""
         self.secret = ""
+        self._reported_token: Usage | None = _NOBODY
         self._pipeline = pipeline
 
     def connect(self, address: str) -> None:
@@ -118,6 +129,9 @@ class Client:
         self.user = tokens.connect(identity) if identity else self.host
         if access is not None and identity:
             self.user.accessor = access.accessor(secret)
+            token = access.find_token(secret)
+            self.user.description = "" if token is None else token.description[:_DESCRIPTION_MAX]
+            tokens.record_secret(self.user, secret)
         # A token that is unknown now may reach this node a moment later.
         self.secret = secret if identity or access is None else ""
 
@@ -128,8 +142,21 @@ class Client:
             admission.tokens.disconnect(self.user)
         admission.addresses.disconnect(self.host)
 
+    def reported_token(self, secret: str) -> Usage | None:
+        """Return the token under which ``kvnode usage`` reports a request, even if it is no longer valid."""
+        access, tokens = self._pipeline.access, self._pipeline.admission_control.tokens
+        token: Usage | None = None
+        if self.user is not self.host:
+            token = self.user
+        elif secret and access is not None and access.is_enabled:
+            token = tokens.former_owner(secret)
+        if token is not self._reported_token:
+            self._reported_token = token
+            tokens.record_address(token, self.host)
+        return token
+
     def count(self, kind: int) -> None:
-        """Count a read, a write or a rejection."""
+        """Count a rejection, or another kind of ``Usage``, for the address and the user."""
         window = self._pipeline.admission_control.window
         self.host.count(kind, window)
         if self.user is not self.host:
@@ -180,6 +207,8 @@ class Exchange:
         """The route in the metrics and the access log, or the reason why the request was not admitted."""
         self._secret = secret_in(head)
         self._user = client.user
+        self._token = client.reported_token(self._secret)
+        self._uncompressed_bytes = 0
         self._is_watcher = False
         self._body_bytes = 0
         self._started = perf_counter()
@@ -195,9 +224,35 @@ class Exchange:
             self.rejection, self._label = _NO_CERTIFICATE, "no_certificate"
         admission.enter()
         self._user.requests += 1
-        client.count(WRITES if head.method in _WRITES else READS)
+        self._count_usage(WRITES if head.method in _WRITES else READS, 1)
         if head.query and is_blocking(head):
             self._count_watcher(1)
+
+    def _count_usage(self, kind: int, amount: int) -> None:
+        window = self._pipeline.admission_control.window
+        self._client.host.count(kind, window, amount)
+        if self._token is not None:
+            self._token.count(kind, window, amount)
+
+    def count_streamed(self, size: int) -> None:
+        """Count the bytes of an upload, or of a stream's chunk, toward the client's usage."""
+        self._count_usage(BYTES, size)
+
+    def _count_response(self, status: int, size: int) -> None:
+        if status == 403:
+            self._count_usage(DENIED, 1)
+        size = self._body_bytes + (self._uncompressed_bytes or size)
+        cost = (WRITE_COST if self.head.method in _WRITES else 1) + size // BYTES_PER_COST
+        window, host = self._pipeline.admission_control.window, self._client.host
+        if host.count_response(window, size, cost):
+            self._sample(host)
+        if self._token is not None and self._token.count_response(window, size, cost):
+            self._sample(self._token)
+
+    def _sample(self, usage: Usage) -> None:
+        found = self.head.found
+        key = found.rest if found.route.group is Group.KEYS else b""
+        usage.sample(f"{self.head.method} {found.route.path}", key)
 
     def _count_watcher(self, change: int) -> None:
         self._is_watcher = change > 0
@@ -258,8 +313,12 @@ class Exchange:
         ))  # fmt: skip
 
     def wants_gzip(self, response: Response) -> bool:
-        """Whether to pass the response through ``Pipeline.compressor`` before ``finish``."""
+        """Whether to pass the response through ``Pipeline.compressor`` before ``finish``.
+
+        The client's usage counts the size that the response has now.
+        """
         head = self.head
+        self._uncompressed_bytes = len(response.body)
         return (
             len(response.body) > LARGE_RESPONSE_BYTES
             and accepts_gzip(head.headers.fields.get("Accept-Encoding", ""))
@@ -330,6 +389,7 @@ class Exchange:
         pipeline, head, seconds = self._pipeline, self.head, perf_counter() - self._started
         method = head.method if head.method in _METHODS else "OTHER"
         pipeline.recorder.observe(self._label, method, status, seconds, untimed)
+        self._count_response(status, size or 0)
         lines = b"" if status == 400 else head.found.advice_head
         if head.headers.is_form and head.found.route.large_body and not head.found.v1:
             lines += _FORM_WARNING

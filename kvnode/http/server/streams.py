@@ -49,6 +49,7 @@ class Streams:
         stream: Stream,
         cut: Callable[[], None],
         route: str,
+        count: Callable[[int], None],
     ) -> None:
         """Send the headers and all chunks. Only ``CancelledError`` is raised.
 
@@ -58,6 +59,7 @@ class Streams:
             stream: The source of the chunks, which is always closed afterwards.
             cut: Aborts the connection.
             route: The route's path, for the log.
+            count: Receives the size of each chunk.
         """
         try:
             await reply.prepare(request)
@@ -65,6 +67,7 @@ class Streams:
                 async with self._until_closed(endless=stream.endless):
                     async for chunk in stream.chunks:
                         if chunk:
+                            count(len(chunk))
                             await self._write(request, reply, chunk, cut)
             async with asyncio.timeout(self._settings.write_timeout_s):
                 await reply.write_eof()

@@ -6,7 +6,6 @@ import asyncio
 
 from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.fast_path.context import FastPathContext
-from kvnode.http.usage import WINDOW_S
 
 _SWEEP_S = 0.5
 
@@ -29,7 +28,7 @@ class FastPathServer:
         context = self.context
         context.refresh_date()
         now = context.time()
-        context.admission_control.window = int(now // WINDOW_S)
+        context.admission_control.advance_usage(now)
         for connection in self.connections:
             if connection.deadline <= now:
                 context.batches.add(connection.expire, connection.abort)
