@@ -22,7 +22,7 @@ from kvnode.gocompat.go_text import quote
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.catalog import Register
-from kvnode.store.encoding.catalog import Service, fold
+from kvnode.store.encoding.catalog import MAINTENANCE, Service, fold
 from kvnode.store.encoding.records import BY_SERVICE, CHECKS
 from kvnode.store.encoding.results import pack
 from kvnode.store.store import Store
@@ -121,7 +121,7 @@ def _registrations(command: Command) -> Iterator[Register]:
     registrations = DECLARATIONS[type(inner := unwrap(command))].registrations
     for each in registrations(inner) if registrations else ():
         # An operator must be able to enable maintenance mode however many checks there are.
-        if not any(check.is_local and check.type == "maintenance" for check in each.checks):
+        if not any(check.is_local and check.type == MAINTENANCE for check in each.checks):
             yield each
 
 

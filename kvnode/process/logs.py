@@ -39,6 +39,8 @@ _NODE_ID_FIELDS = ("peer", "leader", "member", "to")
 """The fields that may hold a node ID."""
 ACCESS_EVENT = "request_completed"
 """The event of the access log."""
+_AUDIT_PREFIXES = ("access_", ACCESS_EVENT, "lock_lost")
+"""The events that name keys or clients, which not every follower may read."""
 FOLLOWER_LINES_MAX = 1000
 """The maximum number of lines that are buffered for one follower."""
 RECENT_LINES_MAX = 1000
@@ -232,7 +234,7 @@ class Logs:
         return record.levelno >= self._level
 
     def _show(self, number: int, event: EventDict) -> None:
-        is_audit = str(event.get("event")).startswith(("access_", ACCESS_EVENT))
+        is_audit = str(event.get("event")).startswith(_AUDIT_PREFIXES)
         if number >= logging.INFO and not is_audit and "timestamp" in event:
             # An exception would keep its frames alive.
             self._recent.append((number, {k: v for k, v in event.items() if k != "exc_info"}))

@@ -15,6 +15,7 @@ from kvnode.catalog.removals import RecentRemovals
 from kvnode.conditions import ActiveCondition, Conditions
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
+from kvnode.replica.application_log import ApplicationLog
 from kvnode.replica.change_signal import ChangeSignal
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.locks.turns import LockTurns
@@ -283,6 +284,8 @@ class ReplicaFacade(Protocol):
     """Reports when the watches stop firing because new entries no longer reach this node."""
     removals: RecentRemovals
     """The IDs that were recently deregistered from this node."""
+    application_log: ApplicationLog
+    """Logs automatic deregistrations at a limited rate."""
     conditions: Conditions
     """The states of this node that its operator should see."""
     lock_turns: LockTurns

@@ -26,6 +26,7 @@ from kvnode.ports import (
 )
 from kvnode.raft import RawNode
 from kvnode.replica import pods
+from kvnode.replica.application_log import ApplicationLog
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.events import NodeEvents
@@ -55,8 +56,11 @@ from kvnode.store.changes import (
     EventFired,
     IndexChange,
     KeyChange,
+    LockEnded,
+    ServiceEvicted,
     SessionChange,
     StagingChange,
+    StatusChange,
     TtlChange,
 )
 from kvnode.store.encoding.records import Session
@@ -136,6 +140,7 @@ class Replica:
         timers = self.timers = Timers(
             node, watchers, requests, members, clock, sessions, dispatch.dispatcher.propose_now
         )
+        self.application_log = ApplicationLog(node, sessions.expiring.get)
         self.member_settings = MemberSettings(node)
         self.consensus = Consensus(node, watchers, requests, members, storage, timers, dispatch)
         self.wall_clock = foundation.wall_clock
@@ -151,6 +156,7 @@ class Replica:
         """Name the listeners of each event, in the order in which they run."""
         events.cycle_due = [self.consensus.driver.run_cycle]
         events.leader_changed = [
+            self.application_log.leader_changed,
             self.requests.leader_changed,
             self.dispatch.leader_changed,
             self.members.leader_changed,
@@ -175,6 +181,7 @@ class Replica:
             self.timers.heartbeats.write_all,
             self.members.commits.fail_all,
             self.lock_turns.reset,
+            self.application_log.end_period,
         ]
 
     def _connect(self, node: NodeContext) -> None:
@@ -189,6 +196,9 @@ class Replica:
             IndexChange: watchers.catalog_changed,
             CheckChange: timers.check_timers.changed,
             Deregistered: self.removals.deregistered,
+            StatusChange: self.application_log.status_changed,
+            ServiceEvicted: self.application_log.service_evicted,
+            LockEnded: self.application_log.lock_ended,
             StagingChange: self.storage.restorer.staging_changed,
         })  # fmt: skip
         node.transport.attach(self.consensus.listener)
@@ -272,6 +282,7 @@ class Replica:
         if self._ticks % (4 * SWEEP_TICKS) == 0 and self.node.cluster_id:
             self.storage.maintain(now)
             self.timers.maintain()
+            self.application_log.maintain(now)
             self.lock_turns.queues.sweep()
             self.members.maintain(now)
             self.wall_clock.run(now)

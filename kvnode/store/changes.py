@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from kvnode.store.encoding.catalog import Check
+from kvnode.store.encoding.catalog import Check, Service
 from kvnode.store.encoding.records import Session
 
 
@@ -69,6 +69,34 @@ class Deregistered(NamedTuple):
     """The raw key of the record."""
 
 
+class StatusChange(NamedTuple):
+    """An existing check has a new status, or maintenance mode has begun or ended."""
+
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    check: Check
+    previous: str
+
+
+class ServiceEvicted(NamedTuple):
+    """An instance was removed although no client had deregistered it."""
+
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    service: Service
+    reason: str
+
+
+class LockEnded(NamedTuple):
+    """A key was released or deleted with its session. Only the first keys of a session are reported."""
+
+    index: int  # type: ignore[assignment]  # a field, not tuple.index
+    key: bytes
+    session: Session
+    locks: int
+    """The number of keys that the session held."""
+    reason: str
+    """The change to the catalog that invalidated the session. Empty for a ``SessionDestroy`` entry."""
+
+
 class StagingChange(NamedTuple):
     """The staged data of a restore has changed (see ``commands.restore``)."""
 
@@ -84,5 +112,8 @@ Change = (
     | IndexChange
     | CheckChange
     | Deregistered
+    | StatusChange
+    | ServiceEvicted
+    | LockEnded
     | StagingChange
 )

@@ -40,3 +40,16 @@ def test_slow_bootstrap_reports_its_reason_and_is_not_an_outage() -> None:
     cluster.until(lambda: cluster.leader() is not None)
     cluster.run(1.0)
     assert first.events("no_leader") == []
+
+
+def test_expired_session_is_logged_without_its_id() -> None:
+    with capture_logs() as lines:
+        ReplicaLog(lambda: 0.0).write("session_expired", {"term": 1, "session": "secret"})
+    assert "secret" not in str(lines)
+
+
+def test_failed_check_is_a_warning_but_its_recovery_is_not() -> None:
+    with capture_logs() as lines:
+        for status in ("critical", "passing"):
+            ReplicaLog(lambda: 0.0).write("check_status_changed", {"status": status})
+    assert [line["log_level"] for line in lines] == ["warning", "info"]

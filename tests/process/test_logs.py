@@ -57,6 +57,15 @@ async def test_follower_has_its_own_level(logs: Logs, tmp_path: Path) -> None:
     assert written(tmp_path) == ["stumbled"]
 
 
+@pytest.mark.parametrize("with_audit", [False, True])
+async def test_lost_lock_is_streamed_only_with_the_audit_log(logs: Logs, with_audit: bool) -> None:
+    async with aclosing(logs.follow("info", False, with_audit)) as lines:
+        task = await begin(lines)
+        _LOG.warning("lock_lost", key="private")
+        _LOG.warning("stumbled")
+        assert (b"private" in await asyncio.wait_for(task, HANG_S)) is with_audit
+
+
 def test_line_begins_with_time_level_and_event(logs: Logs, tmp_path: Path) -> None:
     _LOG.warning("stumbled", why="a stone")
     logging.getLogger("library").warning("fell")

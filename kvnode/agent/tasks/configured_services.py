@@ -173,7 +173,11 @@ class ConfiguredServices:
                 if kind == "service"
                 else Deregister(self._node, check_id=row_id)
             )
-            await write_internal(self._replica, removal)
+            service = self._replica.store.catalog().service(self._node, removal.service_id)
+            result = await write_internal(self._replica, removal)
+            if service is not None:
+                reason = "it is no longer in the node's configuration files"
+                self._replica.application_log.deregistered(result.index, service, reason)
             owned.remove((kind, row_id))
             self._configured.discard((kind, row_id))
         await asyncio.to_thread(self._write_configured_ids, owned | _ids_of(waiting))

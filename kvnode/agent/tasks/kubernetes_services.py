@@ -52,12 +52,12 @@ async def _sync(api: ApiServer, replica: ReplicaFacade) -> None:
     """
     namespace = api.namespace()
     wanted = await _wanted(api, namespace)
-    obsolete: list[str] = []
+    obsolete: list[Service] = []
     with closing(replica.store.view()) as view:
         for number, found in enumerate(view.catalog().each_service(NODE), 1):
             if found is not None and (NAMESPACE, namespace) in found.meta:
                 if found.service_id not in wanted:
-                    obsolete.append(found.service_id)
+                    obsolete.append(found)
                 elif wanted[found.service_id] == found._replace(create_index=0, modify_index=0):
                     del wanted[found.service_id]
             if number % PAGE_SIZE == 0:
@@ -68,8 +68,10 @@ async def _sync(api: ApiServer, replica: ReplicaFacade) -> None:
             await write_internal(replica, Register(NODE, _NODE, service, skip_node_update=True))
         except BadRequest as error:  # an annotation cannot be stored
             rejection = error
-    for service_id in obsolete:
-        await write_internal(replica, Deregister(NODE, service_id=service_id))
+    for service in obsolete:
+        result = await write_internal(replica, Deregister(NODE, service_id=service.service_id))
+        reason = "it is no longer a ready endpoint of a synced Kubernetes Service"
+        replica.application_log.deregistered(result.index, service, reason)
     if rejection is not None:
         raise rejection
 

@@ -8,6 +8,7 @@ from typing import Any, Final
 import structlog
 
 from kvnode.process.repeats import RepeatFilter
+from kvnode.store.encoding.catalog import PASSING
 
 _LOG = structlog.get_logger("kvnode.agent")
 
@@ -24,6 +25,7 @@ WARNINGS: Final = frozenset({
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
     "state_discarded", "old_data_not_removed", "space_not_reclaimed",
     "autopilot_settings_overridden", "node_not_invited", "copy_seen",
+    "check_status_changed", "service_deregistered", "lock_lost", "log_lines_dropped",
 })  # fmt: skip
 _RETRIED: Final = frozenset({
     "became_candidate", "became_pre_candidate", "cluster_awaited", "joining_as_agent",
@@ -60,6 +62,9 @@ class ReplicaLog:
 
     def write(self, event: str, fields: dict[str, Any]) -> None:
         """Log an event, unless it repeats one that was logged recently."""
+        if event == "session_expired":  # its rate is unlimited, and an ID lets anyone use a session
+            _LOG.debug(event, term=fields["term"])
+            return
         if event in _PROGRESS:
             self._repeats.clear()
         elif event in _RETRIED:
@@ -72,6 +77,8 @@ class ReplicaLog:
             fields = {"detail": detail} | fields
         if event in ERRORS:
             _LOG.error(event, **fields)
+        elif event == "check_status_changed" and fields["status"] == PASSING:
+            _LOG.info(event, **fields)
         elif event in WARNINGS or "repeats" in fields:
             _LOG.warning(event, **fields)
         else:

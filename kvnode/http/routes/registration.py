@@ -62,6 +62,7 @@ from kvnode.store.commands.shared_ids import has_sessions
 from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     CRITICAL,
+    MAINTENANCE,
     PASSING,
     WARNING,
     Check,
@@ -359,7 +360,7 @@ class RegistrationRoutes:
             CRITICAL,
             _REASON.text(options) or _NO_REASON.format(target),
             service_id=service_id,
-            type="maintenance",
+            type=MAINTENANCE,
             is_local=True,
         )
 

@@ -111,11 +111,12 @@ class SessionTimers:
 
     def _due(self, session: Session) -> float | None:
         """Return the deadline of a session that is renewed now, or None if it never expires."""
-        if self._is_orphan(session):
+        if self.is_orphan(session):
             return self._clock.now
         return self._clock.now + FACTOR * session.ttl_ns / 1e9 if session.ttl_ns else None
 
-    def _is_orphan(self, session: Session) -> bool:
+    def is_orphan(self, session: Session) -> bool:
+        """Whether a session depends on a node that no longer exists."""
         return NODE_CHECK in session.node_checks and not self._is_member(session.node)
 
     def _walk(self, after: str) -> None:
@@ -123,6 +124,6 @@ class SessionTimers:
         for session in page:
             if session.create_index <= self._migration_index:
                 continue
-            if session.session_id not in self._deadlines or self._is_orphan(session):
+            if session.session_id not in self._deadlines or self.is_orphan(session):
                 self.renew(session.session_id)
         self._walked = page[-1].session_id if len(page) == SCAN_BATCH_MAX else None

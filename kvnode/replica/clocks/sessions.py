@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.conditions import Severity, declare
+from kvnode.errors import KvnodeError
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
 from kvnode.replica.clocks.lock_delays import LockDelays
 from kvnode.replica.clocks.session_timers import SessionTimers
@@ -16,6 +17,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.store.commands.sessions import ReapLockDelays, SessionDestroy
 from kvnode.store.encoding.records import Session
 from kvnode.store.migration import migration_index
+from kvnode.store.results import Result
 
 REAP_AT_MOST: Final = 1000
 """Maximum number of lock-delays removed per entry, so that the entry is quick to apply."""
@@ -41,6 +43,8 @@ class SessionManager:
         self._propose = propose
         self.timers = SessionTimers(node.store, clock, self._end, self._is_member)
         self.delays = LockDelays(node.store, node.scheduler.time)
+        self.expiring: dict[str, str] = {}
+        """The reason of each expiry whose proposal is pending, by session ID."""
         self._foreign_until = 0.0
         self._names: frozenset[str] = frozenset()
         """The names of the committed members."""
@@ -118,11 +122,23 @@ class SessionManager:
         node = self._node
         node.trace("session_expired", {"term": node.raft.term, "session": session_id})
 
-        def done(succeeded: bool) -> None:
+        if (session := node.store.session(session_id)) is not None:
+            self.expiring[session_id] = (
+                "the session's node no longer exists"
+                if self.timers.is_orphan(session)
+                else f"the session was not renewed within its TTL of {session.ttl}"
+            )
+
+        @self._clock.in_this_term
+        def retry_if_failed(succeeded: bool) -> None:
             if not succeeded:
                 self.timers.failed(session_id)
 
-        self._propose(SessionDestroy(session_id), self._clock.in_this_term(done))
+        def done(result: Result | None, error: KvnodeError | None) -> None:
+            self.expiring.pop(session_id, None)
+            retry_if_failed(result, error)
+
+        self._propose(SessionDestroy(session_id), done)
 
     def reap(self) -> None:
         """On the leader, propose the removal of elapsed lock-delays. Called about once a second."""

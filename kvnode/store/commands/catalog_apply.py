@@ -16,7 +16,13 @@ from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.changes import CheckChange, Deregistered, IndexChange
+from kvnode.store.changes import (
+    CheckChange,
+    Deregistered,
+    IndexChange,
+    ServiceEvicted,
+    StatusChange,
+)
 from kvnode.store.commands import shared_ids
 from kvnode.store.commands.base import ANY_SESSION, Extent, applies
 from kvnode.store.commands.catalog import (
@@ -46,8 +52,10 @@ from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     CRITICAL,
     EXTINCTION_INDEX,
+    MAINTENANCE,
     MEMBER_CHECK,
     NODE_INDEX,
+    PASSING,
     SERVICE_INDEX,
     Check,
     Node,
@@ -81,6 +89,7 @@ from kvnode.store.engine import Rows, RowSource
 from kvnode.store.results import RefusalReason, Refused, Result, Value
 
 _NO_NODE = "Missing node registration"
+_RENAMED = "its node's ID was registered under another name"
 _NO_SERVICE = "Missing service registration"
 
 
@@ -280,7 +289,10 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
         batch.changes.append(Deregistered(node, service_key(node, service_id)))
         for each in (yield from _checks_of(batch, node, service_id)):
             batch.changes.append(Deregistered(node, check_key(node, each.check_id)))
-        if node == CLUSTER_NODE and not if_critical:
+        if if_critical:
+            reason = f"the check {if_critical} was critical for DeregisterCriticalServiceAfter"
+            batch.changes.append(ServiceEvicted(index, service, reason))
+        elif node == CLUSTER_NODE:
             yield from _remove_members_copies(batch, index, service)
         yield from remove_service(batch, index, service)
     elif check_id:
@@ -289,11 +301,14 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
             moved = CatalogReader(batch).check(CLUSTER_NODE, check_id)
             return Result(not (moved and _was_handed_over(batch, node, moved.service_id)), index)
         batch.changes.append(Deregistered(node, check_key(node, check_id)))
+        if check.type == MAINTENANCE:
+            batch.changes.append(StatusChange(index, check._replace(status=PASSING), check.status))
         yield from remove_check(batch, index, check)
     else:
         found = CatalogReader(batch).node(node)
         if found is not None:
-            yield from remove_node(batch, index, found, keeps_unbound=keeps_unbound)
+            reason = "its node left the cluster" if keeps_unbound else ""
+            yield from remove_node(batch, index, found, reason, keeps_unbound=keeps_unbound)
     return Result(True, index)
 
 
@@ -426,7 +441,7 @@ def _set_node(
                     # The node was renamed. As in Consul, the old node is removed with its services and
                     # checks.
                     found = other
-                    yield from remove_node(batch, index, other, keeps_unbound=False)
+                    yield from remove_node(batch, index, other, _RENAMED, keeps_unbound=False)
     create = found.create_index if found is not None else index
     put_record(batch, node_key(node.name), with_indexes(node, create, index))
     advance_index(batch, index, NODE_INDEX)
@@ -483,8 +498,12 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
         check = check._replace(service_name=service.name, service_tags=service.tags)
     if keep_status and found is not None:
         check = check._replace(status=found.status, output=found.output)
+    if found is not None and found.status != check.status:
+        batch.changes.append(StatusChange(index, check, found.status))
+    elif found is None and check.type == MAINTENANCE:
+        batch.changes.append(StatusChange(index, check, PASSING))
     if check.status == CRITICAL:
-        yield from _end_sessions(batch, index, check.node, check.check_id)
+        yield from _end_sessions(batch, index, check.node, check.check_id, "became critical")
     batch.changes.append(CheckChange(check))
     if found is not None and is_unchanged(check, found):
         return
@@ -551,7 +570,7 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
     batch.overlay[by_service_key(check)] = None
     batch.changes.append(CheckChange(check._replace(status="", is_local=False)))
     yield
-    yield from _end_sessions(batch, index, check.node, check.check_id)
+    yield from _end_sessions(batch, index, check.node, check.check_id, "was deregistered")
 
 
 def remove_service(batch: Batch, index: int, service: Service) -> Steps[None]:
@@ -604,14 +623,19 @@ def sessions_on(batch: Batch, checks: list[Check]) -> Steps[list[Session]]:
     return [session for each in sorted(ids) if (session := batch.session(each)) is not None]
 
 
-def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) -> Steps[None]:
-    """Remove an existing node with its services and checks."""
+def remove_node(
+    batch: Batch, index: int, node: Node, reason: str, *, keeps_unbound: bool
+) -> Steps[None]:
+    """Remove an existing node with its services and checks. ``reason`` is empty if a client requested it."""
     prefix = fold(node.name) + b"\0"
     # Read the checks first, because a later scan would skip all removed rows within a single step.
     checks = yield from _raw_keys(batch, CHECKS, prefix)
     with closing(_rows(batch, SERVICES, prefix)) as rows:
         for row in rows:
-            yield from remove_service(batch, index, decode_service(*row))
+            service = decode_service(*row)
+            if reason:
+                batch.changes.append(ServiceEvicted(index, service, reason))
+            yield from remove_service(batch, index, service)
     for raw in checks:
         if (record := batch.get(raw)) is not None:
             yield from remove_check(batch, index, decode_check(raw, record))
@@ -619,14 +643,15 @@ def remove_node(batch: Batch, index: int, node: Node, *, keeps_unbound: bool) ->
     _drop(batch, node_key(node.name))
     advance_index(batch, index, NODE_INDEX)
     if not keeps_unbound:
-        yield from _end_sessions(batch, index, node.name, "")
+        yield from _end_sessions(batch, index, node.name, "", "was deregistered")
 
 
-def _end_sessions(batch: Batch, index: int, node: str, check_id: str) -> Steps[None]:
+def _end_sessions(batch: Batch, index: int, node: str, check_id: str, event: str) -> Steps[None]:
     """Invalidate the sessions that are bound to a check, or to the node if ``check_id`` is empty."""
     prefix = fold(node, check_id) + b"\0"
     with closing(_rows(batch, BOUND, prefix)) as rows:
         for raw, _ in rows:
             session_id = raw[len(BOUND) + len(prefix) :].decode("ascii")
-            yield from destroy_session(batch, index, SessionDestroy(session_id))
+            reason = f"the check {check_id} {event}" if check_id else f"the node {event}"
+            yield from destroy_session(batch, index, SessionDestroy(session_id), reason)
             yield

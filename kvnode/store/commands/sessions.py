@@ -17,7 +17,7 @@ from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.changes import SessionChange
+from kvnode.store.changes import LockEnded, SessionChange
 from kvnode.store.commands.base import ANY_SESSION, INTERNAL, applies
 from kvnode.store.commands.cluster_node import ensure_cluster_node
 from kvnode.store.commands.kv import drop_key
@@ -272,6 +272,10 @@ def _catalog_error(batch: Batch, session: Session) -> str:
     return ""
 
 
+REPORTED_LOCKS_MAX: Final = 100
+"""Maximum number of ``LockEnded`` notifications for one session."""
+
+
 class SessionDestroy(NamedTuple):
     """Destroy a session on request or because its TTL has elapsed. Result: True, even if it is missing.
 
@@ -307,8 +311,13 @@ def _to_destroy(command: SessionDestroy, source: RowSource) -> list[Permission]:
     extents=lambda end: [(end, key_range(HELD, end.session_id.encode()), 1)],
     idempotent=True,
 )
-def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[Result]:
-    """Destroy a session, release or delete its keys, and start their lock-delays."""
+def destroy_session(
+    batch: Batch, index: int, command: SessionDestroy, reason: str = ""
+) -> Steps[Result]:
+    """Destroy a session, release or delete its keys, and start their lock-delays.
+
+    ``reason`` is that of ``LockEnded``.
+    """
     if (result := (yield from batch.apply_precomputed(index, command))) is not None:
         return result
     holder = command.session_id.encode("ascii")
@@ -320,13 +329,19 @@ def destroy_session(batch: Batch, index: int, command: SessionDestroy) -> Steps[
     assert old is not None, "it was just read"
     batch.remove(raw, old)
     delay_ns = min(session.lock_delay_ns, LOCK_DELAY_MAX_NS)
+    reported: list[bytes] = []
+    locks = 0
     with closing(batch.scan_in_order(*key_range(HELD, holder))) as rows:
         for row, _ in rows:
             key = row[1 + len(holder) :]
             _release_or_delete(batch, index, key, session)
             if delay_ns > 0:
                 batch.delay(key, index, delay_ns)
+            locks += 1
+            if locks <= REPORTED_LOCKS_MAX:
+                reported.append(key)
             yield
+    batch.changes.extend([LockEnded(index, key, session, locks, reason) for key in reported])
     for row in bound_keys(session):
         batch.overlay[row] = None
     batch.sessions -= 1

@@ -48,6 +48,8 @@ MEMBER_SERVICE: Final = "consul"
 """Name and ID of the service that is registered for every member."""
 CLUSTER_NODE: Final = "_cluster"
 """The node of the services and sessions that belong to the cluster as a whole."""
+MAINTENANCE: Final = "maintenance"
+"""The type of the critical check that exists during maintenance mode."""
 TTL_EXPIRED: Final = "TTL expired"
 """The start of the output of a check whose TTL has passed."""
 

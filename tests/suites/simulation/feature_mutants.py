@@ -113,7 +113,7 @@ def _unheard(real: Any, timers: CheckTimers, check: Check, *, written: bool) -> 
     "sessions",
     workloads=("registry",),
 )
-def _outlives(_batch: Any, _index: int, _node: str, _check_id: str) -> Steps[None]:
+def _outlives(_batch: Any, _index: int, _node: str, _check_id: str, _event: str) -> Steps[None]:
     """Keep sessions alive when their check turns critical."""
     yield
 
