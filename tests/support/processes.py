@@ -65,9 +65,22 @@ class NodeProcess(Endpoint):
         return int(status.partition("VmHWM:")[2].split()[0]) >> 10
 
     def signal(self, number: int) -> None:
-        """Send a signal to the node's process only, not to its process group."""
+        """Send a signal to the node's process only, not to its process group.
+
+        SIGSTOP returns once it has taken effect. Each thread first finishes its system call.
+        """
         assert self.process is not None
         self.process.send_signal(number)
+        if number == signal.SIGSTOP:
+            block_until(lambda: not self._has_active_thread(), f"{self.name} is paused")
+
+    def _has_active_thread(self) -> bool:
+        """Whether a thread has neither stopped nor exited. It is always false without ``/proc``."""
+        try:
+            files = list(Path(f"/proc/{self.process.pid}/task").glob("*/stat"))
+            return any(file.read_text().rpartition(") ")[2][0] not in "TtZX" for file in files)
+        except (FileNotFoundError, ProcessLookupError):  # a thread has exited
+            return self.is_running
 
     def kill(self) -> None:
         """Send SIGKILL and wait for the process to exit."""
