@@ -329,3 +329,14 @@ def test_last_voter_and_non_members_cannot_be_removed() -> None:
         completion = remove(leader, name)
         cluster.until(lambda found=completion: found.calls)  # type: ignore[misc]
         assert isinstance(completion.error, MembershipRefused)
+
+
+def test_repeated_join_succeeds_only_after_the_admission_is_committed() -> None:
+    """Otherwise the node would wait forever for a next leader that has never heard of it."""
+    cluster, leader = start()
+    first = join(leader, "new", "new")
+    assert isinstance(join(leader, "new", "new").error, MembershipRefused)
+    cluster.until(lambda: first.calls)
+    repeated = join(leader, "new", "new")
+    assert repeated.calls
+    assert repeated.error is None

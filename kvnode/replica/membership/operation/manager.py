@@ -156,7 +156,11 @@ class MembershipManager:
             return
         membership = raft.membership
         if membership.member(member.node_id) is not None:
-            done(raft.id, None)
+            if raft.log.membership_at(raft.log.commit_index).member(member.node_id) is not None:
+                done(raft.id, None)
+            else:  # the next leader may discard the entry, and an admitted node does not ask again
+                message = f"the admission of {member.name} is not committed yet"
+                done(None, MembershipRefused(message))
             return
         wait_s = self._ban_remaining_s(member.name)
         if wait_s > 0:
