@@ -170,6 +170,8 @@ class Feature(Enum):
     """A read replica without a leader asks whether it is still a member (RC-47)."""
     SETTINGS_QUERY = 7
     """Members report their settings to each other, for ``GET /settings``."""
+    USAGE_QUERY = 7
+    """Members report their clients to each other, for ``GET /usage/cluster``."""
 
 
 def with_table(page: str) -> str:

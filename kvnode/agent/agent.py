@@ -359,7 +359,7 @@ class Agent:
         stack.callback(sweeper.close)
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
-        replica.member_settings.describe = lambda: describe_settings(
+        replica.member_settings.describe = lambda _request: describe_settings(
             config, self._reloaded_config, self._access, self._dns_addresses
         )
         self._logs.name_nodes_with(partial(_name_of, replica))

@@ -103,6 +103,12 @@ def finish_effect(
         exit_unless_zero(report_effect(output is Output.json, has_changed, done, reason, **facts))
 
 
+def ask(question: str) -> bool:
+    """Print a question on stderr, and return whether the user answers yes. The end of input means no."""
+    print_message(f"{question} [y/N]")
+    return sys.stdin is not None and sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
 def exit_unless_zero(code: int) -> None:
     """Exit with the code of a report, unless that is 0."""
     if code:

@@ -20,7 +20,8 @@ from kvnode.replica.change_signal import ChangeSignal
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.locks.turns import LockTurns
 from kvnode.replica.long_reads import LongReads
-from kvnode.replica.member_settings import MemberSettings
+from kvnode.replica.member_query import MemberQuery
+from kvnode.replica.member_reports import NodeUsage, UsageQuery
 from kvnode.replica.probing import Probing
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.base import Command
@@ -290,7 +291,9 @@ class ReplicaFacade(Protocol):
     """The states of this node that its operator should see."""
     lock_turns: LockTurns
     """Orders the requests that wait for a lock."""
-    member_settings: MemberSettings
+    member_usage: MemberQuery[UsageQuery, NodeUsage]
+    """Collects the clients of all members."""
+    member_settings: MemberQuery[None, str]
     """Collects the settings of all members."""
     probing: Probing
     """Connects the health checks that this node runs with its peers."""

@@ -32,7 +32,8 @@ from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.events import NodeEvents
 from kvnode.replica.facade import Status
 from kvnode.replica.locks.turns import LockTurns
-from kvnode.replica.member_settings import MemberSettings
+from kvnode.replica.member_query import MemberQuery
+from kvnode.replica.member_reports import SETTINGS, USAGE, NodeUsage
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
@@ -141,7 +142,8 @@ class Replica:
             node, watchers, requests, members, clock, sessions, dispatch.dispatcher.propose_now
         )
         self.application_log = ApplicationLog(node, sessions.expiring.get)
-        self.member_settings = MemberSettings(node)
+        self.member_settings = MemberQuery(node, SETTINGS, "{}")
+        self.member_usage = MemberQuery(node, USAGE, NodeUsage())
         self.consensus = Consensus(node, watchers, requests, members, storage, timers, dispatch)
         self.wall_clock = foundation.wall_clock
         self.long_reads = foundation.long_reads

@@ -1,4 +1,4 @@
-// The usage view: keys and bytes by prefix, and the connections and request rates of tokens and addresses.
+// The usage view: keys and bytes by prefix, and the costliest tokens and addresses of the whole cluster.
 
 import { getJson, hashOf } from "./api.js";
 import { make, sizeOf } from "./dom.js";
@@ -11,15 +11,34 @@ const number = (heading, field) => [heading, (row) => row[field].toLocaleString(
 const heading = (text) => make("h2", {}, text);
 
 const LOAD = [
+  number("Cost", "Cost"), number("Reads/s", "ReadsPerSecond"), number("Writes/s", "WritesPerSecond"),
+  ["Bytes/s", ({ BytesPerSecond }) => sizeOf(Math.round(BytesPerSecond)), "number"],
+  number("Denied/s", "DeniedPerSecond"), number("Rejected/s", "RejectedPerSecond"),
   number("Connections", "Connections"), number("Watchers", "Watchers"),
-  number("Reads/s", "ReadsPerSecond"), number("Writes/s", "WritesPerSecond"), number("Rejected/s", "RejectedPerSecond"),
 ];
+const NODES_SHOWN = 3;
 
-function clientTables({ Node, Tokens, Addresses }) {
-  const token = ["Token", ({ Description, Accessor }) => [Description, code(Accessor)], "name"];
+function details({ MainRequest, LastAddress, Nodes }) {
+  const names = Nodes.slice(0, NODES_SHOWN).map(({ Node }) => Node).join(", ");
+  const more = Nodes.length > NODES_SHOWN ? ` and ${Nodes.length - NODES_SHOWN} more` : "";
+  return [MainRequest, `${LastAddress ? `from ${LastAddress} ` : ""}on ${names}${more}`].filter(Boolean).map((text) => code(text));
+}
+
+function tokenName({ Status, Description, Accessor }) {
+  if (Status === "unknown") return ["Unknown tokens"];
+  return [Status === "valid" ? Description : `${Description} (${Status})`, code(Accessor)];
+}
+
+function clientTables({ Members, Tokens, Addresses }) {
+  const missing = Members.filter((member) => member.Error);
+  const scope = missing.length ? `${Members.length - missing.length} of ${Members.length} members` : "all members";
+  const token = ["Token", (row) => [...tokenName(row), ...details(row)], "name"];
+  const address = ["Address", (row) => [row.Address, ...details(row)], "name"];
+  const warnings = missing.map((member) => message(`The clients of ${member.Name} are not shown: ${member.Error}`));
   return [
-    ...Tokens.length ? [heading(`Tokens on ${Node}`), table([token, ...LOAD], Tokens)] : [],
-    heading(`Addresses on ${Node}`), table([["Address", ({ Address }) => Address, "name"], ...LOAD], Addresses, "No clients."),
+    ...missing.length ? [heading("Missing members"), panel(...warnings)] : [],
+    ...Tokens.length ? [heading(`Tokens on ${scope}`), table([token, ...LOAD], Tokens)] : [],
+    heading(`Addresses on ${scope}`), table([address, ...LOAD], Addresses, "No clients."),
   ];
 }
 
@@ -41,7 +60,7 @@ export async function usageView(prefix) {
   const sections = await Promise.all([
     getJson(`../usage/keys/${encode(prefix)}?limit=100`).then(keyTable, failed),
     prefix ? [] : !may.readCluster ? [panel(message(hiddenBy("The clients are", "operator:read")))]
-      : getJson("../usage/clients?limit=100").then(clientTables, failed),
+      : getJson("../usage/cluster?limit=100").then(clientTables, failed),
   ]);
   const parent = prefix.replace(/[^/]*\/?$/, "");
   return {

@@ -191,7 +191,7 @@ async def test_usage_is_shown_by_prefix_and_address(site: Site) -> None:
     await site.put("large/a", "x" * 3000)
     await site.put("small", "x")
     await site.tab.open(f"{site.url}/ui/#usage")
-    await site.wait_for_text("Addresses on")
+    await site.wait_for_text("Addresses on all members")
     await site.wait_for_text("127.0.0.1")
     await site.tab.click(f"a[href='#usage/{site.prefix}']")
     await site.wait_for_text(f"{site.prefix}large/")

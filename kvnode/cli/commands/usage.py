@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from typing import Annotated, Any, Final
 from urllib.parse import quote
 
 import typer
 
+from kvnode.cli.cluster.clients import (
+    SERVER_TOO_OLD,
+    address_table,
+    fetch,
+    missing_members,
+    token_table,
+)
 from kvnode.cli.connection import Cluster
 from kvnode.cli.output import (
     Output,
@@ -19,8 +25,7 @@ from kvnode.cli.output import (
     fail,
     print_message,
 )
-from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest, NotNow, PermissionDenied, Reason
+from kvnode.errors import NotNow, PermissionDenied
 
 _COUNTS: Final = {
     "connections": "Connections",
@@ -29,33 +34,54 @@ _COUNTS: Final = {
     "writes/s": "WritesPerSecond",
     "rejected/s": "RejectedPerSecond",
 }
+_COSTS: Final = {"denied/s": "DeniedPerSecond", "bytes/s": "BytesPerSecond", "cost": "Cost"}
+_COLUMNS: Final = {
+    "Tokens": {
+        "node": "Node", "accessor": "Accessor", **_COUNTS, "description": "Description", **_COSTS,
+        "status": "Status", "main request": "MainRequest",
+    },
+    "Addresses": {"node": "Node", "address": "Address", **_COUNTS, **_COSTS, "main request": "MainRequest"},
+}  # fmt: skip
 
 
 def usage(
     cluster: Cluster,
     prefix: Annotated[str, typer.Argument(help="Count the keys under this prefix.")] = "",
-    limit: Annotated[int, typer.Option(min=1, max=1000, help="Rows in each table.")] = 20,
+    limit: Annotated[
+        int, typer.Option(min=1, max=1000, help="Prefixes or clients in each table.")
+    ] = 20,
+    clients: Annotated[
+        bool,
+        typer.Option(
+            "--clients",
+            help="Show only the clients, each summed over all members. Needs no leader.",
+        ),
+    ] = False,
     output: OutputOption = Output.text,
 ) -> None:
-    """Show keys and bytes by prefix, and connections, watchers and request rates by token and address.
+    """Show keys and bytes by prefix, and the costliest tokens and addresses of the whole cluster.
 
-    Clients are listed for each node in --http-addr. With ACLs, clients and quotas require operator:read.
+    A client has a row for each member that it uses. A warning names each member that did not respond.
+    With ACLs, clients and quotas require operator:read.
 
-    Examples: kvnode usage · kvnode usage app/ --limit 5
+    Examples: kvnode usage · kvnode usage --clients · kvnode usage app/ --limit 5
     """
+    if clients:
+        if prefix:
+            fail("--clients does not count keys, so it takes no prefix", code=2)
+        _show_totals(cluster, limit, output)
+        return
     path = "/usage/keys/" + quote(prefix.lstrip("/"), errors="surrogateescape")
-    keys, quotas, nodes = _get(cluster, path, limit), [], []
+    keys = _get(cluster, path, limit=limit)
+    quotas, nodes, combined = [], [], None
     try:
         quotas = _get(cluster, "/quotas")
-        for address in cluster.addresses:
-            try:
-                nodes.append(_get(replace(cluster, addresses=[address]), "/usage/clients", limit))
-            except NotNow as error:
-                print_message(f"kvnode: warning: the clients of {address} are not shown: {error}")
+        nodes = _addressed_nodes(cluster, limit)
+        combined = _all_members(cluster, limit, {node["Node"] for node in nodes})
     except PermissionDenied:
-        print_message("kvnode: warning: quotas and clients are not shown without operator:read")
+        _warn("quotas and clients are not shown without operator:read")
     if output is Output.json:
-        emit_json({"Keys": keys, "Quotas": quotas, "Nodes": nodes})
+        emit_json({"Keys": keys, "Quotas": quotas, "Nodes": nodes, "Cluster": combined})
         return
     limits = {quota["Prefix"]: (quota["MaxKeys"], quota["MaxBytes"]) for quota in quotas}
     emit_table(
@@ -66,26 +92,73 @@ def usage(
             for row in (keys, *keys["Children"])
         ],
     )
-    _emit_clients(nodes, "Tokens", "Accessor", "Description")
-    _emit_clients(nodes, "Addresses", "Address")
+    for kind, columns in _COLUMNS.items():
+        if rows := _rows_by_node(kind, combined, nodes):
+            emit_text("\n")
+            emit_table(
+                list(columns), [[row.get(field, "-") for field in columns.values()] for row in rows]
+            )
 
 
-def _emit_clients(nodes: list[Any], kind: str, name: str, *details: str) -> None:
-    fields = (name, *_COUNTS.values(), *details)
-    rows = [[node["Node"], *(row[each] for each in fields)] for node in nodes for row in node[kind]]
-    if rows:
-        emit_text("\n")
-        emit_table(("node", name.lower(), *_COUNTS, *(each.lower() for each in details)), rows)
+def _show_totals(cluster: Cluster, limit: int, output: Output) -> None:
+    combined = fetch(cluster, "/usage/cluster", limit=limit)
+    if combined is None:
+        fail(f"{SERVER_TOO_OLD}; omit --clients to list those of the nodes in --http-addr")
+    if output is Output.json:
+        emit_json(combined)
+    else:
+        if combined["Tokens"]:
+            emit_text(token_table(combined["Tokens"]) + "\n")
+        emit_text(address_table(combined["Addresses"]))
+    for warning in missing_members(combined).values():
+        _warn(warning)
 
 
-def _get(cluster: Cluster, path: str, limit: int | None = None) -> Any:
-    async def get(kv: KvnodeClient) -> Any:
-        query = [] if limit is None else [("limit", str(limit))]
-        return json.loads((await kv.requester.request("GET", path, query, safe=True)).body)
+def _addressed_nodes(cluster: Cluster, limit: int) -> list[Any]:
+    """Return the clients of each node in ``--http-addr``. Earlier versions report them only in this way."""
+    nodes = []
+    for address in cluster.addresses:
+        try:
+            nodes.append(_get(replace(cluster, addresses=[address]), "/usage/clients", limit=limit))
+        except NotNow as error:
+            _warn(f"the clients of {address} are not shown: {error}")
+    return nodes
 
+
+def _all_members(cluster: Cluster, limit: int, addressed: set[str]) -> Any:
+    """Return the clients of the whole cluster, or None. Warn about the members that are missing."""
+    reason = SERVER_TOO_OLD
     try:
-        return cluster.call(get)
-    except BadRequest as error:
-        if error.reason == Reason.UNKNOWN_ROUTE:
-            fail("kvnode usage requires a server with kvnode 0.4.0 or newer")
-        raise
+        combined = fetch(cluster, "/usage/cluster", limit=limit)
+    except NotNow as error:
+        combined, reason = None, str(error)
+    if combined is None:
+        _warn(f"only the nodes in --http-addr are shown: {reason}")
+        return None
+    for name, warning in missing_members(combined).items():
+        if name not in addressed:
+            _warn(warning)
+    return combined
+
+
+def _rows_by_node(kind: str, combined: Any, nodes: list[Any]) -> list[Any]:
+    """Return the rows of the cluster's report, followed by those of the addressed nodes that it lacks."""
+    rows, covered = [], set()
+    if combined is not None:
+        rows = [client | node for client in combined[kind] for node in client["Nodes"]]
+        covered = {member["Name"] for member in combined["Members"] if not member["Error"]}
+    for node in nodes:
+        if node["Node"] not in covered:
+            rows += [client | {"Node": node["Node"]} for client in node[kind]]
+    return rows
+
+
+def _get(cluster: Cluster, path: str, **parameters: object) -> Any:
+    document = fetch(cluster, path, **parameters)
+    if document is None:
+        fail("kvnode usage requires a server with kvnode 0.4.0 or newer")
+    return document
+
+
+def _warn(message: str) -> None:
+    print_message(f"kvnode: warning: {message}")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
@@ -15,7 +14,7 @@ from kvnode.cli.hints import (
 from kvnode.cli.keys.bulk import read_all
 from kvnode.cli.keys.effects import index_of, plan_of
 from kvnode.cli.keys.plans import print_changes
-from kvnode.cli.output import Output, emit_json, emit_lines, fail, print_message
+from kvnode.cli.output import Output, ask, emit_json, emit_lines, fail, print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.planning.sources import read_log_page
 from kvnode.client.results import parse_boolean, parse_object, parse_results
@@ -152,6 +151,5 @@ def confirm_deletion(prefix: str, count: int | None, warning: str) -> None:
         print_message(warning)
     amount = "the keys" if count is None else counted_keys(count)
     scope = f"with the prefix {prefix}" if prefix else "in the whole store"
-    print_message(f"Delete {amount} {scope}? [y/N]")
-    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+    if not ask(f"Delete {amount} {scope}?"):
         fail("nothing was deleted; pass --yes to delete without confirmation")

@@ -11,7 +11,7 @@ from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, ReplicaCall, Request
 from kvnode.http.query_options import NO_OPTIONS
 from kvnode.http.router import Route, operator_route
-from kvnode.replica.member_settings import SettingsReport
+from kvnode.replica.member_query import MemberReport
 
 _NEEDS: Final = (Permission("operator", Access.READ), Permission("agent", Access.READ, below=True))
 """As in Consul, the ``agent`` rules protect a member's configuration."""
@@ -25,18 +25,18 @@ def routes() -> tuple[Route, ...]:
 
 def _list(_request: Request) -> Read:
     """List the settings of every member, without secrets and paths."""
-    call = ReplicaCall(lambda replica, done: replica.member_settings.query(done), _respond)
+    call = ReplicaCall(lambda replica, done: replica.member_settings.query(None, done), _respond)
     return Read(NO_OPTIONS, lambda *_: call, v1=False)  # a stale membership could omit a member
 
 
-def _respond(reports: list[SettingsReport]) -> Response:
+def _respond(reports: list[MemberReport[str]]) -> Response:
     return json_response([_member_json(report) for report in reports])
 
 
-def _member_json(report: SettingsReport) -> dict[str, object]:
+def _member_json(report: MemberReport[str]) -> dict[str, object]:
     return {
         "Name": report.name,
         "Server": report.is_server,
-        "Settings": json.loads(report.document or "{}"),
+        "Settings": json.loads(report.response or "{}"),
         "Error": report.error,
     }

@@ -1,77 +1,178 @@
-"""``/usage/clients``: the connections, watchers and request rates of one node, by token and by address."""
+"""``/usage/clients`` and ``/usage/cluster``: the load by token and by address, on one node or on all."""
 
 from __future__ import annotations
 
 import asyncio
-from heapq import nlargest
+from collections.abc import Callable
+from functools import partial
+from ipaddress import ip_address
 from typing import Any, Final
 
+from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.acl.lookup import find
 from kvnode.acl.models import Token
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
-from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import Response, json_response
-from kvnode.http.operations import Request
-from kvnode.http.parameters import own_number
+from kvnode.http.operations import ReplicaCall, Request
+from kvnode.http.parameters import Parameter, own_number
 from kvnode.http.route_permissions import OPERATOR_READ
-from kvnode.http.router import Group, Priority, Route
-from kvnode.http.usage import Usage, UsageTable
+from kvnode.http.router import Group, Priority, Route, declare
+from kvnode.http.usage import UNKNOWN_TOKENS
+from kvnode.http.usage_report import ROWS_MAX, CombinedUsage, combine, summarize
+from kvnode.net.addresses import canonical_ip
+from kvnode.net.api_error import ApiError
+from kvnode.replica.member_query import MemberReport
+from kvnode.replica.member_reports import ClientUsage, MainRequest, NodeUsage, UsageQuery
 
-_ROWS_MAX: Final = 1000
+_ROWS_DEFAULT: Final = 100
+_COLLECTED_ROWS: Final = 3000
+"""The members share this many rows of each table, so that a large cluster does not stall the collector."""
+_MEMBER_ROWS_MIN: Final = 5
 _LIMIT: Final = own_number(
-    "limit", f"Return this many of the largest users, at most {_ROWS_MAX}. Default: 100."
+    "limit", f"Return this many of the largest users, at most {ROWS_MAX}. Default: {_ROWS_DEFAULT}."
 )
-_RATES: Final = ("ReadsPerSecond", "WritesPerSecond", "RejectedPerSecond")
+_ADDRESS: Final = Parameter(
+    "address", "Return only this IP address, and the tokens that were seen at it."
+)
+_LOAD_FIELDS: Final = (
+    "Connections", "Watchers", "ReadsPerSecond", "WritesPerSecond", "RejectedPerSecond", "DeniedPerSecond",
+    "BytesPerSecond", "Cost",
+)  # fmt: skip
 
 
 def routes(
     context: HttpContext, admission: AdmissionControl, access: AccessControl | None
 ) -> tuple[Route, ...]:
-    """Return the ``/usage/clients`` route."""
+    """Return the routes that report clients. They need no leader."""
 
     def clients(request: Request) -> Response:
         """List this node's connections, watchers and request rates by token and address."""
-        now, limit = asyncio.get_running_loop().time(), _LIMIT.parse(request.options)
-        limit = 100 if limit is None else min(limit, _ROWS_MAX)
-        tokens = _largest(admission.tokens, limit + 1, now)
-        addresses = _largest(admission.addresses, limit + 1, now)
+        now = asyncio.get_running_loop().time()
+        usage = summarize(admission, UsageQuery(_limit_of(request)), now)
+        view = _View(context, access, request.secret)
         document = {
             "Node": context.settings.node_name,
             "Connections": admission.connections,
             "MaxConnections": admission.connections_max,
-            "Tokens": [describe(request, each) | _counts(each, now) for each in tokens[:limit]],
-            "Addresses": [{"Address": each.key} | _counts(each, now) for each in addresses[:limit]],
-            "Truncated": max(len(tokens), len(addresses)) > limit,
+            "Tokens": [view.token(client) for client in usage.tokens],
+            "Addresses": [view.address(client) for client in usage.addresses],
+            "Truncated": usage.is_truncated,
         }
         return json_response(document)
 
-    def describe(request: Request, usage: Usage) -> dict[str, Any]:
-        """Describe a token. Its details require ``acl:read``."""
-        assert access is not None, "tokens are counted only with ACLs"
-        token = None
-        if usage.accessor and access.allows(request.secret, Permission("acl", Access.READ)):
-            built_in = {each.row_id: each for each in access.built_in()}.get(usage.accessor)
-            token = find(context.replica.store.engine, Token, usage.accessor) or built_in
-        return {
-            "Accessor": usage.accessor,
-            "Description": token.description[:256] if token else "",
-            "AuthMethod": token.auth_method if token else "",
+    def cluster(request: Request) -> ReplicaCall:
+        """List the costliest tokens and addresses of all members."""
+        limit = _limit_of(request)
+        members = context.replica.member_usage
+        share = max(_MEMBER_ROWS_MIN, _COLLECTED_ROWS // members.member_count)
+        # A client can be the costliest in total without being so on any one node.
+        query = UsageQuery(min(max(limit, _ROWS_DEFAULT), share), _address_of(request))
+        respond = partial(_View(context, access, request.secret).cluster, limit)
+        return ReplicaCall(lambda _replica, done: members.query(query, done), respond, v1=False)
+
+    return declare(
+        (
+            Route("GET", "/usage/clients", clients, (_LIMIT,)),
+            Route(
+                "GET", "/usage/cluster", cluster, (_LIMIT, _ADDRESS), consul_path="/usage/clients"
+            ),
+        ),
+        needs=OPERATOR_READ,
+        group=Group.OPERATIONS,
+        priority=Priority.ESSENTIAL,
+    )
+
+
+def _limit_of(request: Request) -> int:
+    limit = _LIMIT.parse(request.options)
+    return _ROWS_DEFAULT if limit is None else min(limit, ROWS_MAX)
+
+
+def _address_of(request: Request) -> str:
+    address = _ADDRESS.text(request.options)
+    try:
+        return "" if address is None else canonical_ip(str(ip_address(address)))
+    except ValueError:
+        raise ApiError(400, "address must be an IP address without a port") from None
+
+
+class _View:
+    """Builds the JSON documents, without the details that the caller's token may not read."""
+
+    def __init__(self, context: HttpContext, access: AccessControl | None, secret: str) -> None:
+        self._replica = context.replica
+        self._access = access
+        self._secret = secret
+
+    def cluster(self, limit: int, reports: list[MemberReport[NodeUsage]]) -> Response:
+        nodes = {each.name: each.response for each in reports if each.response is not None}
+        tokens = combine({name: usage.tokens for name, usage in nodes.items()})
+        addresses = combine({name: usage.addresses for name, usage in nodes.items()})
+        is_truncated = any(usage.is_truncated for usage in nodes.values())
+        document = {
+            "Members": [
+                {"Name": each.name, "Server": each.is_server, "Error": each.error}
+                for each in reports
+            ],
+            "Tokens": [self._combined(each, self.token) for each in tokens[:limit]],
+            "Addresses": [self._combined(each, self.address) for each in addresses[:limit]],
+            "Anonymous": any(usage.has_anonymous for usage in nodes.values()),
+            "Truncated": is_truncated or max(len(tokens), len(addresses)) > limit,
         }
+        return json_response(document)
 
-    route = Route("GET", "/usage/clients", clients, (_LIMIT,), needs=OPERATOR_READ)
-    return (route._replace(group=Group.OPERATIONS, priority=Priority.ESSENTIAL),)
+    def address(self, client: ClientUsage) -> dict[str, Any]:
+        return {"Address": client.key} | self._load(client)
 
+    def token(self, client: ClientUsage) -> dict[str, Any]:
+        """Describe a token. Its description and auth method require ``acl:read``."""
+        access = enforced(self._access)
+        token = None
+        has_details = False
+        status = "unknown" if client.key == UNKNOWN_TOKENS else "valid"
+        if access is not None and client.accessor:
+            built_in = {each.row_id: each for each in access.built_in()}.get(client.accessor)
+            token = find(self._replica.store.engine, Token, client.accessor) or built_in
+            has_details = self._allows(Permission("acl", Access.READ))
+            # Another member may have a management token in its settings that this node lacks.
+            if token is None and client.accessor != MANAGEMENT_ID:
+                status = "deleted"
+            elif token and token.expires and token.has_expired(self._replica.wall_clock.now()):
+                status = "expired"
+        description = token.description[:256] if token else client.description
+        return {
+            "Accessor": client.accessor,
+            "Description": description if has_details else "",
+            "AuthMethod": token.auth_method if token and has_details else "",
+            "Status": status,
+            "LastAddress": client.address,
+        } | self._load(client)
 
-def _largest(table: UsageTable, count: int, now: float) -> list[Usage]:
-    def size(usage: Usage) -> float:
-        return usage.cost(now)
+    def _combined(
+        self, client: CombinedUsage, describe: Callable[[ClientUsage], dict[str, Any]]
+    ) -> dict[str, Any]:
+        nodes = [{"Node": name} | self._load(usage) for name, usage in client.by_node]
+        return describe(client.total) | {"Nodes": nodes}
 
-    return [usage for usage in nlargest(count, table.users.values(), key=size) if size(usage)]
+    def _load(self, client: ClientUsage) -> dict[str, Any]:
+        load = {
+            name: round(value, 2) for name, value in zip(_LOAD_FIELDS, client.load, strict=True)
+        }
+        return load | {"MainRequest": self._main_request(client.main_request)}
 
+    def _main_request(self, request: MainRequest) -> str:
+        needs = [Permission("key", access, request.key) for access in (Access.READ, Access.LIST)]
+        if request.key and not all(map(self._allows, needs)):
+            return request.route + "(hidden)"
+        return (
+            request.route
+            + request.key.decode("utf-8", "replace")
+            + ("*" if request.is_folder else "")
+        )
 
-def _counts(usage: Usage, now: float) -> dict[str, Any]:
-    rates = {name: round(usage.rate(kind, now), 2) for kind, name in enumerate(_RATES)}
-    return {"Connections": usage.connections, "Watchers": usage.watchers, **rates}
+    def _allows(self, permission: Permission) -> bool:
+        return self._access is None or self._access.allows(self._secret, permission)

@@ -40,6 +40,7 @@ from kvnode.http.usage import (
     WRITES,
     Usage,
 )
+from kvnode.net.addresses import canonical_ip
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.encoding.records import named
@@ -118,7 +119,8 @@ class Client:
     def connect(self, address: str) -> None:
         """Count the connection for its address."""
         self.address = address
-        self.host = self.user = self._pipeline.admission_control.addresses.connect(address)
+        addresses = self._pipeline.admission_control.addresses
+        self.host = self.user = addresses.connect(canonical_ip(address))
 
     def identify(self, secret: str) -> None:
         """Count the connection for the token with this secret."""

@@ -25,6 +25,7 @@ from kvnode.http.server.fast_path.context import FastPathContext
 from kvnode.http.server.fast_path.server import FastPathServer
 from kvnode.http.server.pipeline import Pipeline
 from kvnode.http.server.rate_limit import ClientLimits
+from kvnode.http.usage_report import summarize
 from kvnode.net.keepalive import probe_idle_clients
 from kvnode.scheduling.fair_budget import FairBudget
 from kvnode.tls.listener import HandshakeRejection, TlsListener
@@ -133,6 +134,9 @@ class HttpServer:
         )
         self.registry = build_registry(context, self.recorder, self.admission_control)
         feeds = Feeds(context.replica, settings, self.memory, runner.client_of)
+        context.replica.member_usage.describe = lambda query: summarize(
+            self.admission_control, query, loop.time()
+        )
         routes = build_routes(context, self.registry, access, feeds, self.admission_control)
         self.router = Router(routes)
         self.recorder.client_routes = frozenset(

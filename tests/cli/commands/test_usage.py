@@ -80,3 +80,18 @@ def test_usage_hides_what_the_token_may_not_read(admin: Run) -> None:
     result = admin("usage", token="")
     assert "not shown without operator:read" in result.stderr
     assert rows(result.stdout) == [['""', "0", "0", "-", "-"]]
+
+
+def test_usage_keeps_its_released_columns_first(admin: Run) -> None:
+    header = admin("usage").stdout.split("\n\n")[1].split()[:8]
+    assert (
+        " ".join(header)
+        == "node accessor connections watchers reads/s writes/s rejected/s description"
+    )
+
+
+def test_clients_are_shown_without_keys(admin: Run) -> None:
+    tokens, addresses = admin("usage --clients").stdout.split("\n\n")
+    assert "Initial Management Token" in tokens
+    assert [row[0] for row in rows(addresses)] == ["127.0.0.1"]
+    assert "takes no prefix" in admin("usage --clients team/", 2).stderr

@@ -1,0 +1,74 @@
+"""Requests and formats the clients of the whole cluster, as ``GET /usage/cluster`` reports them."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from kvnode.cli.connection import Cluster
+from kvnode.cli.formatting import table
+from kvnode.client import KvnodeClient
+from kvnode.errors import BadRequest, Reason
+
+SERVER_TOO_OLD: Final = (
+    "the clients of the whole cluster require a server with kvnode 0.8.0 or newer"
+)
+_LOAD: Final = {
+    "cost": "Cost",
+    "reads/s": "ReadsPerSecond",
+    "writes/s": "WritesPerSecond",
+    "bytes/s": "BytesPerSecond",
+    "denied/s": "DeniedPerSecond",
+    "rejected/s": "RejectedPerSecond",
+    "connections": "Connections",
+}
+
+
+def fetch(cluster: Cluster, path: str, **parameters: object) -> Any:
+    """Return a route's JSON document, or None if the server's version lacks the route."""
+
+    async def get(kv: KvnodeClient) -> Any:
+        query = [(name, str(value)) for name, value in parameters.items()]
+        return json.loads((await kv.requester.request("GET", path, query, safe=True)).body)
+
+    try:
+        return cluster.call(get)
+    except BadRequest as error:
+        if error.reason == Reason.UNKNOWN_ROUTE:
+            return None
+        raise
+
+
+def missing_members(usage: Any) -> dict[str, str]:
+    """Return a warning for each member that did not report its clients, by its name."""
+    return {
+        member["Name"]: f"the clients of {member['Name']} are not shown: {member['Error']}"
+        for member in usage["Members"]
+        if member["Error"]
+    }
+
+
+def token_table(tokens: list[Any]) -> str:
+    """Return a table with the cluster-wide load of each token."""
+    rows = [
+        [token["Accessor"] or "-", _token_name(token), token["LastAddress"], *_load(token)]
+        for token in tokens
+    ]
+    return table(("accessor", "description", "last address", *_LOAD, "main request"), rows).decode()
+
+
+def address_table(addresses: list[Any]) -> str:
+    """Return a table with the cluster-wide load of each address."""
+    rows = [[address["Address"], *_load(address)] for address in addresses]
+    return table(("address", *_LOAD, "main request"), rows).decode()
+
+
+def _token_name(token: Any) -> str:
+    status = "" if token["Status"] == "valid" else f"({token['Status']}) "
+    return f"{status}{token['Description']}".strip() or "-"
+
+
+def _load(client: Any) -> list[str]:
+    values = [client[field] for field in _LOAD.values()]
+    figures = [f"{value:.0f}" if value >= 10 else f"{value:.2g}" for value in values]
+    return [*figures, client["MainRequest"] or "-"]

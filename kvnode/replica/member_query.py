@@ -1,0 +1,68 @@
+"""Sends one request to every member, including this node, and collects the responses."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final, Generic
+
+from kvnode.errors import KvnodeError
+from kvnode.ports import Done
+from kvnode.raft.types import Member
+from kvnode.replica.methods import PeerMethod, Request, Response
+from kvnode.replica.node import NodeContext
+
+_TIMEOUT_S: Final = 3.0
+
+
+@dataclass(frozen=True)
+class MemberReport(Generic[Response]):
+    """One member's response, or the reason why there is none."""
+
+    name: str
+    is_server: bool
+    response: Response | None
+    error: str
+
+
+class MemberQuery(Generic[Request, Response]):
+    """Serves a method that describes this node, and calls it on all members."""
+
+    def __init__(
+        self, node: NodeContext, method: PeerMethod[Request, Response], default: Response
+    ) -> None:
+        self._node = node
+        self._method = method
+        self.describe: Callable[[Request], Response] = lambda _request: default
+        """Returns this node's response. The component that has the data sets it."""
+        node.serve(method, lambda _sender, request, done: done(self.describe(request), None))
+
+    @property
+    def member_count(self) -> int:
+        """The number of nodes that a query reaches."""
+        return len(self._others()) + 1
+
+    def query(self, request: Request, done: Done[list[MemberReport[Response]]]) -> None:
+        """Collect the reports, sorted by name. A member that is unreachable or too old has an error."""
+        node = self._node
+        read_replicas = node.raft.membership.read_replicas
+        others = self._others()
+        reports: list[MemberReport[Response]] = []
+
+        def on_response(
+            member: Member, response: Response | None, error: KvnodeError | None
+        ) -> None:
+            is_server = member.node_id not in read_replicas
+            reports.append(MemberReport(member.name, is_server, response, str(error or "")))
+            if len(reports) > len(others):
+                done(sorted(reports, key=lambda report: report.name), None)
+
+        node.scheduler.call_soon(on_response, node.own_member(), self.describe(request), None)
+        for member in others:
+            respond = partial(on_response, member)
+            node.peers.call(member.node_id, self._method, request, _TIMEOUT_S, respond)
+
+    def _others(self) -> list[Member]:
+        raft = self._node.raft
+        return [member for member in raft.membership.members if member.node_id != raft.id]

@@ -1,0 +1,116 @@
+"""``/usage/cluster`` attributes the load to tokens, addresses and keys."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from kvnode.http.usage import SAMPLED_KEY_BYTES_MAX, Sample
+from kvnode.http.usage_report import combine, main_request
+from kvnode.replica.member_reports import ClientUsage, Load, MainRequest
+from tests.http.server.raw_http import request, talk
+from tests.support.server import Node, Start
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
+ALL_KEYS = 'key_prefix "" { policy = "write" }'
+
+
+async def create_token(node: Node, name: str, rules: str = ALL_KEYS) -> Any:
+    await node.request("PUT", "/v1/acl/policy", json.dumps({"Name": name, "Rules": rules}))
+    body = json.dumps({"Description": name, "Policies": [{"Name": name}]})
+    return (await node.request("PUT", "/v1/acl/token", body)).json
+
+
+async def send(node: Node, secret: str, path: str, method: str = "GET") -> int:
+    headers = f"X-Consul-Token: {secret}\r\nAccept-Encoding: gzip\r\n".encode()
+    return (await talk(node, request(method, path, None, headers)))[0].status
+
+
+async def usage_of(node: Node, query: str = "", **options: Any) -> Any:
+    return (await node.request("GET", f"/usage/cluster{query}", **options)).json
+
+
+@pytest.mark.parametrize("fast_path", [True, False])
+async def test_large_poller_ranks_above_a_frequent_reader(start: Start, fast_path: bool) -> None:
+    node = await start(acls=True, fast_path=fast_path)
+    await node.request("PUT", "/v1/kv/app/large", "x" * 100_000)
+    for name, count in (("large", 3), ("small", 30)):
+        token = await create_token(node, name)
+        for _ in range(count):
+            await send(node, token["SecretID"], f"/v1/kv/app/{name}?raw")
+    first = (await usage_of(node))["Tokens"][0]
+    assert (first["Description"], first["MainRequest"]) == ("large", "GET /v1/kv/app/large")
+    assert first["BytesPerSecond"] >= 300_000 / 20
+    assert (first["DeniedPerSecond"], first["Status"]) == (0, "valid")
+
+
+async def test_deleted_token_is_named_and_unknown_ones_share_a_row(start: Start) -> None:
+    node = await start(acls=True)
+    token = await create_token(node, "billing")
+    await send(node, token["SecretID"], "/v1/kv/a")
+    await node.request("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    for secret in (token["SecretID"], "mistyped", "also-mistyped"):
+        assert await send(node, secret, "/v1/kv/a") == 403
+    usage = await usage_of(node)
+    denied = [
+        (row["Status"], row["Description"]) for row in usage["Tokens"] if row["DeniedPerSecond"]
+    ]
+    assert sorted(denied) == [("deleted", "billing"), ("unknown", "")]
+    assert "mistyped" not in str(usage)
+
+
+async def test_keys_descriptions_and_session_ids_are_not_disclosed(start: Start) -> None:
+    node = await start(acls=True)
+    reader, renewer = await create_token(node, "private-a"), await create_token(node, "private-b")
+    operator = await create_token(node, "operator", 'operator = "read"')
+    await send(node, reader["SecretID"], "/v1/kv/private")
+    await send(node, renewer["SecretID"], "/v1/session/renew/private", "PUT")
+    usage = await usage_of(node, token=operator["SecretID"])
+    assert "private" not in str(usage)
+    assert {"GET /v1/kv/(hidden)", "PUT /v1/session/renew/"} <= {
+        row["MainRequest"] for row in usage["Tokens"]
+    }
+    assert await send(node, reader["SecretID"], "/usage/cluster") == 403
+
+
+async def test_address_selects_its_tokens(start: Start) -> None:
+    node = await start(acls=True)
+    usage = await usage_of(node, "?address=::ffff:127.0.0.1")
+    assert (len(usage["Tokens"]), usage["Anonymous"]) == (1, False)
+    await node.request("GET", "/v1/kv/a", token="")
+    assert (await usage_of(node, "?address=127.0.0.1"))["Anonymous"]
+    assert (await usage_of(node, "?address=127.0.0.2"))["Tokens"] == []
+    for invalid in ("", "web", "127.0.0.1:80"):
+        assert (await node.request("GET", f"/usage/cluster?address={invalid}")).status == 400
+
+
+def test_client_that_is_spread_over_nodes_ranks_by_its_sum() -> None:
+    def client(key: str, cost: float) -> ClientUsage:
+        return ClientUsage(key, "", "", "", Load(1, 0, 0, 0, 0, 0, 0, cost), MainRequest())
+
+    combined = combine(
+        {"n1": [client("local", 5), client("spread", 3)], "n2": [client("spread", 4)]}
+    )
+    assert [(each.total.key, each.total.load.cost) for each in combined] == [
+        ("spread", 7),
+        ("local", 5),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ([b"a/hot", b"a/hot", b"b"], (b"a/hot", False)),
+        ([b"a/jobs/1", b"a/jobs/2", b"a/b"], (b"a/jobs/", True)),
+        ([b"a", b"b", b"c"], (b"", True)),
+        ([b"a/"], (b"a/", False)),
+        ([b"a/".ljust(SAMPLED_KEY_BYTES_MAX, b"x")], (b"a/", True)),
+    ],
+)
+def test_main_request_names_a_key_or_its_folder(
+    keys: list[bytes], expected: tuple[bytes, bool]
+) -> None:
+    samples = [Sample(0, 4, "PUT", key) for key in keys] + [Sample(0, 1, "GET", b"other")]
+    assert main_request(samples) == ("PUT", *expected)
