@@ -42,6 +42,8 @@ class Diagnosis:
     nodes: list[Pod] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     leader: str = ""
+    limits: list[dict[str, Any]] | None = None
+    """The response of ``/limits``, or None if it is unknown."""
 
     @property
     def warnings(self) -> list[str]:

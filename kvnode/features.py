@@ -172,6 +172,7 @@ class Feature(Enum):
     """Members report their settings to each other, for ``GET /settings``."""
     USAGE_QUERY = 7
     """Members report their clients to each other, for ``GET /usage/cluster``."""
+    CLIENT_LIMITS = 7, "[limits for one token or address](../operations/client-limits.md)"
 
 
 def with_table(page: str) -> str:

@@ -119,8 +119,8 @@ def _index(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
     return name in _SHARED_INDEXES
 
 
-def _quota(authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
-    return authorizer.allows("operator", Access.READ)  # its usage includes hidden keys
+def _operator(authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
+    return authorizer.allows("operator", Access.READ)
 
 
 def _always(_authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
@@ -150,7 +150,8 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.SERVICES: _by_name("service", decode_service),
         records.CHECKS: _check,
         records.INDEXES: _index,
-        records.QUOTAS: _quota,
+        records.QUOTAS: _operator,  # their usage includes hidden keys
+        records.CLIENT_LIMITS: _operator,
         # These rows only refer to rows of the tables above, or contain no user data.
         records.BY_NAME: _always,
         records.BY_SERVICE: _always,

@@ -20,8 +20,11 @@ def identity_of(access: AccessControl | None, secret: str) -> str:
     The name must not be shown, because an accessor ID can equal its secret.
     """
     token = access.find_token(secret) if access is not None and secret else None
-    if token is None:
-        return ""
+    return "" if token is None else token_identity(token)
+
+
+def token_identity(token: Token) -> str:
+    """Return ``identity_of`` for a token. Client limits store the result, so it must never change."""
     return idempotency_scope(token).hex() if token.auth_method else token.row_id
 
 

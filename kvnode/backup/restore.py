@@ -83,6 +83,8 @@ async def restore(
             )
         if replica.store.level() < Feature.QUOTAS.level:
             loaded = _without_quotas(loaded)
+        if replica.store.level() < Feature.CLIENT_LIMITS.level:
+            loaded = _without_client_limits(loaded)
         for is_used, feature, subject in (
             (loaded.acls.has_patterns, Feature.PROVIDER_OPTIONS, "binding rules with patterns"),
             (loaded.acls.has_templates, Feature.POLICY_TEMPLATES, "policy templates"),
@@ -128,6 +130,13 @@ def _without_quotas(loaded: LoadedArchive) -> LoadedArchive:
             "quota", "the upgrade is not finalized", quota.prefix.decode(errors="replace")
         )
     return loaded._replace(quotas=(), omissions=omissions.all())
+
+
+def _without_client_limits(loaded: LoadedArchive) -> LoadedArchive:
+    omissions = Omissions(loaded.omissions)
+    for limit in loaded.client_limits:
+        omissions.add("client limit", "the upgrade is not finalized", limit.name)
+    return loaded._replace(client_limits=(), omissions=omissions.all())
 
 
 class _Plan(NamedTuple):
@@ -178,6 +187,7 @@ def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
     """Yield the header, the ACL table and the catalog in the order in which they are staged."""
     yield header_row(highest)
     yield from (quota.row() for quota in loaded.quotas)
+    yield from (limit.row() for limit in loaded.client_limits)
     queries: Table[Row] = Table(loaded.queries.scratch)
     for query in loaded.queries:
         for row in rows_to_write(query):

@@ -21,7 +21,7 @@ SECTIONS: Final = {
         "Work with keys": "kv exec render sync",
         "Locks and events": "lock session event",
         "Service discovery": "services catalog health maint",
-        "Access control": "login logout acl quota",
+        "Access control": "login logout acl quota limit",
         "Inspect the cluster": "status members usage info monitor debug",
         "Operate the cluster": "snapshot migrate operator join leave force-leave reload",
         "Tools": "bench bench-report bench-clean completion version",

@@ -40,6 +40,7 @@ _PARTS: Final = {
     "operator reinstate": "reinstate:reinstate",
     "operator upgrade": "upgrade:app",
     "quota": "quota:app",
+    "limit": "limit:app",
     "usage": "usage:usage",
     "render": "render:render",
     "snapshot": "snapshot:app",

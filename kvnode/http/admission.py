@@ -41,6 +41,8 @@ class AdmissionControl:
         self.requests = 0
         self.parked = 0
         """Blocking queries that wait for a change. The limit on watchers applies to them instead."""
+        self.delayed = 0
+        """Requests that wait because of ``kvnode limit``. ``throttle`` limits their number."""
         self.streams = 0
         """Open endless streams. ``streams_max`` applies to them instead of ``requests_max``."""
         self.streams_max = streams_max
@@ -81,6 +83,16 @@ class AdmissionControl:
     def unpark(self) -> None:
         """Count a blocking query as a request in progress again."""
         self.parked -= 1
+        self.enter()
+
+    def begin_delay(self) -> None:
+        """Count a request as delayed, which does not count toward ``requests_max``."""
+        self.leave()
+        self.delayed += 1
+
+    def end_delay(self) -> None:
+        """Count a delayed request as a request in progress again."""
+        self.delayed -= 1
         self.enter()
 
     def check_stream_limit(self, user: str) -> Overloaded | None:

@@ -121,6 +121,7 @@ class HttpCollector(Collector):
             ("connections", "Open HTTP connections.", admission.connections),
             ("requests_in_progress", "Requests in progress.", admission.requests),
             ("blocking_queries", "Blocking queries waiting for a change.", admission.parked),
+            ("delayed_requests", "Requests that wait because of kvnode limit.", admission.delayed),
             ("streams", "Open change feeds and other endless streams.", admission.streams),
             ("request_bytes_in_progress", "Buffered request body bytes.", admission.body_bytes),
         ):

@@ -104,6 +104,10 @@ class Route(NamedTuple):
     """Tells a read from a write by its body, if ``may_only_read`` routes take both."""
     group: Group = Group.DATA
     priority: Priority = Priority.NORMAL
+    is_never_delayed: Callable[[Request], bool] | None = None
+    """Selects the requests that are exempt from ``kvnode limit``, such as the release of a lock. It may raise
+    the errors of the handler.
+    """
     consul_path: str = ""
     """Consul's path for the same data. Blocking that path (``http_block_endpoints``) blocks this route."""
     names_in_body: bool = False
@@ -139,6 +143,11 @@ operator_route: Final = partial(
     Route, group=Group.OPERATIONS, priority=Priority.OPERATOR, before_restore=True
 )
 """Declares a route that operates or observes the cluster."""
+
+
+def every_request(_request: Request) -> bool:
+    """Select all requests of a route, for ``Route.is_never_delayed``."""
+    return True
 
 
 def declare(routes: Iterable[Route], **fields: Any) -> tuple[Route, ...]:

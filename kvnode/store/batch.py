@@ -157,6 +157,7 @@ class Batch:
         "_measured_rows",
         "_sorted",
         "changes",
+        "changes_client_limits",
         "cleared",
         "count",
         "deleted",
@@ -238,6 +239,7 @@ class Batch:
         """Applies the precomputed command, if there is one (see ``precompute``)."""
         self.staged_rows: StagedBatch | None = None
         """Precomputed rows that the engine commits together with this batch (see ``adopt_precomputed``)."""
+        self.changes_client_limits = False
         self.quotas = quotas
         self.usage: Usage = {}
         """The current entry's effect on the quotas, which ``end_entry`` stores."""

@@ -34,6 +34,7 @@ from kvnode.store.encoding.records import (
     BY_NAME,
     BY_SERVICE,
     CHECKS,
+    CLIENT_LIMITS,
     DELAY_ORDER,
     DELAYS,
     DELETE,
@@ -85,7 +86,7 @@ from kvnode.store.snapshot import BatchedWriter, check_empty, read_chunk
 
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
-_NEED_HEADER: Final = (RESTORE, QUOTAS, *_MERGED)
+_NEED_HEADER: Final = (RESTORE, QUOTAS, CLIENT_LIMITS, *_MERGED)
 ORDER: Final = (*_NEED_HEADER, SESSIONS, DELAYS, KV)
 """The tables that pieces may hold, in the required order."""
 _RANKS: Final = {table: rank for rank, table in enumerate(ORDER)}
@@ -319,6 +320,8 @@ class Rebuild:
                     self._put(raw, record)
             elif table == DELAYS:
                 self._put(raw, self._delay(raw, record))
+            elif table == CLIENT_LIMITS:
+                self._put(raw, record)
             elif table in _MERGED:
                 assert self._catalog is not None, "_check requires a header for these tables"
                 self._catalog.add(raw, record)

@@ -24,6 +24,7 @@ from kvnode.store.changes import (
     SessionChange,
     TtlChange,
 )
+from kvnode.store.client_limits import read_client_limits
 from kvnode.store.commands import cluster, history, restore
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDeleteTree
@@ -92,6 +93,7 @@ class Store(ReadableStore):
 
     Attributes:
         engine: Holds the data. Only the store writes to it.
+        client_limits: The rate limits by client. They are held in memory, because every request needs them.
         is_discarded: Whether the data was given up for a snapshot. No request may be served then.
         listeners: Maps each class in ``changes`` to a callback that takes its fields. Callbacks run in
             entry order after the whole batch has been written, and once after ``replace``. They must
@@ -110,6 +112,7 @@ class Store(ReadableStore):
         "_ring_first",
         "_ring_last",
         "_scratches",
+        "client_limits",
         "engine",
         "is_discarded",
         "leftovers",
@@ -151,6 +154,7 @@ class Store(ReadableStore):
         self._level = 0
         self.cache.clear()
         self._quotas = read_prefixes(engine)
+        self.client_limits = read_client_limits(engine)
         self.is_discarded = False
         history.finish_trim(engine, self.meta)
         self.engine = engine
@@ -286,6 +290,8 @@ class Store(ReadableStore):
             self._ring_first = 0 if first == 1 else first
         self.meta = meta
         self._quotas = batch.quotas
+        if batch.changes_client_limits:
+            self.client_limits = read_client_limits(self.engine)
         is_in_overlay = batch.spill is None and batch.staged_rows is None
         if is_in_overlay and len(batch.overlay) <= WATCHED_ROWS_MAX:
             self.cache.note(batch.overlay, meta.data_index, self.engine)

@@ -35,7 +35,7 @@ NOT_IN_ARCHIVES = (
     *("/history/", "/ui/api/", "/v1/acl/login/"),
 )
 """Write routes that change the membership, the settings or the history, or that store nothing."""
-TESTED_ELSEWHERE = ("/v1/acl/bootstrap", "/v1/acl/oidc/", "/quotas/{prefix}")
+TESTED_ELSEWHERE = ("/v1/acl/bootstrap", "/v1/acl/oidc/", "/quotas/{prefix}", "/limits/{client}")
 
 
 async def empty_node(start: Start) -> AclClient:

@@ -22,6 +22,7 @@ from kvnode.store.commands.base import (
     unwrap,
 )
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
+from kvnode.store.commands.client_limit import SetClientLimit
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.commands.cluster_node import SetProbers
 from kvnode.store.commands.handover import HandOver, TakeBack
@@ -87,6 +88,7 @@ COMMANDS: list[Command] = [
     EventFire(ID, "deploy", b"\xff", "web.*", "", "v1"),
     RaiseLevel(1),
     SetQuota(b"a/", 0, None),
+    SetClientLimit("192.0.2.1", "", 1500),
     RecordUse("cluster+1"),
     TrimHistory(7, plan=RetentionPlan(((5, 2),), ((0, 3),), (4,), 1, bytes(16))),
     SetProbers(("a", "b")),
@@ -162,6 +164,7 @@ def test_command_numbers_are_never_reused() -> None:
         9: "ReapLockDelays",
         10: "Txn",
         50: "SetQuota",
+        51: "SetClientLimit",
         17: "ReportProbe",
         20: "AutopilotSet",
         21: "EventFire",

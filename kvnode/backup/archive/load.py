@@ -23,6 +23,7 @@ import msgpack
 from kvnode.backup.archive import acls as access
 from kvnode.backup.archive import state as records
 from kvnode.backup.archive.catalog import ArchivedCatalog, CatalogRecordReader
+from kvnode.backup.archive.client_limits import archived_client_limits
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.queries import QueryReader
 from kvnode.backup.archive.quotas import archived_quotas
@@ -42,6 +43,7 @@ from kvnode.catalog.prepared_queries import PreparedQuery
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.gocompat.go_text import parse_duration_ns
 from kvnode.limits import ARCHIVE_INDEX, LimitError
+from kvnode.store.client_limits import ClientLimit
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import (
@@ -103,6 +105,7 @@ class LoadedArchive(NamedTuple):
     catalog: ArchivedCatalog
     queries: Table[PreparedQuery]
     quotas: tuple[Quota, ...] = ()
+    client_limits: tuple[ClientLimit, ...] = ()
 
 
 def load(state: IO[bytes], index: int = 0, scratch: Scratch | None = None) -> LoadedArchive:
@@ -148,6 +151,7 @@ def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
         catalog,
         queries,
         archived_quotas(reader.header, KEY_BYTES_MAX),
+        archived_client_limits(reader.header),
     )
 
 

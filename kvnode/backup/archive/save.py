@@ -7,6 +7,7 @@ from typing import Final
 
 from kvnode.backup.archive.acls import acl_records
 from kvnode.backup.archive.catalog import catalog_records
+from kvnode.backup.archive.client_limits import client_limit_fields
 from kvnode.backup.archive.quotas import quota_fields
 from kvnode.backup.archive.state import (
     EXTRA,
@@ -61,9 +62,11 @@ def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, 
 
 
 def _header(view: View) -> Fields:
-    """Return the header fields that only kvnode has: the quotas and lock-delays, if there are any."""
+    """Return the header fields that only kvnode has: any quotas, client limits and lock-delays."""
     delays = [[raw[1:], decode_delay(raw, record)[1]] for raw, record in view.rows(DELAYS)]
-    fields = quota_fields(view) | ({b"LockDelays": delays} if delays else {})
+    fields = quota_fields(view) | client_limit_fields(view)
+    if delays:
+        fields[b"LockDelays"] = delays
     return {EXTRA: fields} if fields else {}
 
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
+from kvnode.cli.cluster.limits import limits_if_available
 from kvnode.cli.connection import Cluster
 from kvnode.client.routes import base_url
 from kvnode.diagnosis import Diagnosis, Problem, analyze
@@ -67,13 +68,23 @@ async def _view(cluster: Cluster) -> Diagnosis:
         )
     if not isinstance(pods, BaseException):
         try:
-            return analyze(pods.json())
+            diagnosis = analyze(pods.json())
         except (ValueError, KeyError, TypeError):
             pods = KvnodeError("the response is not from kvnode")
+        else:
+            return await _with_limits(cluster, diagnosis)
     if not isinstance(pods, KvnodeError):
         raise pods
     report = str(ready) if isinstance(ready, BaseException) else ready.text
     return Diagnosis(problems=list(problems_from_probe(address, report, pods)))
+
+
+async def _with_limits(cluster: Cluster, diagnosis: Diagnosis) -> Diagnosis:
+    """Add the client limits, except during an outage, when reading them would only delay the report."""
+    if any(problem.is_outage for problem in diagnosis.problems):
+        return diagnosis
+    async with cluster.client(patient=False) as kv:
+        return replace(diagnosis, limits=await limits_if_available(kv))
 
 
 def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterator[Problem]:

@@ -11,6 +11,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.cluster.diagnosis import diagnose
+from kvnode.cli.cluster.limits import Limit, describe_rate
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
@@ -99,11 +100,12 @@ def as_json(found: Diagnosis) -> dict[str, Any]:
         "nodes": found.nodes,
         "problems": [problem._asdict() for problem in found.problems],
         "warnings": found.warnings,
+        "limits": found.limits,
     }
 
 
 def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
-    """Return a headline, a table of the nodes, the problems and the warnings."""
+    """Return a headline, a table of the nodes, the problems, the warnings and the client limits."""
     parts = [_headline(found) + "\n"]
     if found.nodes:
         columns: dict[str, Callable[[Pod], object]] = {
@@ -130,7 +132,14 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
         parts.append("".join(f"* {p.summary}\n  {p.action}\n" for p in found.problems))
     if found.warnings:
         parts.append("".join(f"Warning: {warning}\n" for warning in found.warnings))
+    if found.limits:
+        parts.append("".join(map(_limit_line, found.limits)))
     return "\n".join(parts)
+
+
+def _limit_line(limit: Limit) -> str:
+    rate = describe_rate(limit["RequestsPerSecond"])
+    return f"Limit: {limit['Kind']} {limit['Client']} is limited to {rate}.\n"
 
 
 def _headline(found: Diagnosis) -> str:

@@ -17,6 +17,7 @@
 ``operator``            membership, leadership, autopilot and upgrades
 ``snapshot``            backup and restore
 ``health``, ``pods``    health probes, and the status of all pods
+``client_limits``       the rate limits of single tokens and addresses
 ``quotas``              quotas, and the size of the keys under a prefix
 ``times``               approximate commit times of indexes
 ``ui``, ``root_key``    the web UI, and ``/`` as a single key

@@ -129,7 +129,13 @@ class KeyRoutes:
             Route("POST", own, parse, WRITES, large_body=True, summary=write, warning=_put_warning),
             Route("DELETE", own, parse, DELETES, summary=delete, warning=_delete_warning),
         )
-        return declare(declared, needs=data_permissions_only, group=Group.KEYS, consul_path=v1)
+        return declare(
+            declared,
+            needs=data_permissions_only,
+            group=Group.KEYS,
+            consul_path=v1,
+            is_never_delayed=_is_release,
+        )
 
     def _parse(self, request: Request) -> Operation | Response:
         path, headers = request.path, request.headers
@@ -139,6 +145,10 @@ class KeyRoutes:
         if isinstance(parsed, Write) and (IF_NONE_MATCH in headers or IF_MATCH in headers):
             return kv_conditions.with_headers(parsed, headers, self._settings)
         return parsed
+
+
+def _is_release(request: Request) -> bool:
+    return request.method in ("PUT", "POST") and RELEASE.is_given(request.options)
 
 
 # -- warnings about requests to /kv that probably do not do what was meant ------------------------

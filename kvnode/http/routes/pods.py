@@ -17,7 +17,7 @@ from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.route_permissions import OPERATOR_READ
-from kvnode.http.router import Route, operator_route
+from kvnode.http.router import Route, every_request, operator_route
 from kvnode.replica.facade import PodStatus
 from kvnode.replica.futures import wait_for
 
@@ -32,7 +32,9 @@ _DIGEST_SHOWN = 12
 def routes(context: HttpContext) -> tuple[Route, ...]:
     """Return the ``/pods`` route."""
     handler = partial(_list_pods, context)
-    return (operator_route("GET", "/pods", handler, (_FORMAT,), needs=OPERATOR_READ),)
+    route = operator_route("GET", "/pods", handler, (_FORMAT,), needs=OPERATOR_READ)
+    # ``kvnode status`` must work through a balancer whose address is limited.
+    return (route._replace(is_never_delayed=every_request),)
 
 
 async def _list_pods(context: HttpContext, request: Request) -> Response:

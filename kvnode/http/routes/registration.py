@@ -48,6 +48,7 @@ from kvnode.http.routes.agent_requests import (
 )
 from kvnode.net.addresses import canonical_ip
 from kvnode.net.api_error import ApiError
+from kvnode.replica.clocks.heartbeats import repeated_check
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import (
@@ -121,12 +122,19 @@ class RegistrationRoutes:
             maintain("/v1/agent/maintenance", self.maintenance, needs=writes_node),
             put_body(check + "register", self.register_check),
             put(check + "deregister/", self.deregister_check, rejects=SELECTORS),
-            put(check + "pass/", partial(self.report, PASSING), (_NOTE,)),
-            put(check + "warn/", partial(self.report, WARNING), (_NOTE,)),
-            put(check + "fail/", partial(self.report, CRITICAL), (_NOTE,)),
-            put_body(check + "update/", self.update_check),
+            self._report_route(check + "pass/", PASSING),
+            self._report_route(check + "warn/", WARNING),
+            self._report_route(check + "fail/", CRITICAL),
+            put_body(check + "update/", self.update_check, is_never_delayed=self._repeats_update),
         )
         return declare(routes, is_verbatim=True)
+
+    def _report_route(self, path: str, status: str) -> Route:
+        def repeats(request: Request) -> bool:
+            return self._repeats(request, status, _note_of(request))
+
+        handler = partial(self.report, status)
+        return data_route("PUT", path, handler, (_NOTE,), is_never_delayed=repeats)
 
     def register(self, request: Request) -> Write:
         """Register an external node, service or check in the catalog."""
@@ -299,12 +307,27 @@ class RegistrationRoutes:
 
     def report(self, status: str, request: Request) -> Write | Read:
         """Set the status of a TTL check and restart its TTL."""
-        note = _NOTE.text(request.options) or ""
-        return self._report(request, status, bodies.truncate_output(note))
+        return self._report(request, status, _note_of(request))
 
     def update_check(self, request: Request) -> Write | Read:
         """Set the status and output of a TTL check and restart its TTL."""
         return self._report(request, *bodies.status_update(request.body))
+
+    def _repeats_update(self, request: Request) -> bool:
+        return self._repeats(request, *bodies.status_update(request.body))
+
+    def _repeats(self, request: Request, status: str, output: str) -> bool:
+        """Whether a heartbeat is authorized, and leaves its check as this node knows it."""
+        store = self._replica.store
+        catalog = store.catalog()
+        target = self._agent.target(request, Check, id_in_path(request))
+        check_names(UpdateCheck(self._node, target.record_id, "ttl", status, output))
+        check = target.in_scope(catalog) or target.in_cluster(catalog)
+        if not isinstance(check, Check):
+            return False
+        update = UpdateCheck(check.node, check.check_id, "ttl", status, output)
+        is_allowed = has_permission(request.store(), check_permission(catalog, check))
+        return is_allowed and repeated_check(store, update) is not None
 
     def _report(self, request: Request, status: str, output: str) -> Write | Read:
         check_id = id_in_path(request)
@@ -413,6 +436,10 @@ class RegistrationRoutes:
 def _log_once(service_id: str, warning: str) -> None:
     """Log a warning about a service. The cache prevents repeated log lines."""
     _LOG.warning("registration_depends_on_node", service=service_id, reason=warning)
+
+
+def _note_of(request: Request) -> str:
+    return bodies.truncate_output(_NOTE.text(request.options) or "")
 
 
 def _no_ttl(check_id: str) -> ApiError:

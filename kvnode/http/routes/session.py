@@ -45,7 +45,7 @@ from kvnode.http.parameters import (
     Parameter,
 )
 from kvnode.http.query_options import NO_OPTIONS, QueryOptions
-from kvnode.http.router import Priority, Route, data_route
+from kvnode.http.router import Priority, Route, data_route, every_request
 from kvnode.http.routes.agent_requests import AgentRequests, confirmed
 from kvnode.http.routes.session_ids import canonical
 from kvnode.http.routes.session_placement import application_checks, place
@@ -104,7 +104,7 @@ class SessionRoutes:
         renewal = partial(write, needs=_renew_permissions, priority=Priority.ESSENTIAL)
         routes = (
             write(path + "create", self.create, idempotent, needs=_CREATE_PERMISSIONS),
-            write(path + "destroy/", self.destroy, idempotent),
+            write(path + "destroy/", self.destroy, idempotent, is_never_delayed=every_request),
             renewal(path + "renew/", self.renew, WRITING),
             read(path + "info/", self.info, BLOCKING),
             read(path + "locks", self.locks, (*READING, _WAITERS)),

@@ -32,6 +32,7 @@ from kvnode.http.routes.agent_reads import AgentReadRoutes
 from kvnode.http.routes.agent_requests import AgentRequests
 from kvnode.http.routes.batch import BatchRoutes
 from kvnode.http.routes.catalog import CatalogRoutes
+from kvnode.http.routes.client_limits import ClientLimitRoutes
 from kvnode.http.routes.events import EventRoutes
 from kvnode.http.routes.feed import Feeds
 from kvnode.http.routes.health import HealthRoutes
@@ -74,6 +75,7 @@ def build_routes(
         *declare(pods.routes(context), before_acls=True),
         *member_settings.routes(),
         *quotas.routes(settings),
+        *ClientLimitRoutes(replica, access).routes(),
         *usage.routes(context, admission, access),
         *purge.routes(settings),
         *write_log.routes(settings, access),

@@ -56,6 +56,8 @@ from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from kvnode.store.view import View
 
+_RELEASE_BYTES_MAX: Final = 16 * 1024
+"""A larger transaction does not count as a release, so that delaying it costs no parsing."""
 _VERBS: Final = {
     verb.name.lower().replace("_", "-"): verb for verb in Verb if verb is not Verb.UNKNOWN
 }
@@ -95,6 +97,7 @@ class TxnRoute:
             route._replace(
                 may_only_read=True,
                 is_read_only=is_read_only,
+                is_never_delayed=self._only_releases,
                 needs=if_large(Access.READ, "key", "service", "node"),
             ),
         )
@@ -117,6 +120,23 @@ class TxnRoute:
             raise ApiError(400, f"Failed to parse body: {error}") from error
         builder.reject_conditions(request)
         return builder.operation(request.options, len(request.body))
+
+    def _only_releases(self, request: Request) -> bool:
+        """Whether a transaction only unlocks keys, or deletes keys on condition that a session holds them."""
+        if len(request.body) > _RELEASE_BYTES_MAX:
+            return False
+        operation = self.run(request)
+        if not isinstance(operation, Write) or not isinstance(operation.command, Txn):
+            return False
+        held: set[bytes] = set()
+        for op in operation.command.ops:
+            if op.record is not None:
+                return False
+            if op.verb == Verb.UNLOCK or (op.verb == Verb.CHECK_SESSION and op.session):
+                held.add(op.key)
+            elif op.verb != Verb.DELETE or op.key not in held:
+                return False
+        return True
 
 
 def is_read_only(body: bytes) -> bool:

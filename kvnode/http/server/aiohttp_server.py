@@ -124,6 +124,7 @@ class AiohttpHandler:
         route = exchange.head.found.route
         exchange.screen()
         if route.upload:
+            await self._await_limit(delegated, exchange, b"")
             # Authorize before the upload uses disk space.
             await self._pipeline.runner.authorize(route, exchange.request(b""), is_audited=False)
             async with self._uploads.receive(request) as upload:
@@ -135,7 +136,20 @@ class AiohttpHandler:
         if len(body) > _LONG_BODY_BYTES:
             await self._budget.wait()
         exchange.screen_body(body)
+        await self._await_limit(delegated, exchange, body)
         return await self._run(delegated, exchange.request(body))
+
+    async def _await_limit(
+        self, delegated: DelegatedRequest, exchange: Exchange, body: bytes
+    ) -> None:
+        """Wait while ``kvnode limit`` delays the request."""
+        if not self._pipeline.replica.store.client_limits:
+            return
+        resumed = asyncio.Event()
+        if exchange.delay(body, resumed.set):
+            delegated.begin_wait()
+            await resumed.wait()
+            delegated.waits = is_blocking(delegated.head)
 
     async def _run(self, delegated: DelegatedRequest, request: Request) -> Response | Stream:
         """Run the handler. An endless stream is rejected if ``streams_max`` is reached."""

@@ -1,18 +1,19 @@
 """The steps that every request passes, whichever server reads it from the socket.
 
-A server creates an ``Exchange``, which admits the request. It screens the head and the body, and hands the
-request to the runner, which authorizes and executes it. Every outcome passes through ``finish``,
-``begin_stream`` or ``abandon``, which count and log it.
+A server creates an ``Exchange``, which admits the request. It screens the head and the body, delays the
+request if its client is limited, and hands it to the runner, which authorizes and executes it. Every outcome
+passes through ``finish``, ``begin_stream`` or ``abandon``, which count and log it.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from time import perf_counter
 from typing import Final, final
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.users import identity_of
-from kvnode.errors import LimitExceeded, Reason
+from kvnode.errors import KvnodeError, LimitExceeded, Reason
 from kvnode.http import errors
 from kvnode.http.admission import LARGE_RESPONSE_BYTES, AdmissionControl
 from kvnode.http.bodies import Stream, Upload
@@ -30,6 +31,7 @@ from kvnode.http.server.compression import Compressor, accepts_gzip
 from kvnode.http.server.headers import RequestHead, is_blocking
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
+from kvnode.http.server.throttle import Delay, Throttle
 from kvnode.http.usage import (
     BYTES,
     BYTES_PER_COST,
@@ -41,6 +43,7 @@ from kvnode.http.usage import (
     Usage,
 )
 from kvnode.net.addresses import canonical_ip
+from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.encoding.records import named
@@ -85,6 +88,7 @@ class Pipeline:
         self.access_log: Final = access_log
         self.admission_control: Final = admission_control
         self.limits: Final = limits
+        self.throttle: Final = Throttle(replica, admission_control)
         self.access: Final = access
         self.replica: Final = replica
         self.compressor: Final = Compressor(admission_control)
@@ -189,6 +193,11 @@ def is_never_rejected(head: RequestHead) -> bool:
     return priority is Priority.PROBE or priority is Priority.METRICS
 
 
+def _is_rate_limited(head: RequestHead) -> bool:
+    priority = head.found.priority
+    return priority is Priority.NORMAL or priority is Priority.OPERATOR
+
+
 def error_response(error: BaseException, head: RequestHead) -> Response:
     """Build an error response in the format of the requested route."""
     return errors.error_response(error, v1=head.found.v1, write=head.method in _WRITES)
@@ -213,6 +222,7 @@ class Exchange:
         self._uncompressed_bytes = 0
         self._is_watcher = False
         self._body_bytes = 0
+        self._delay: Delay | None = None
         self._started = perf_counter()
         """Not the loop time, which has a resolution of 1 ms and stands still during an iteration."""
         admission = pipeline.admission_control
@@ -298,13 +308,46 @@ class Exchange:
             self._count(is_write=len(body) > _READ_BODY_BYTES_MAX or not is_read_only(body))
 
     def _count(self, *, is_write: bool) -> None:
-        limits, priority = self._pipeline.limits, self.head.found.priority
-        if limits.limits_rates and (priority is Priority.NORMAL or priority is Priority.OPERATOR):
+        limits = self._pipeline.limits
+        if limits.limits_rates and _is_rate_limited(self.head):
             try:
                 limits.admit(self._client.address, self._secret, write=is_write)
             except LimitExceeded:
                 self._client.count(REJECTED)
                 raise
+
+    def delay(self, body: bytes, resume: Callable[[], None]) -> bool:
+        """Return whether the request waits because of ``kvnode limit``. If so, ``resume`` is called later.
+
+        Raises:
+            LimitExceeded: Too many requests are waiting.
+        """
+        head, client, throttle = self.head, self._client, self._pipeline.throttle
+        identity = "" if self._user is client.host else self._user.key
+        # A deleted token has no identity, so its limit is stored under its accessor ID.
+        accessor = "" if self._token is None else self._token.accessor
+        name = throttle.limited_name(identity, accessor, client.host.key)
+        if not name or not _is_rate_limited(head) or self._is_never_delayed(body):
+            return False
+        kind = f"{head.method} {head.found.route.path} {BLOCKING if self._is_watcher else ''}"
+        try:
+            self._delay = throttle.delay(name, kind, len(body), resume)
+        except LimitExceeded:
+            client.count(REJECTED)
+            raise
+        return self._delay is not None
+
+    def _is_never_delayed(self, body: bytes) -> bool:
+        selects = self.head.found.route.is_never_delayed
+        try:
+            return selects is not None and selects(self.request(body))
+        except (ApiError, KvnodeError):
+            return False  # the handler reports the error after the delay
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether the request is waiting because of ``kvnode limit``."""
+        return self._delay is not None and self._delay.is_waiting
 
     def request(self, body: bytes, upload: Upload | None = None) -> Request:
         """Build the input of the route's handler."""
@@ -356,6 +399,8 @@ class Exchange:
                 # A write has been executed, so its error must not invite a retry (RC-58).
                 overload.took_effect = "unknown"
                 response = error_response(overload, head)
+        if self._delay is not None:  # an intended delay must not trigger the alerts on latency
+            self._started += self._delay.waited_s
         untimed = BLOCKING if self._is_watcher else ""
         self.leave()
         lines = self._record(response.status, response.head, len(response.body), untimed)
@@ -379,6 +424,9 @@ class Exchange:
 
     def leave(self) -> None:
         """Stop counting the request toward the limits."""
+        if self._delay is not None:
+            self._pipeline.throttle.cancel(self._delay)
+            self._delay = None  # its callback refers to this exchange
         admission = self._pipeline.admission_control
         admission.leave()
         admission.body_bytes -= self._body_bytes

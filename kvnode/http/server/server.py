@@ -209,6 +209,7 @@ class HttpServer:
         if self._pipeline.closing and self._fast_server.connections:
             await asyncio.sleep(_IN_FLIGHT_GRACE_S)
         self._pipeline.closing = True
+        await self._pipeline.throttle.close()
         self._app.begin_close()
         self._fast_server.begin_close()
         self._blocking.close()

@@ -113,7 +113,7 @@ class Heartbeats:
         node = self._node
         self._intake.record_use(command)
         if (
-            _repeated_check(node.store, command) is None
+            repeated_check(node.store, command) is None
             or not node.life.may_serve
             or self.count >= node.settings.waiting_requests_max
         ):
@@ -206,7 +206,7 @@ class Heartbeats:
         """
         self._clock.follow()
         for command in commands:
-            check = _repeated_check(self._node.store, command)
+            check = repeated_check(self._node.store, command)
             if check is not None:
                 self._restart_ttl(check)
         self._confirmations.confirm(requester, term, partial(self._on_confirmed, commands, done))
@@ -227,7 +227,7 @@ class Heartbeats:
     def _renew(self, command: Command) -> int:
         """Restart a check's TTL if its heartbeat needs no entry, and return the outcome."""
         store, update = self._node.store, _update_in(command)
-        check = _repeated_check(store, command)
+        check = repeated_check(store, command)
         if check is None or update is None or self._unapplied.may_change(check, update):
             return MUST_WRITE
         if not _succeeds_without_writing(store, command):
@@ -242,7 +242,7 @@ def _update_in(command: Command) -> UpdateCheck | None:
     return inner if type(inner) is UpdateCheck else None
 
 
-def _repeated_check(store: Store, command: Command) -> Check | None:
+def repeated_check(store: Store, command: Command) -> Check | None:
     """Return the stored check whose status and output a command repeats, or None."""
     update = _update_in(command)
     if update is None:

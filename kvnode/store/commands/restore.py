@@ -10,7 +10,7 @@ The replica then makes that engine current in one durable step and passes it to 
 before that step leaves the old engine, and the entry is applied again.
 
 Pieces hold rows of the tables in ``rebuild.ORDER``, each in byte order. Every node computes the derived ones.
-Quotas are replaced together with the keys, and their usage is counted again.
+Quotas are replaced together with the keys, and their usage is counted again. Client limits are replaced too.
 Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts
 again.
 

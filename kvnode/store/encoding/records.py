@@ -104,6 +104,9 @@ ACL: Final = b"A"
 QUOTAS: Final = b"l"
 """Quotas: ``l`` + prefix -> limits and usage (see ``store.quotas``)."""
 
+CLIENT_LIMITS: Final = b"L"
+"""Rate limits: ``L`` + client -> rate and accessor ID (see ``store.client_limits``)."""
+
 RESTORE: Final = b"w"
 """Staged restore data and the last completed restore (see ``commands.restore``). These rows have no
 marks.
@@ -122,7 +125,7 @@ MARKED: Final = frozenset(
         IDEMPOTENCY_KEYS,
         IDEMPOTENCY_COUNT,
     }
-    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS}
+    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS, CLIENT_LIMITS}
 )
 """Tables whose records start with a mark and are part of the digest."""
 TABLES: Final = (

@@ -109,6 +109,39 @@ def test_kv_acquire_and_release(consul: Program, trio: Trio) -> None:
 # -- lock
 
 
+def test_lock_is_kept_while_its_client_is_limited(
+    consul: Program, trio: Trio, tmp_path: Path
+) -> None:
+    """The query that watches the lock waits behind the limit, and the session is renewed meanwhile."""
+    started, stop, done = tmp_path / "started", tmp_path / "stop", tmp_path / "done"
+    script = f"touch {started}; until [ -e {stop} ]; do sleep 0.1; done; touch {done}"
+    key, other = "/v1/kv/lock/limited/.lock", trio.leader
+
+    def metric(pattern: str) -> float:
+        metrics = trio.request(consul.node, "GET", "/metrics").text
+        return sum(map(float, re.findall(rf"^kvnode_http_{pattern} (\S+)$", metrics, re.MULTILINE)))
+
+    with running(consul, "lock", "lock/limited", script, output=tmp_path / "holder") as holder:
+        block_until(started.exists, "the child runs")
+        block_until(lambda: metric("blocking_queries"), "the holder watches its lock")
+        flags = trio.json(other, key)[0]["Flags"]
+        trio.request(other, "PUT", "/limits/127.0.0.1?rate=0.001")
+        try:
+            assert trio.json(consul.node, "/limits?consistent")
+            # This write uses up the node's burst, and makes the holder repeat its query.
+            trio.request(consul.node, "PUT", f"{key}?flags={flags}", b"changed")
+            block_until(lambda: metric("delayed_requests"), "the holder's query waits")
+            renewals = r"requests_total\S*session/renew\S*"
+            before = metric(renewals)
+            block_until(lambda: metric(renewals) > before, "the session is renewed")
+            assert trio.json(other, key)[0]["Session"]
+        finally:
+            trio.request(other, "DELETE", "/limits/127.0.0.1")
+            stop.touch()
+        assert holder.wait(HANG_S) == 0
+    assert done.exists()
+
+
 def test_lock_is_mutually_exclusive(consul: Program, tmp_path: Path) -> None:
     """Each command starts after the previous one has exited, and the lock key is deleted at the end."""
     log = tmp_path / "order"

@@ -38,6 +38,7 @@ from kvnode.store.encoding.records import (
     BY_SERVICE,
     CHANGES,
     CHECKS,
+    CLIENT_LIMITS,
     DELAY_ORDER,
     DELAYS,
     DIGEST_MASK,
@@ -218,7 +219,8 @@ class _Audit:
             self._catalog.row(raw, record)
         elif table == RESTORE:
             self._restore[raw] = record
-        elif table not in (ACL, QUOTAS):  # ACL rows are opaque, and ``check`` counts quotas
+        # ACL rows are opaque, ``check`` counts quotas, and limits refer to no other row.
+        elif table not in (ACL, QUOTAS, CLIENT_LIMITS):
             index, ordered = decode_order_key(raw)
             (self._order if table == TOMBSTONE_ORDER else self._delay_order)[ordered] = index
 

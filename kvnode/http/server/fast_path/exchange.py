@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from enum import Enum
+from functools import partial
 
 from kvnode.http.blocking import BlockingQuery
 from kvnode.http.bodies import Stream
@@ -67,10 +68,9 @@ class FastPathExchange:
         """The task of a request that takes several steps."""
 
     def start(self, body: bytes) -> None:
-        """Call the route's handler and start its operation, unless the response is already known."""
-        context, exchange = self.connection.context, self.exchange
-        found = exchange.head.found
-        response = exchange.rejection or found.response
+        """Screen the request, and dispatch it now or after its delay, unless the response is known."""
+        exchange = self.exchange
+        response = exchange.rejection or exchange.head.found.response
         if response is not None:
             self.respond(response)
             return
@@ -78,8 +78,20 @@ class FastPathExchange:
             exchange.screen()
             exchange.hold(body)
             exchange.screen_body(body)
+            has_limits = bool(self.connection.context.pipeline.replica.store.client_limits)
+            if has_limits and exchange.delay(body, partial(self._dispatch, body)):
+                return
+        except Exception as error:  # noqa: BLE001  # becomes the response; logged if unexpected
+            self.fail(error)
+            return
+        self._dispatch(body)
+
+    def _dispatch(self, body: bytes) -> None:
+        """Call the route's handler and start its operation."""
+        context, exchange = self.connection.context, self.exchange
+        try:
             handle = context.pipeline.runner.dispatch(
-                found.route, exchange.request(body), self.respond
+                exchange.head.found.route, exchange.request(body), self.respond
             )
         except Exception as error:  # a bug must fail one request, not the whole connection
             if self.response is not None:
@@ -97,14 +109,18 @@ class FastPathExchange:
     @property
     def waits(self) -> bool:
         """Whether the request may take minutes."""
-        return self.parked is not None or (
-            self.task is not None and is_blocking(self.exchange.head)
+        return (
+            self.parked is not None
+            or self.exchange.is_delayed
+            or (self.task is not None and is_blocking(self.exchange.head))
         )
 
     def give_up(self) -> None:
-        """Cancel a blocking query or a task after a disconnect. Other operations run to completion."""
+        """Cancel a waiting request or a task after a disconnect. Other operations run to completion."""
         if self.task is not None:
             self.task.cancel()
+        elif self.exchange.is_delayed:
+            self.exchange.abandon()
         elif self.parked is not None and self.response is None:
             self.connection.context.pipeline.runner.cancel(self.parked)
             self.exchange.abandon()

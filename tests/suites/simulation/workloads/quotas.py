@@ -3,12 +3,15 @@
 - The stored usage equals a count of the keys after every entry.
 - No write increases a usage beyond its limit, and a rejected one changes nothing.
 - A plain write is rejected only if it does not fit, and a delete never is.
+- The client limits that a store holds in memory equal its records.
 """
 
 from __future__ import annotations
 
 from kvnode.features import Feature
+from kvnode.store.client_limits import read_client_limits
 from kvnode.store.commands.base import Command
+from kvnode.store.commands.client_limit import SetClientLimit
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.quota import SetQuota
@@ -28,7 +31,7 @@ class Quotas(Workload):
     """Checks the accounting and the enforcement of quotas."""
 
     name = "quotas"
-    commands = (SetQuota,)
+    commands = (SetQuota, SetClientLimit)
     weights = (0.0, 0.0, 0.0, 3.0)
 
     def __init__(self, bench: Bench) -> None:
@@ -46,6 +49,8 @@ class Quotas(Workload):
         if node.level >= Feature.QUOTAS.level:
             limits = rng.choice((None, 2, 5)), rng.choice((None, 60, 150))
             choices.append(SetQuota(rng.choice((_ROOT, folder)), *limits))
+        if node.level >= Feature.CLIENT_LIMITS.level:
+            choices.append(SetClientLimit(f"192.0.2.{rng.randrange(3)}", "", rng.randrange(3)))
         self.bench.write(client, node, rng.choice(choices))
 
     def committed(self, index: int, command: Command, value: Value) -> None:
@@ -53,6 +58,8 @@ class Quotas(Workload):
         after = self._values = dict(
             decode_key(*row)[:2] for row in engine.scan(*key_range(KV, _ROOT))
         )
+        if self.bench.oracle.client_limits != read_client_limits(engine):
+            raise Violation(f"the client limits in memory are outdated at {index}")
         for quota in read_quotas(engine):
             old, new = _usage(before, quota.prefix), _usage(after, quota.prefix)
             if new != (quota.keys, quota.size):

@@ -52,6 +52,8 @@ _TARGETS: Final = {
     r"((GET|POST) .*templated-policy/\w+/).*": r"\1builtin/service",
     r"(maintenance.*)": r"\1?enable=true",
     r"(PUT /quotas/.*)": r"\1?keys=1000",
+    r"\{client\}": "192.0.2.1",
+    r"(PUT /limits/.*)": r"\1?rate=1000",
     r"(/search/.*)": r"\1?pattern=d",
     r"/times": "/times?indexes=1",
 }

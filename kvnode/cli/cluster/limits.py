@@ -1,0 +1,54 @@
+"""Reads and writes the rate limits of single clients, for ``kvnode limit`` and ``kvnode status``."""
+
+from __future__ import annotations
+
+from typing import Any
+from urllib.parse import quote
+
+from kvnode.cli.output import fail
+from kvnode.client import KvnodeClient
+from kvnode.errors import BadRequest, KvnodeError, Reason
+
+Limit = dict[str, Any]
+"""One item in the response of ``GET /limits``."""
+
+
+async def list_limits(kv: KvnodeClient) -> list[Limit]:
+    """Return the limits in force."""
+    return list(await _request(kv, "GET", "/limits"))
+
+
+async def limits_if_available(kv: KvnodeClient) -> list[Limit] | None:
+    """Return the limits in force, or None if a single attempt to read them fails."""
+    try:
+        return list((await kv.requester.request("GET", "/limits", safe=True, retry=False)).json())
+    except (KvnodeError, ValueError):
+        return None
+
+
+async def set_limit(kv: KvnodeClient, client: str, rate: float, *, may_be_deleted: bool) -> bool:
+    """Limit an accessor ID or an address, and return whether that changed anything."""
+    flags = [("deleted", "")] if may_be_deleted else []
+    return bool(await _request(kv, "PUT", _path(client), ("rate", f"{rate:f}"), *flags))
+
+
+async def lift_limit(kv: KvnodeClient, client: str) -> bool:
+    """Lift the limit of an accessor ID or an address, and return whether it had one."""
+    return bool(await _request(kv, "DELETE", _path(client)))
+
+
+def describe_rate(rate: float) -> str:
+    """Return a rate with its unit."""
+    return f"{rate:.10g} request{'s' * (rate != 1)}/s per node"
+
+
+def _path(client: str) -> str:
+    return "/limits/" + quote(client, safe="", errors="surrogateescape")
+
+
+async def _request(kv: KvnodeClient, method: str, path: str, *query: tuple[str, str]) -> Any:
+    try:
+        return (await kv.requester.request(method, path, query, safe=True)).json()
+    except BadRequest as error:
+        is_old = error.reason == Reason.UNKNOWN_ROUTE
+        fail("limits require a server with kvnode 0.8.0 or newer" if is_old else str(error))

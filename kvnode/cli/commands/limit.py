@@ -1,0 +1,84 @@
+"""``kvnode limit``: the request rates of single tokens and addresses."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from kvnode.cli.cluster.address_users import confirm_address
+from kvnode.cli.cluster.clients import fetch
+from kvnode.cli.cluster.limits import describe_rate, lift_limit, list_limits, set_limit
+from kvnode.cli.connection import Cluster
+from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, finish_effect
+from kvnode.errors import NotNow
+from kvnode.net.addresses import canonical_ip, is_ip
+
+app = typer.Typer(help="Slow down the requests of one token or address.", no_args_is_help=True)
+
+_Client = Annotated[
+    str, typer.Argument(help="A token's accessor ID or an IP address, as kvnode usage shows them.")
+]
+
+
+@app.command("set")
+def set_(
+    cluster: Cluster,
+    client: _Client,
+    rate: Annotated[
+        float, typer.Option(min=0.001, help="The requests per second that each node starts.")
+    ],
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Limit an address without confirmation.")
+    ] = False,
+    output: OutputOption = Output.text,
+) -> None:
+    """Limit the request rate of a token or an address. Further requests wait instead of failing.
+
+    Renewals, unchanged heartbeats and releases never wait. The limit of a token from a login also covers
+    other logins with the same auth method and permissions. For an address, the command first shows who uses
+    it, and asks for confirmation.
+
+    Examples: kvnode limit set 6f1c2a9e-0b7d-4c35-9a41-52e8d3b7c610 --rate 50
+    """
+    client, shown = canonical_ip(client), describe_rate(rate)
+    if is_ip(client):
+        confirm_address(cluster, client, f"Limit all clients at {client} to {shown}?", yes=yes)
+    is_seen = not is_ip(client) and _is_in_use(cluster, client)
+    has_changed = cluster.call(lambda kv: set_limit(kv, client, rate, may_be_deleted=is_seen))
+    done, reason = f"limited {client} to {shown}", f"{client} already has this limit"
+    finish_effect(output, has_changed, done, reason, client=client)
+
+
+@app.command("list")
+def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
+    """List the limits in force. Rates are per node.
+
+    Examples: kvnode limit list · kvnode limit list -o json
+    """
+    limits = cluster.call(list_limits)
+    if output is Output.json:
+        emit_json(limits)
+        return
+    rows = [[one["Client"], one["Kind"], f"{one['RequestsPerSecond']:.10g}"] for one in limits]
+    emit_table(("client", "kind", "requests/s"), rows)
+
+
+@app.command("delete")
+def delete(cluster: Cluster, client: _Client, output: OutputOption = Output.text) -> None:
+    """Lift the limit of a token or an address. Its waiting requests are served.
+
+    Examples: kvnode limit delete 192.0.2.7
+    """
+    has_changed = cluster.call(lambda kv: lift_limit(kv, client))
+    done, reason = f"lifted the limit of {client}", f"{client} has no limit"
+    finish_effect(output, has_changed, done, reason, client=client)
+
+
+def _is_in_use(cluster: Cluster, accessor: str) -> bool:
+    """Whether a member has seen a token recently. This distinguishes a deleted token from a mistyped ID."""
+    try:
+        usage = fetch(cluster, "/usage/cluster")
+    except NotNow:
+        return False
+    return usage is not None and any(token["Accessor"] == accessor for token in usage["Tokens"])

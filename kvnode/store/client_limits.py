@@ -1,0 +1,58 @@
+"""The records of the rate limits that operators set for single clients (see ``http.server.throttle``)."""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, NamedTuple
+
+from kvnode.errors import CorruptLog
+from kvnode.store.encoding.records import CLIENT_LIMITS, MARK_BYTES, key_range, marked
+from kvnode.store.engine import Row, RowSource
+
+CLIENT_LIMITS_MAX: Final = 256
+"""Changing this would make replicas diverge."""
+RATE_SCALE: Final = 1000
+"""Rates are stored in thousandths of a request per second."""
+_VERSION: Final = 1
+_HEAD: Final = Struct("<BQ")
+"""The version and the scaled rate. The accessor ID follows."""
+
+
+class ClientLimit(NamedTuple):
+    """The rate at which each node starts the requests of one token or address."""
+
+    client: str
+    """An IP address, a token's ``auth.users.token_identity``, or the accessor ID of a deleted token."""
+    accessor: str
+    """The accessor ID by which the operator named the token. Empty for an address."""
+    scaled_rate: int
+
+    @property
+    def rate(self) -> float:
+        """The rate in requests per second."""
+        return self.scaled_rate / RATE_SCALE
+
+    @property
+    def name(self) -> str:
+        """The accessor ID or the address."""
+        return self.accessor or self.client
+
+    def row(self) -> Row:
+        """Return the raw key and the record."""
+        raw = CLIENT_LIMITS + self.client.encode()
+        return raw, marked(raw, _HEAD.pack(_VERSION, self.scaled_rate) + self.accessor.encode())
+
+
+def read_client_limits(source: RowSource) -> dict[str, ClientLimit]:
+    """Return all limits by client. Raises ``CorruptLog`` if a record has an unknown format."""
+    limits = [_decode(*row) for row in source.scan(*key_range(CLIENT_LIMITS, b""))]
+    return {limit.client: limit for limit in limits}
+
+
+def _decode(raw: bytes, record: bytes) -> ClientLimit:
+    accessor_at = MARK_BYTES + _HEAD.size
+    if len(record) < accessor_at or record[MARK_BYTES] != _VERSION:
+        raise CorruptLog(f"the client limit {raw!r} has an unknown format")
+    _, scaled_rate = _HEAD.unpack_from(record, MARK_BYTES)
+    accessor = record[accessor_at:].decode(errors="replace")
+    return ClientLimit(raw[1:].decode(errors="replace"), accessor, scaled_rate)

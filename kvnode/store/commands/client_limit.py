@@ -1,0 +1,59 @@
+"""The command that sets or lifts the rate limit of one client (see ``store.client_limits``)."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, NamedTuple
+
+from kvnode.feature_levels import since
+from kvnode.features import Feature
+from kvnode.store.batch import Batch
+from kvnode.store.client_limits import CLIENT_LIMITS_MAX, ClientLimit, read_client_limits
+from kvnode.store.commands.base import AuditRecord, applies
+from kvnode.store.commands.permissions import write
+from kvnode.store.encoding.validation import Int63, is_text
+from kvnode.store.engine import RowSource
+from kvnode.store.results import Result
+
+TOO_MANY_LIMITS: Final = "too many limits"
+_NAME_CHARACTERS_MAX: Final = 128
+
+
+def _is_short_text(value: object) -> bool:
+    return is_text(value) and len(value) <= _NAME_CHARACTERS_MAX
+
+
+@since(Feature.CLIENT_LIMITS)
+class SetClientLimit(NamedTuple):
+    """Store a ``ClientLimit``, or lift it if the rate is 0.
+
+    Result: whether anything changed, or ``TOO_MANY_LIMITS``.
+    """
+
+    client: Annotated[str, _is_short_text]
+    accessor: Annotated[str, _is_short_text]
+    scaled_rate: Int63
+
+
+def _audit(command: SetClientLimit, source: RowSource) -> list[AuditRecord]:
+    action = "update" if command.client in read_client_limits(source) else "create"
+    name = ClientLimit(*command).name
+    return [AuditRecord(action if command.scaled_rate else "delete", "limit", name)]
+
+
+@applies(SetClientLimit, 51, lambda *_: write("operator"), audit=_audit)
+def set_client_limit(batch: Batch, index: int, command: SetClientLimit) -> Result:
+    """Store or remove the record of a limit."""
+    raw, record = ClientLimit(*command).row()
+    old = batch.get(raw)
+    if not command.scaled_rate:
+        if old is None:
+            return Result(False, index)
+        batch.remove(raw, old)
+    elif old == record:
+        return Result(False, index)
+    elif old is None and len(read_client_limits(batch)) >= CLIENT_LIMITS_MAX:
+        return Result(TOO_MANY_LIMITS, index)
+    else:
+        batch.put(raw, record, old)
+    batch.changes_client_limits = True
+    return Result(True, index)
