@@ -8,7 +8,7 @@ replicated rows that the store does not interpret (``kvnode.store.commands.acl``
 - ``rules`` parses policies, and ``templates`` validates and expands templated policies.
 - ``models`` defines the stored objects, ``lookup`` finds them, and ``sizes`` limits them. ``builtin`` has
   the IDs of the built-in ones.
-- ``authorizer`` decides whether a token's rules allow an access.
+- ``authorizer`` decides whether a token's rules allow an access. ``shared_rules`` limits their memory.
 - ``permissions`` authorizes transactions, and ``errors`` reports their denied operations.
 - ``session_protection`` authorizes the use of a session by the keys that it holds.
 - ``filtered_store`` hides the rows that a token may not read.

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import lru_cache
 from operator import itemgetter
 from typing import Final
 
@@ -20,8 +19,6 @@ _FEW_KEYS: Final = 1000
 """Up to this many keys, checking each one is cheaper than computing the readable ranges of a large
 policy.
 """
-_FEW_RULES: Final = 500
-"""Up to this many rules are merged without a cache, which takes less than a millisecond."""
 _SEARCHED_RULES_MAX: Final = 64
 
 
@@ -62,7 +59,7 @@ Range = tuple[bytes, bytes | None]
 """The inclusive start and exclusive end of a range of names. The end is None if it is unbounded."""
 
 
-class _MergedRules:
+class MergedRules:
     """Rules grouped by resource. Tokens with the same rules can share an instance."""
 
     __slots__ = ("names", "readable", "reads_all", "write_bounds")
@@ -82,16 +79,12 @@ class _MergedRules:
             names.add(name.encode("utf-8", "surrogateescape"), access, is_prefix=is_prefix)
 
 
-_merge_many: Final = lru_cache(maxsize=8)(_MergedRules)
-"""Large rule sets are cached, because every login makes a node resolve all tokens again."""
-
-
 class Authorizer:
     """The merged rules of a token, together with the default policy."""
 
     def __init__(
         self,
-        rules: Iterable[Rule],
+        rules: Iterable[Rule] | MergedRules,
         *,
         default_allow: bool,
         note: DefaultAccessCallback | None = None,
@@ -105,8 +98,7 @@ class Authorizer:
         self.requires_list = requires_list
         self._default_allow = default_allow
         self._note = note
-        given = tuple(rules)
-        merged = _MergedRules(given) if len(given) <= _FEW_RULES else _merge_many(given)
+        merged = rules if isinstance(rules, MergedRules) else MergedRules(rules)
         self._names, self._readable = merged.names, merged.readable
         self._reads_all = merged.reads_all
         self._write_bounds = merged.write_bounds
@@ -309,7 +301,7 @@ def with_cluster_node(
         own = [rule for rule in given if rule.resource == resource]
         if not own or any(_names_cluster_node(rule) for rule in own):
             continue
-        names = _MergedRules(own).names[resource]
+        names = MergedRules(own).names[resource]
         found = [names.find(node.encode("utf-8", "surrogateescape")) for node in front_nodes]
         accesses = [access for access in found if access is not None]
         if accesses and not (default_allow and None in found):

@@ -28,6 +28,7 @@ from kvnode.acl.permissions import (
     writable_owners,
 )
 from kvnode.acl.session_protection import authorize_sessions
+from kvnode.acl.shared_rules import RuleSet, SharedRules
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.freshness import AclFreshness
@@ -66,7 +67,9 @@ class _Resolved:
         authorizer: Authorizer,
         store: AclFilteredStore,
         versions: dict[tuple[str, str], int],
+        rules: RuleSet,
     ) -> None:
+        self.rules: Final = rules
         self.versions: Final = versions
         self.restored_index: Final = store.restored_index
         self.token: Final = token
@@ -117,6 +120,7 @@ class AccessControl:
         """The token cache, by secret. Every ACL change moves it to ``_unverified``."""
         self._unverified: dict[str, _Resolved] = {}
         """Recently used tokens, oldest first. Most ACL changes, such as logins, do not affect them."""
+        self._rules = SharedRules()
         self._as_of = -1
         self._own_front = {settings.node_name: False} if settings.cluster_hosts else {}
         self._front_nodes: list[str] = []
@@ -233,10 +237,17 @@ class AccessControl:
                 or any_changed(store.engine, found.versions)
             ):
                 found = self._resolve(hashed(secret))
+                self._limit_rules()
             self._token_cache[secret] = found
         if found.token.expires and found.token.has_expired(self._replica.wall_clock.now()):
             raise acl_not_found()
         return found
+
+    def _limit_rules(self) -> None:
+        """Drop the oldest tokens until the rules of the others are within their limit."""
+        for cache in (self._unverified, self._token_cache):
+            while cache and self._rules.is_full:
+                del cache[next(iter(cache))]
 
     def _resolve(self, key: str) -> _Resolved:
         store = self._replica.store
@@ -249,8 +260,11 @@ class AccessControl:
         warns = self.restrictions.acl_default_policy == "warn"
         allows = self.restrictions.acl_default_policy != "deny"
         rules = rules_of(store.engine, token, self._datacenter)
+        shared = self._rules.merge(
+            with_cluster_node(rules, self._front_nodes, default_allow=allows)
+        )
         authorizer = Authorizer(
-            with_cluster_node(rules, self._front_nodes, default_allow=allows),
+            shared.merged,
             default_allow=allows,
             note=partial(self.audit.allowed_by_default, public_id_of(token)) if warns else None,
             requires_list=self.restrictions.acl_enable_key_list_policy,
@@ -258,7 +272,7 @@ class AccessControl:
         # The ACL index is part of the cache key, so new rules invalidate cached responses.
         viewer = f"{token.row_id}@{self._as_of}.{self._generation}"
         filtered = AclFilteredStore(store, authorizer, viewer)
-        return _Resolved(token, authorizer, filtered, row_versions(store.engine, token))
+        return _Resolved(token, authorizer, filtered, row_versions(store.engine, token), shared)
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.

@@ -10,6 +10,7 @@ import pytest
 from kvnode.acl import authorizer, lookup
 from kvnode.acl.models import Grants, Policy, Role, Token, put
 from kvnode.acl.rules import Access, Rule
+from kvnode.acl.shared_rules import SharedRules
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
 from kvnode.http.routes.acl_crud import plan_method_removal
@@ -114,13 +115,19 @@ def test_token_with_a_policy_that_cannot_be_parsed_is_rejected() -> None:
 
 def test_large_rule_set_is_merged_once_for_all_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     rules = [Rule("key", f"merged/{number}/", True, Access.READ) for number in range(1000)]
-    ranges = authorizer.Authorizer(rules, default_allow=False).readable_keys()
+    shared, held = SharedRules(), []
+
+    def resolve(*, default_allow: bool) -> authorizer.Authorizer:
+        held.append(shared.merge(tuple(rules)))
+        return authorizer.Authorizer(held[-1].merged, default_allow=default_allow)
+
+    ranges = resolve(default_allow=False).readable_keys()
     assert len(ranges) == len(rules)
     with monkeypatch.context() as patch:
         patch.delattr(authorizer._ResourceRules, "add")
         patch.delattr(authorizer._ResourceRules, "find")
-        assert authorizer.Authorizer(iter(rules), default_allow=False).readable_keys() == ranges
-    assert authorizer.Authorizer(rules, default_allow=True).readable_keys() == ((b"", None),)
+        assert resolve(default_allow=False).readable_keys() == ranges
+    assert resolve(default_allow=True).readable_keys() == ((b"", None),)
     rules[7] = rules[7]._replace(access=Access.DENY)
-    changed = authorizer.Authorizer(rules, default_allow=False)
+    changed = resolve(default_allow=False)
     assert not changed.allows("key", Access.READ, b"merged/7/")
