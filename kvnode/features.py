@@ -168,6 +168,7 @@ class Feature(Enum):
     """A server's handshake tells its agents whether a configured management token closes the bootstrap."""
     MEMBERSHIP_QUERY = 7
     """A read replica without a leader asks whether it is still a member (RC-47)."""
+    SESSION_CREATORS = 7, "the [creators of sessions](api/sessions.md#creators); `if-no-keys`"
     SETTINGS_QUERY = 7
     """Members report their settings to each other, for ``GET /settings``."""
     USAGE_QUERY = 7

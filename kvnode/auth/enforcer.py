@@ -47,9 +47,11 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.permissions import Permission
+from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.commands.txn import Txn, Verb
 from kvnode.store.encoding.history import AUTHOR_BYTES_MAX, NAME_BYTES_MAX
 from kvnode.store.encoding.records import named
+from kvnode.store.engine import RowSource
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 
@@ -191,6 +193,11 @@ class AccessControl:
             grants = Grants((MANAGEMENT_ID,))
             found.append(Token(MANAGEMENT_ID, self._management, "Initial Management Token", grants))
         return found
+
+    def by_accessor(self, source: RowSource, accessor: str) -> Token | None:
+        """Return the stored or built-in token with this accessor ID, even if it has expired."""
+        built_in = {each.row_id: each for each in self.built_in()}
+        return find(source, Token, accessor) or built_in.get(accessor)
 
     def default_token_id(self) -> str:
         """Return the public ID of the default token, or an empty string if it is anonymous or unknown."""
@@ -358,6 +365,9 @@ class AccessControl:
                 found.authorizer.require(permission)
             if isinstance(inner, Register):
                 used += authorize_ids(found.authorizer, inner, store)
+            elif isinstance(inner, SessionCreate) and inner.via:
+                # The route cannot do this, because a node may learn of a new token only by catching up.
+                inner = inner._replace(accessor=found.public_id)
         owners: tuple[tuple[str, bytes], ...] = ()
         if declared.registrations and store.level() >= Feature.ID_CONFLICTS.level:
             owners = writable_owners(used)

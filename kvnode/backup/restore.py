@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import heapq
 from collections.abc import Iterable, Iterator
 from contextlib import closing
@@ -85,6 +86,8 @@ async def restore(
             loaded = _without_quotas(loaded)
         if replica.store.level() < Feature.CLIENT_LIMITS.level:
             loaded = _without_client_limits(loaded)
+        if replica.store.level() < Feature.SESSION_CREATORS.level:
+            await asyncio.to_thread(_drop_creators, loaded)
         for is_used, feature, subject in (
             (loaded.acls.has_patterns, Feature.PROVIDER_OPTIONS, "binding rules with patterns"),
             (loaded.acls.has_templates, Feature.POLICY_TEMPLATES, "policy templates"),
@@ -121,6 +124,14 @@ async def restore(
     report = report._replace(warnings=report.warnings + warnings)
     _log(report, loaded)
     return report
+
+
+def _drop_creators(loaded: LoadedArchive) -> None:
+    """Remove the creators from the archive's sessions, because older members cannot read such records."""
+    for session in loaded.all_sessions:
+        if session.via:
+            anonymous = session._replace(via="", address="", accessor="")
+            loaded.all_sessions[session.session_id.encode()] = anonymous
 
 
 def _without_quotas(loaded: LoadedArchive) -> LoadedArchive:

@@ -10,7 +10,7 @@ from typing import Final
 from kvnode.client.catalog_results import parse_sessions
 from kvnode.client.client import KvnodeClient
 from kvnode.client.locks import LOCK_KEY, SEMAPHORE_FLAGS
-from kvnode.client.results import KVPair
+from kvnode.client.results import KVPair, expecting
 from kvnode.errors import BadRequest, KvnodeError
 
 LOOKUP_S: Final = 3.0
@@ -35,17 +35,34 @@ async def with_holders(
 
 async def with_lock_holders(kv: KvnodeClient, message: str, name: str, own_session: str) -> str:
     """Append the other holders of a mutex or a semaphore to a message. Errors are ignored."""
-    prefix = name.strip("/") + "/"
     with suppress(KvnodeError, TimeoutError, ValueError, LookupError, TypeError):
         async with asyncio.timeout(LOOKUP_S):
-            pairs = [lock := await kv.get(prefix + LOCK_KEY)]
-            if lock and lock.flags == SEMAPHORE_FLAGS:  # waiting contenders hold their own keys too
-                pairs = [await kv.get(prefix + session) for session in lock.json()["Holders"]]
-            held = [pair for pair in pairs if pair and pair.session not in (None, own_session)]
+            lock = await kv.get(_lock_key(name))
+            held = [pair for pair in await _held(kv, lock) if pair.session != own_session]
             if lock and lock.flags != SEMAPHORE_FLAGS and not lock.session:
                 return f"{message}; {lock.key} has no holder, but may be in its lock-delay"
             return await _append(kv, message, held)
     return message
+
+
+async def holders_of(kv: KvnodeClient, name: str) -> dict[str, str]:
+    """Return the sessions that hold a key, or else the mutex or semaphore of that name, with their keys."""
+    with expecting("a lock", b"", is_shown=False):
+        held = await _held(kv, await kv.get(name)) or await _held(kv, await kv.get(_lock_key(name)))
+    return {pair.session: pair.key for pair in held if pair.session}
+
+
+def _lock_key(name: str) -> str:
+    return f"{name.strip('/')}/{LOCK_KEY}"
+
+
+async def _held(kv: KvnodeClient, lock: KVPair | None) -> list[KVPair]:
+    """Return a lock's key if it is held, or for a semaphore the keys of its holders."""
+    pairs = [lock]
+    if lock and lock.flags == SEMAPHORE_FLAGS and lock.key.endswith(LOCK_KEY):
+        prefix = lock.key.removesuffix(LOCK_KEY)  # waiting contenders hold keys under it too
+        pairs = [await kv.get(prefix + session) for session in lock.json()["Holders"]]
+    return [pair for pair in pairs if pair and pair.session]
 
 
 async def _append(kv: KvnodeClient, message: str, held: Sequence[KVPair]) -> str:

@@ -185,6 +185,8 @@ async def test_node_syncs_services_and_keeps_them_during_an_api_outage(
             assert await is_("db", "192.0.2.7")
             api.fault = 0
             await cluster.until(lambda: is_("db"), "db is gone")
+            await until(lambda: cluster.events("service_deregistered"))
+            assert [line["service"] for line in cluster.events("service_deregistered")] == ["db"]
             assert await is_("web", "10.0.0.1", "10.0.0.8")
 
 

@@ -81,6 +81,8 @@ COMMANDS: list[Command] = [
     KvUnlock(b"k", b"v", "any text", 3),
     SessionCreate(ID, "ç", "n", -5, 1, "15s", 15, ("serfHealth",), (("web", ""),)),
     SessionDestroy(ID),
+    SessionCreate(ID, "", "n", 0, 0, "", 0, (), (), via="n", address="::1", accessor=ID),
+    SessionDestroy(ID, if_no_keys=True),
     ReapLockDelays(9),
     Txn((TxnOp(Verb.SET, b"k", b"v", 1, 2, ID), TxnOp(Verb.GET, b"k")), 4096, 7),
     Txn((), 0),

@@ -259,6 +259,8 @@ def _session(fields: Fields) -> Session:
         raise BadArchive(f"the session {session_id[:60]!r} has a bad TTL: {error}") from error
     # Consul before 1.7 has a single list of checks.
     checks = text_list(fields, b"NodeChecks") or text_list(fields, b"Checks")
+    creator = records.extra(fields)
+    create_index, modify_index = read_indexes(fields)
     session = Session(
         session_id,
         text(fields, b"Name"),
@@ -269,7 +271,11 @@ def _session(fields: Fields) -> Session:
         ttl_ns,
         checks,
         tuple(map(_service_check, list_field(fields, b"ServiceChecks"))),
-        *read_indexes(fields),
+        create_index,
+        modify_index,
+        text(creator, b"Via"),
+        text(creator, b"Address"),
+        text(creator, b"Accessor"),
     )
     names = (session.node, *checks, *(name for name, _ in session.service_checks))
     try:

@@ -128,7 +128,7 @@ def _session(raw: bytes, record: bytes) -> Fields:
         {b"ID": name.encode(), b"Namespace": namespace.encode()}
         for name, namespace in session.service_checks
     ]
-    return {
+    fields: Fields = {
         b"Behavior": b"delete" if session.behavior == DELETE else b"release",
         b"Checks": None,
         b"CreateIndex": session.create_index,
@@ -141,3 +141,10 @@ def _session(raw: bytes, record: bytes) -> Fields:
         b"ServiceChecks": services or None,
         b"TTL": session.ttl.encode(),
     }
+    if session.via:
+        fields[EXTRA] = {
+            b"Accessor": session.accessor.encode(),
+            b"Address": session.address.encode(),
+            b"Via": session.via.encode(),
+        }
+    return fields

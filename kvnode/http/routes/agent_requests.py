@@ -24,6 +24,7 @@ from kvnode.store.commands.catalog import Deregister, UpdateCheck
 from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.handover import TakeBack
 from kvnode.store.commands.permissions import read_permission
+from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.commands.shared_ids import failed_checks, has_renamed
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
 from kvnode.store.readable import ReadableStore
@@ -79,6 +80,12 @@ class AgentRequests:
         """Return the ``sender`` field for a command, which is empty until the feature level allows it."""
         is_allowed = self._replica.store.level() >= Feature.SHARED_IDS.level
         return _address_of(request) if is_allowed else ""
+
+    def with_creator(self, request: Request, command: SessionCreate, node: str) -> SessionCreate:
+        """Name the client and the receiving node, if the level allows it. ``permit`` adds the token."""
+        if self._replica.store.level() < Feature.SESSION_CREATORS.level:
+            return command
+        return command._replace(via=node, address=canonical_ip(request.address))
 
     def report(self, finding: Finding) -> str:
         """Record a finding, and return it as a warning for the client that caused it."""

@@ -75,6 +75,9 @@ _CREATE_PERMISSIONS: Final = if_large(Access.WRITE, "session")
 _WAITERS: Final = Parameter(
     "waiters", "Include the number of sessions in each lock's queue.", BOOLEAN
 )
+_IF_NO_KEYS: Final = Parameter(
+    "if-no-keys", "Keep the session and return false if it holds a key.", BOOLEAN
+)
 _SUMMARIES: Final = {
     "create": "Create a session",
     "destroy/": "Destroy a session. Succeeds if the session does not exist",
@@ -104,7 +107,12 @@ class SessionRoutes:
         renewal = partial(write, needs=_renew_permissions, priority=Priority.ESSENTIAL)
         routes = (
             write(path + "create", self.create, idempotent, needs=_CREATE_PERMISSIONS),
-            write(path + "destroy/", self.destroy, idempotent, is_never_delayed=every_request),
+            write(
+                path + "destroy/",
+                self.destroy,
+                (*idempotent, _IF_NO_KEYS),
+                is_never_delayed=every_request,
+            ),
             renewal(path + "renew/", self.renew, WRITING),
             read(path + "info/", self.info, BLOCKING),
             read(path + "locks", self.locks, (*READING, _WAITERS)),
@@ -118,6 +126,7 @@ class SessionRoutes:
         # The ID is generated before the command is proposed, so that all nodes agree on it (RC-28).
         scope = self._agent.scope(request)
         command = _parse_create(request.body, self._settings, via_cluster=scope.is_cluster)
+        command = self._agent.with_creator(request, command, self._settings.node_name)
         if scope.addressee is not Addressee.HOST and not command.via_cluster:
             self._agent.ownership.keep(command.session_id)
         if application_checks(command):
@@ -144,8 +153,8 @@ class SessionRoutes:
         """Destroy a session. Succeeds if the session does not exist."""
         session_id, _ = _id_in_path(request)
         return Write(
-            SessionDestroy(session_id),
-            lambda result: json_response(True, head=_INDEX_HEAD % result.index),
+            SessionDestroy(session_id, _IF_NO_KEYS.is_on(request.options)),
+            lambda result: json_response(bool(result.value), head=_INDEX_HEAD % result.index),
         )
 
     def renew(self, request: Request) -> ReplicaCall | Read:

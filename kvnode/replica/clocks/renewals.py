@@ -81,6 +81,8 @@ class _Confirmed(NamedTuple):
     deadline: float
 
 
+_SENT_FIELDS: Final = 11
+"""The fields of a ``Session`` before its creator, which renewals do not need and older peers reject."""
 _IDS: Final = array_of(SessionId, 1, RENEWALS_PER_REQUEST_MAX)
 _RESULTS: Final = array_of(object, 0)
 """One result for each ID. ``_parse`` checks each one, so that an invalid one fails only its renewal."""
@@ -331,14 +333,15 @@ class Renewals:
 
 
 def _encode_for_peer(found: list[Any] | None) -> list[Any] | None:
-    """Prepare results for a peer: a session with more checks than an array allows is sent as bytes."""
-    return found and [
-        msgpack.packb(session)
-        if isinstance(session, Session)
-        and max(len(session.node_checks), len(session.service_checks)) > ARRAY_LEN_MAX
-        else session
-        for session in found
-    ]
+    """Prepare the results of renewals for a peer."""
+    return found and [_encode(each) if isinstance(each, Session) else each for each in found]
+
+
+def _encode(session: Session) -> Any:
+    """Return a session's fields, as bytes if it has more checks than an array allows."""
+    fields = list(session)[:_SENT_FIELDS]
+    is_large = max(len(session.node_checks), len(session.service_checks)) > ARRAY_LEN_MAX
+    return msgpack.packb(fields) if is_large else tuple(fields)
 
 
 def _size(session: Session) -> int:
@@ -364,6 +367,8 @@ def _parse(value: Any) -> Session | None:
         fields[7] = tuple(fields[7])
         fields[8] = tuple([tuple(pair) for pair in fields[8]])
         check_command(SessionCreate(*fields[:9]))
+        if len(fields) != _SENT_FIELDS:
+            raise RemoteProtocolError("the leader returned a session with other fields")
         session = Session(*fields)
     except (IndexError, TypeError, ValueError, BadRequest, msgpack.UnpackException) as error:
         raise RemoteProtocolError(f"the leader returned an invalid session: {error}") from error

@@ -147,7 +147,12 @@ CHECKS_MAX: Final = 0xFFFF
 """Maximum number of node checks, and of service checks, that a session record can hold."""
 
 
-@since(via_cluster=Feature.CLUSTER_NODE)
+@since(
+    via_cluster=Feature.CLUSTER_NODE,
+    via=Feature.SESSION_CREATORS,
+    address=Feature.SESSION_CREATORS,
+    accessor=Feature.SESSION_CREATORS,
+)
 class SessionCreate(NamedTuple):
     """Create a session.
 
@@ -175,6 +180,10 @@ class SessionCreate(NamedTuple):
     """Require the node and checks to be in the catalog. False in entries that predate the catalog."""
     via_cluster: bool = False
     """Give the session to the cluster's node instead, unless it depends on a check that only ``node`` has."""
+    via: str = ""
+    """This field and the following ones name the creator; see ``Session``."""
+    address: str = ""
+    accessor: str = ""
 
 
 def _to_create(command: SessionCreate, source: RowSource) -> list[Permission]:
@@ -197,7 +206,7 @@ def _to_create(command: SessionCreate, source: RowSource) -> list[Permission]:
 )
 def create_session(batch: Batch, index: int, command: SessionCreate) -> Result:
     """Create a session if its node and checks exist and no check is critical."""
-    session = Session(*command[:9], index, index)
+    session = Session(*command[:9], index, index, command.via, command.address, command.accessor)
     if command.via_cluster:
         ensure_cluster_node(batch, index)
     if _belongs_to_cluster(batch, session, via_cluster=command.via_cluster):
@@ -276,6 +285,7 @@ REPORTED_LOCKS_MAX: Final = 100
 """Maximum number of ``LockEnded`` notifications for one session."""
 
 
+@since(if_no_keys=Feature.SESSION_CREATORS)
 class SessionDestroy(NamedTuple):
     """Destroy a session on request or because its TTL has elapsed. Result: True, even if it is missing.
 
@@ -283,6 +293,13 @@ class SessionDestroy(NamedTuple):
     """
 
     session_id: SessionId
+    if_no_keys: bool = False
+    """Keep the session if it holds a key. The result is then False."""
+
+
+def _holds_keys(source: RowSource, session_id: str) -> bool:
+    with closing(source.scan(*key_range(HELD, session_id.encode()))) as rows:
+        return next(rows, None) is not None
 
 
 def dependencies_of(session: Session) -> list[bytes]:
@@ -306,9 +323,11 @@ def _to_destroy(command: SessionDestroy, source: RowSource) -> list[Permission]:
     _to_destroy,
     # A session moves only to or from the cluster's node, to which its member's rules also apply.
     needs_fresh_rows=lambda end, source: not _to_destroy(end, source),
-    uses_sessions=lambda end: [(0, end.session_id, None)],
+    uses_sessions=lambda end: [] if end.if_no_keys else [(0, end.session_id, None)],
     ends_sessions=lambda end, _: [end.session_id.encode()],
-    extents=lambda end: [(end, key_range(HELD, end.session_id.encode()), 1)],
+    extents=lambda end: (
+        [] if end.if_no_keys else [(end, key_range(HELD, end.session_id.encode()), 1)]
+    ),
     idempotent=True,
 )
 def destroy_session(
@@ -324,6 +343,8 @@ def destroy_session(
     session = batch.session(holder)
     if session is None:
         return Result(True, index)
+    if command.if_no_keys and _holds_keys(batch, command.session_id):
+        return Result(False, index)
     raw = SESSIONS + holder
     old = batch.get(raw)
     assert old is not None, "it was just read"

@@ -162,6 +162,8 @@ DELETE: Final = 1
 """Session behavior: invalidation deletes the session's keys."""
 SESSION_ID_CHARACTERS: Final = 36
 SESSION_VERSION: Final = 1
+SESSION_CREATOR_VERSION: Final = 2
+"""Version of a session record that ends with three more strings: ``via``, ``address`` and ``accessor``."""
 SESSION_BODY: Final = Struct("<BBQQqQHH")
 """Version, behavior, create and modify index, lock-delay and TTL in nanoseconds, and the numbers of
 node checks and service checks. Length-prefixed strings follow: name, node, TTL and checks.
@@ -235,6 +237,12 @@ class Session(NamedTuple):
     """Pairs of check ID and namespace."""
     create_index: int
     modify_index: int
+    via: str = ""
+    """Name of the node that received the creator's request. If it is empty, so are the following fields."""
+    address: str = ""
+    """The creator's IP address."""
+    accessor: str = ""
+    """The accessor ID of the creator's token. Empty without ACLs, or if the ID is also the secret."""
 
 
 HISTORY_LIMIT: Final = 64 * 1024 * 1024
@@ -474,7 +482,7 @@ def encode_session(raw: bytes, session: Session) -> bytes:
     """
     checks, services = session.node_checks, session.service_checks
     numbers = SESSION_BODY.pack(
-        SESSION_VERSION,
+        SESSION_CREATOR_VERSION if session.via else SESSION_VERSION,
         session.behavior,
         session.create_index,
         session.modify_index,
@@ -483,13 +491,15 @@ def encode_session(raw: bytes, session: Session) -> bytes:
         len(checks),
         len(services),
     )
-    texts = (session.name, session.node, session.ttl, *checks, *chain(*services))
+    texts = [session.name, session.node, session.ttl, *checks, *chain(*services)]
+    if session.via:
+        texts += [session.via, session.address, session.accessor]
     return marked(raw, numbers + join_parts([text.encode() for text in texts]))
 
 
 _DECODED_SESSIONS: Final[dict[tuple[bytes, bytes], Session]] = {}
 _DECODED_SESSIONS_MAX: Final = 512
-_DECODED_SESSION_BYTES_MAX: Final = 256
+_DECODED_SESSION_BYTES_MAX: Final = 384
 
 
 def decode_session(raw: bytes, record: bytes) -> Session:
@@ -513,10 +523,14 @@ def _decode_session(raw: bytes, record: bytes) -> Session:
         version, behavior, create, modify, delay, ttl_ns, checks, services = (
             SESSION_BODY.unpack_from(record, MARK_BYTES)
         )
-        if version != SESSION_VERSION:
+        if version not in (SESSION_VERSION, SESSION_CREATOR_VERSION):
             raise CorruptLog(f"the record of session {raw[1:]!r} has an unknown format ({version})")
-        parts = split_parts(record, MARK_BYTES + SESSION_BODY.size, 3 + checks + 2 * services)
-        name, node, ttl, *names = [part.decode() for part in parts]
+        creator_at = 3 + checks + 2 * services
+        count = creator_at if version == SESSION_VERSION else creator_at + 3
+        parts = split_parts(record, MARK_BYTES + SESSION_BODY.size, count)
+        texts = [part.decode() for part in parts]
+        name, node, ttl, *names = texts[:creator_at]
+        via, address, accessor = texts[creator_at:] or ["", "", ""]
         session_id = raw[1:].decode("ascii")
     except (StructError, UnicodeDecodeError) as error:
         raise CorruptLog(f"the record of session {raw[1:]!r} is corrupt") from error
@@ -532,6 +546,9 @@ def _decode_session(raw: bytes, record: bytes) -> Session:
         tuple(zip(names[checks::2], names[checks + 1 :: 2], strict=True)),
         create,
         modify,
+        via,
+        address,
+        accessor,
     )
 
 

@@ -64,6 +64,14 @@ def test_session_expires_between_its_ttl_and_twice_its_ttl_plus_a_second(
     assert_consistent(cluster)
 
 
+def test_renewal_sends_no_creator_to_a_peer(cluster: Cluster) -> None:
+    follower = cluster.machines[1]
+    submit(cluster, follower, create(A, via="n1", address="10.0.0.1", accessor=B))
+    renewed = done(cluster, renew(follower, A))
+    assert (renewed.session_id, renewed.address) == (A, "")
+    assert_consistent(cluster)
+
+
 def test_session_created_during_bootstrap_survives() -> None:
     """Its entry may be applied in the same batch as the first membership, which defines its node."""
     cluster = Cluster(3).found()

@@ -184,9 +184,14 @@ TEXTS = st.text(st.characters(codec="utf-8"), max_size=6)
         st.lists(st.tuples(TEXTS, TEXTS), max_size=3).map(tuple),
         uint64,
         uint64,
+        via=TEXTS,
+        address=TEXTS,
+        accessor=TEXTS,
     )
 )
 def test_session_records_round_trip(session: Session) -> None:
+    if not session.via:
+        session = session._replace(address="", accessor="")
     raw = SESSIONS + session.session_id.encode()
     record = encode_session(raw, session)
     assert decode_session(raw, record) == session

@@ -58,3 +58,10 @@ def test_new_session_fails_the_command_only_if_it_is_hidden(
 
     monkeypatch.setattr(session, "may_hide_sessions", check_after_traffic)
     assert invoke(Api(new.url, secret), "session", "destroy", "--all").exit_code == code
+
+
+def test_filter_destroys_nothing_on_a_server_without_creators(old: Api) -> None:
+    session_id = old("PUT", "session/create", {"TTL": "1h"})["ID"]
+    result = invoke(old, "session", "destroy", "--address", "127.0.0.1", "--yes")
+    assert (result.exit_code, "0.8.0 or newer" in result.stderr) == (2, True), result.stderr
+    assert old("GET", f"session/info/{session_id}")
