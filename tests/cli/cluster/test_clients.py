@@ -1,0 +1,102 @@
+"""One address shows the clients of every member, and a command asks before it acts on an address."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+from contextlib import nullcontext
+from pathlib import Path
+
+import pytest
+import typer
+from typer.testing import CliRunner, Result
+
+from kvnode.cli.app import app
+from kvnode.cli.cluster.address_users import confirm_address
+from kvnode.cli.connection import Cluster
+from kvnode.client.tls import ClientTls
+from tests.cli.shared_nodes import MANAGEMENT, Run
+from tests.support import released
+from tests.support.processes import Node, cluster_nodes, running, running_cluster
+from tests.support.waiting import HANG_S
+
+pytestmark = pytest.mark.slow
+
+
+async def usage(node: Node, *flags: str) -> Result:
+    return await asyncio.to_thread(
+        CliRunner().invoke, app, ["usage", f"--http-addr={node.url}", *flags]
+    )
+
+
+def connection(url: str, token: str = "") -> Cluster:
+    return Cluster(addresses=[url], timeout_s=HANG_S, tls=ClientTls(), token=token)
+
+
+async def test_members_are_summed_and_missing_ones_are_named(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with running_cluster(tmp_path) as cluster:
+        await cluster.ready()
+        first, *others = cluster.nodes
+
+        async def shows_every_member() -> bool:
+            await cluster.ready()  # its requests are the load
+            (address,) = json.loads((await usage(first, "--clients", "-o", "json")).stdout)[
+                "Addresses"
+            ]
+            assert address["Connections"] == sum(node["Connections"] for node in address["Nodes"])
+            return len(address["Nodes"]) == 3 and others[1].name in (await usage(first)).stdout
+
+        await cluster.until(shows_every_member, "all members report their clients")
+        for node in others:
+            node.kill()
+        done = await usage(first, "--clients")
+        assert (done.exit_code, "127.0.0.1" in done.stdout) == (0, True)
+        await asyncio.to_thread(confirm_address, connection(first.url), "127.0.0.2", "", yes=True)
+        for messages in (done.stderr, capsys.readouterr().err):
+            assert all(f"the clients of {node.name} are not shown" in messages for node in others)
+
+
+@pytest.mark.integration
+async def test_member_of_an_earlier_release_is_named(tmp_path: Path) -> None:
+    new, old = nodes = cluster_nodes(tmp_path, 2)
+    old.environment = released.environment("0.7.0")
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        assert f"the version of {old.name} does not support" in (await usage(new)).stderr
+        done = await usage(old)
+        assert old.name in done.stdout
+        assert "only the nodes in --http-addr are shown" in done.stderr
+        assert (await usage(old, "--clients")).exit_code == 1
+
+
+@pytest.mark.parametrize(
+    ("typed", "yes", "proceeds"),
+    [("y\n", False, True), ("", True, True), ("\n", False, False), ("", False, False)],
+)
+def test_shared_address_is_shown_and_needs_confirmation(
+    admin: Run,
+    node_with_acls: str,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    typed: str,
+    yes: bool,
+    proceeds: bool,
+) -> None:
+    admin("usage", token="")
+    monkeypatch.setattr("sys.stdin", io.StringIO(typed))
+    with nullcontext() if proceeds else pytest.raises(typer.Exit):
+        confirm_address(connection(node_with_acls, MANAGEMENT), "127.0.0.1", "Limit?", yes=yes)
+    messages = capsys.readouterr().err
+    assert "Initial Management Token" in messages
+    assert "several clients share 127.0.0.1" in messages
+    assert ("Limit? [y/N]" in messages) != yes
+
+
+def test_hidden_users_are_not_reported_as_absent(
+    node_with_acls: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    confirm_address(connection(node_with_acls), "127.0.0.1", "Limit?", yes=True)
+    assert "the users of 127.0.0.1 are unknown" in capsys.readouterr().err
