@@ -19,6 +19,8 @@ _SIGNIFICANCE: Final = 0.01
 _ROUNDS_MIN: Final = 5
 """The fewest rounds of two runs that can reach ``_SIGNIFICANCE``."""
 _MARGIN: Final = 0.1
+_BUSY_MARGIN: Final = 2.0
+"""The margin for a run whose generator was a limit, because a busy machine may also slow the cluster."""
 _UNTESTED: Final = "-"
 
 
@@ -43,9 +45,19 @@ def _difference(label: str, before: RunSummary, after: RunSummary) -> str:
         return _UNTESTED
     if p_value(old, new) <= _SIGNIFICANCE:
         for result, runs in (("worse", (before, after)), ("better", (after, before))):
-            if _has_worse_median(label, *runs, allowance_ms=_generator_delay_ms(label, *runs)):
+            if _is_clearly_worse(label, *runs):
                 return result
     return "no clear difference"
+
+
+def _is_clearly_worse(label: str, baseline: RunSummary, run: RunSummary) -> bool:
+    """Whether a median is worse by more than the run's generator could explain."""
+    if run.is_generator_starved:
+        return False
+    margin = _BUSY_MARGIN if run.is_generator_limit else _MARGIN
+    return _has_worse_median(
+        label, baseline, run, _generator_delay_ms(label, baseline, run), margin
+    )
 
 
 def _generator_delay_ms(label: str, baseline: RunSummary, run: RunSummary) -> float:
@@ -58,12 +70,16 @@ def _generator_delay_ms(label: str, baseline: RunSummary, run: RunSummary) -> fl
 
 
 def _has_worse_median(
-    label: str, baseline: RunSummary, run: RunSummary, allowance_ms: float = 0.0
+    label: str,
+    baseline: RunSummary,
+    run: RunSummary,
+    allowance_ms: float = 0.0,
+    margin: float = _MARGIN,
 ) -> bool:
     old, new = median(baseline.rounds[label]), median(run.rounds[label])
     if label.endswith("per second"):
-        return old > new * (1 + _MARGIN)
-    return new - allowance_ms > old * (1 + _MARGIN)
+        return old > new * (1 + margin)
+    return new - allowance_ms > old * (1 + margin)
 
 
 def _may_be_worse(label: str, baseline: RunSummary, run: RunSummary) -> bool:
@@ -89,8 +105,6 @@ def _obstacle(before: RunSummary, after: RunSummary) -> str:
             verdict = run.verdicts.get(subject)
             if verdict and (verdict.is_fatal or verdict.state == "failed"):
                 return f"the {subject} of {run.name} failed"
-        if "generator" in run.verdicts:  # a busy machine both causes and hides changes
-            return f"the load generator was a limit in {run.name}; repeat it on an idle machine"
     return ""
 
 
@@ -109,10 +123,16 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
     if after.figures["unsuccessful"] > before.figures["unsuccessful"]:
         text = f"Inconclusive: {after.name} has more unsuccessful requests."
         return Verdict("unknown", text, detail, is_fatal=True)
-    if doubtful := [label for label in tested if _may_be_worse(label, before, after)]:
+    doubtful = [label for label in tested if _may_be_worse(label, before, after)]
+    # A late baseline can hide a slowdown of the tail, and a late second run can cause one.
+    for run, matters in ((before, results["total p99 ms"] != "better"), (after, bool(doubtful))):
+        if run.is_generator_starved or (run.is_generator_limit and matters):
+            text = f"Inconclusive: the load generator's delays in {run.name} could cause or hide a change."
+            return Verdict("unknown", text, is_fatal=True)
+    if doubtful:
         advice = f"Noise could hide a slowdown of {', '.join(doubtful)}. "
         advice += "Use more --rounds, or an idle machine."
-        return Verdict("warning", "No clear difference.", advice)
+        return Verdict("warning", "No clear difference.", advice, is_fatal=True)
     if better := [label for label in results if results[label] == "better"]:
         return Verdict("passed", f"{after.name} is faster: {', '.join(better)}.", detail)
     return Verdict("passed", "No clear difference.", detail)

@@ -51,15 +51,27 @@ def generator_limit(run: Mapping[str, Any]) -> str:
         return ""
     if generator["cpu"] >= _CPU_SATURATED:
         return f"it used {generator['cpu']:.0%} of its one core"
-    for name, normal_ms in _LATENESS_NORMAL_MS.items():
-        late_ms = generator["lateness_ms"][name]
-        latency_ms = run["all_latency_ms"][name]
-        if latency_ms and name == "p50":
-            # A starved generator builds up a backlog, which would dwarf the lateness that caused it.
-            latency_ms = min(latency_ms, response_s(run) * 1000)
-        if late_ms and latency_ms and late_ms > max(normal_ms, latency_ms * _LATENCY_SHARE):
-            return f"it ran {late_ms:.1f} ms late at {name}, for requests that took {latency_ms:.1f} ms"
+    for name in _LATENESS_NORMAL_MS:
+        if _is_late(run, name):
+            return f"its timers ran {generator['lateness_ms'][name]:.1f} ms late at {name}"
     return ""
+
+
+def is_starved(run: Mapping[str, Any]) -> bool:
+    """Whether the generator was a limit for most requests, so that its backlog could explain any latency."""
+    generator = run.get("generator")
+    return bool(generator and (generator["cpu"] >= _CPU_SATURATED or _is_late(run, "p50")))
+
+
+def _is_late(run: Mapping[str, Any], percentile: str) -> bool:
+    late_ms = run["generator"]["lateness_ms"][percentile]
+    latency_ms = run["all_latency_ms"][percentile]
+    if latency_ms and percentile == "p50":
+        # A starved generator builds up a backlog, which would dwarf the lateness that caused it.
+        latency_ms = min(latency_ms, response_s(run) * 1000)
+    if not late_ms or not latency_ms:
+        return False
+    return bool(late_ms > max(_LATENESS_NORMAL_MS[percentile], latency_ms * _LATENCY_SHARE))
 
 
 def response_s(run: Mapping[str, Any]) -> float:

@@ -11,6 +11,7 @@ from math import inf, isfinite
 from typing import Any, Final, NamedTuple
 
 from kvnode.bench.capacity import Step
+from kvnode.bench.lateness import generator_limit, is_starved
 from kvnode.bench.thresholds import FAILURES, Threshold, missed_rate, unsuccessful
 from kvnode.bench.verdicts import Verdict, verdicts
 from kvnode.errors import BadRequest
@@ -46,6 +47,8 @@ class RunSummary:
     thresholds: list[Threshold]
     lateness_ms: dict[str, float | None]
     """The load generator's lateness by percentile."""
+    is_generator_limit: bool
+    is_generator_starved: bool
     rounds: dict[str, list[float]]
     """The value in each round for some labels of ``figures``. A latency is infinite if it is a failure."""
     leader_changes: list[float]
@@ -93,6 +96,8 @@ class RunSummary:
             steps=sorted(Step(**step) for step in document.get("capacity", {}).get("steps", ())),
             thresholds=[*map(Threshold.parse, document.get("thresholds", ()))],
             lateness_ms=dict(document.get("generator", {}).get("lateness_ms", {})),
+            is_generator_limit=bool(generator_limit(document)),
+            is_generator_starved=is_starved(document),
             rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],
@@ -191,8 +196,6 @@ def _warnings(document: Mapping[str, Any]) -> Iterator[str]:
             f"missed --rate {rate:g}: {unsent:,} of {rate * seconds:,.0f} requests were never sent; "
             "the cluster or this client is saturated, or --connections is too low"
         )
-    if lost := document.get("verified", {}).get("lost"):
-        yield f"{len(lost)} keys lost an acknowledged write"
 
 
 def format_figure(figure: float | None) -> str:

@@ -145,6 +145,8 @@ def _capacity(run: Mapping[str, Any]) -> Verdict | None:
 
 
 def _generator(run: Mapping[str, Any]) -> Verdict | None:
+    if run.get("capacity", {}).get("limit") == "generator":
+        return None  # the verdict on the capacity reports it
     if limit := generator_limit(run):
         advice = (
             "The cluster may be faster. Use an idle machine, or several generators at lower rates."

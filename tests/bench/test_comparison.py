@@ -15,7 +15,16 @@ from tests.bench.fake_store import plan
 
 
 def measured(
-    seed, *, put_factor=1.0, rounds=10, failures=0, rate=200, late_ms=0.5, stalls=0
+    seed,
+    *,
+    put_factor=1.0,
+    rounds=10,
+    failures=0,
+    rate=200,
+    late_ms=0.5,
+    stalls=0,
+    tail_ms=0,
+    cpu=0.1,
 ) -> RunSummary:
     """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
     random = Random(seed)
@@ -29,10 +38,11 @@ def measured(
             operation, factor = (Operation.GET, 1) if number % 5 else (Operation.PUT, put_factor)
             latency_s = round_s * factor * random.lognormvariate(0, 0.2)
             results.note(operation, RequestOutcome.ANSWERED, second - latency_s, second)
+            results.busy_s += latency_s
     for _ in range(failures):
         results.note(Operation.PUT, RequestOutcome.UNKNOWN, rounds, rounds)
     results.end(rounds + 1)
-    generator = {"cpu": 0.1, "lateness_ms": {"p50": late_ms, "p99": late_ms}}
+    generator = {"cpu": cpu, "lateness_ms": {"p50": late_ms, "p99": tail_ms or late_ms}}
     return RunSummary.of("run", results.document() | {"generator": generator})
 
 
@@ -58,6 +68,7 @@ def test_unfair_comparison_is_inconclusive(change):
 def test_slowdown_that_the_spread_hides_is_not_green():
     verdict = compare(measured(2, rounds=5), measured(12, rounds=5, put_factor=1.3))
     assert verdict.state == "warning"
+    assert verdict.is_fatal
     assert "could hide a slowdown" in verdict.detail
 
 
@@ -76,3 +87,22 @@ def test_stalls_in_a_few_rounds_are_not_green(put_factor):
     verdict = compare(measured(1), measured(1, stalls=3, put_factor=put_factor))
     assert verdict.state == "warning"
     assert "slowdown of total p99 ms" in verdict.detail
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "state"),
+    [
+        ({"tail_ms": 9}, {"put_factor": 18}, "failed"),
+        ({"cpu": 1}, {"put_factor": 18}, "failed"),
+        ({}, {"put_factor": 18, "tail_ms": 60}, "failed"),
+        ({}, {"put_factor": 18, "cpu": 1}, "unknown"),
+        ({}, {"put_factor": 1.5, "tail_ms": 9}, "unknown"),
+        ({"tail_ms": 9}, {}, "unknown"),
+        ({}, {"tail_ms": 6}, "passed"),
+        ({"put_factor": 18, "tail_ms": 40}, {}, "passed"),
+    ],
+)
+def test_generator_obstructs_only_what_it_could_explain(before, after, state):
+    runs = measured(1, **before), measured(1, **after)
+    assert any(run.is_generator_limit for run in runs)
+    assert compare(*runs).state == state

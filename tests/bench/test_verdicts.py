@@ -232,7 +232,9 @@ async def test_search_names_a_limit_that_is_not_the_cluster(option, settings):
 async def test_search_does_not_take_a_late_generator_for_the_capacity():
     async with fake_store() as (_, url):
         at(1.6, block_the_loop)
-        assert "generator was the limit" in (await search(url)).verdicts["capacity"].detail
+        run = await search(url)
+    assert "generator was the limit" in run.verdicts["capacity"].detail
+    assert "generator" not in run.verdicts
 
 
 async def test_search_for_an_impossible_target_fails():

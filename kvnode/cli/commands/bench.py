@@ -15,6 +15,7 @@ from kvnode.bench.capacity import CapacitySearch, Step
 from kvnode.bench.experiment import Experiment
 from kvnode.bench.plan import BenchPlan, Operation
 from kvnode.bench.thresholds import Threshold
+from kvnode.cli.benchmarking.preflight import check_tls_options
 from kvnode.cli.benchmarking.printing import HtmlOption, print_run
 from kvnode.cli.benchmarking.progress import showing_progress
 from kvnode.cli.benchmarking.signals import stop_on_signals
@@ -176,6 +177,7 @@ def bench(
     experiment = Experiment(
         plan, verify=verify, warmup_s=warmup_s, thresholds=thresholds, search=search
     )
+    check_tls_options(cluster)
     report = partial(print_run, output=output, html=html)
     with asyncio.Runner(loop_factory=loop_factory()) as runner:
         code = runner.run(_run(experiment, report, keep=keep, quiet=quiet))

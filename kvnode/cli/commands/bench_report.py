@@ -21,7 +21,7 @@ def bench_report(
         bool,
         typer.Option(
             "--fail-if-slower",
-            help="Exit with 1 if the second run is slower, or the comparison is inconclusive.",
+            help="Exit with 1 if the second run is slower, or the comparison cannot rule that out.",
         ),
     ] = False,
     html: HtmlOption = None,

@@ -121,6 +121,7 @@ def test_report_begins_with_the_verification(run: Run, tmp_path: Path) -> None:
         saved.write_text(json.dumps(document | {"verified": verified, "leader_changes_s": [0.1]}))
         assert run("bench-report", str(saved), "--html", str(page)).exit_code == 0
         assert headline in page.read_text()
+        assert page.read_text().count("lost an acknowledged") == len(verified["lost"])
     for text in (document["server"], document["date"][:10], ">new leader<", "<tr><td>get</td>"):
         assert text in page.read_text()
 

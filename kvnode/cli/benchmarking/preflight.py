@@ -1,0 +1,49 @@
+"""Finds wrong TLS options with the ordinary client, before the load generator opens its connections."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from ssl import SSLEOFError, SSLSyscallError, SSLZeroReturnError
+from typing import Final
+
+from kvnode.cli.connection import Cluster
+from kvnode.cli.output import fail, print_message
+from kvnode.client import KvnodeClient
+from kvnode.errors import KvnodeError, Reason
+
+_TIMEOUT_S: Final = 5.0
+_TLS_MISTAKES: Final = frozenset({
+    Reason.HTTPS_REQUIRED, Reason.CLIENT_CERTIFICATE_REQUIRED, Reason.CERTIFICATE_UNTRUSTED,
+    Reason.CERTIFICATE_NAME_MISMATCH, Reason.CERTIFICATE_EXPIRED, Reason.TLS_FAILED,
+})  # fmt: skip
+
+
+def check_tls_options(cluster: Cluster) -> None:
+    """Exit with 1 if the TLS options fit no address.
+
+    Other failures are left to the load generator, which waits for a cluster that is still starting.
+    """
+    mistakes = []
+    for address in cluster.addresses:
+        mistake = _tls_mistake(replace(cluster, addresses=[address], timeout_s=_TIMEOUT_S))
+        if not mistake:
+            break
+        mistakes.append(mistake)
+    if len(mistakes) == len(cluster.addresses):
+        fail(mistakes[0])
+    for mistake in mistakes:
+        print_message(f"kvnode: warning: {mistake}")
+
+
+def _tls_mistake(cluster: Cluster) -> str:
+    async def probe(kv: KvnodeClient) -> None:
+        await kv.requester.request("GET", "/v1/status/leader", [("stale", "")], retry=False)
+
+    try:
+        cluster.call(probe)
+    except KvnodeError as error:
+        # A balancer without a ready server closes the connection during the handshake.
+        was_closed = isinstance(error.__cause__, SSLEOFError | SSLSyscallError | SSLZeroReturnError)
+        if error.reason in _TLS_MISTAKES and not was_closed:
+            return str(error)
+    return ""
