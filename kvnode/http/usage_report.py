@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from heapq import nlargest
 from typing import Final, NamedTuple
 
@@ -25,6 +25,7 @@ from kvnode.replica.member_reports import ClientUsage, Load, MainRequest, NodeUs
 
 ROWS_MAX: Final = 1000
 _FOLDER_DEPTH_MAX: Final = 8
+_Rank = Callable[[Usage, float], float]
 
 
 class CombinedUsage(NamedTuple):
@@ -35,20 +36,22 @@ class CombinedUsage(NamedTuple):
     by_node: list[tuple[str, ClientUsage]]
 
 
-def summarize(admission: AdmissionControl, query: UsageQuery, now: float) -> NodeUsage:
-    """Return this node's costliest clients. A query for an address also returns its idle tokens."""
+def summarize(
+    admission: AdmissionControl, query: UsageQuery, now: float, rank: _Rank = Usage.cost
+) -> NodeUsage:
+    """Return this node's largest clients. A query for an address also returns its idle tokens."""
     limit = min(query.limit, ROWS_MAX)
     host = admission.addresses.users.get(query.address) if query.address else None
     if host is not None:
         known = admission.tokens.users
         seen = [known[key] for key in host.tokens if key in known]
-        tokens = sorted(seen, key=lambda usage: -usage.cost(now))
+        tokens = sorted(seen, key=lambda usage: -rank(usage, now))
         addresses = [host]
     elif query.address:
         return NodeUsage()
     else:
-        tokens = _costliest(admission.tokens, limit + 1, now)
-        addresses = _costliest(admission.addresses, limit + 1, now)
+        tokens = _largest(admission.tokens, limit + 1, now, rank)
+        addresses = _largest(admission.addresses, limit + 1, now, rank)
     return NodeUsage(
         tuple(_client_usage(usage, now) for usage in tokens[:limit]),
         tuple(_client_usage(usage, now) for usage in addresses[:limit]),
@@ -56,6 +59,12 @@ def summarize(admission: AdmissionControl, query: UsageQuery, now: float) -> Nod
         or bool(host and host.has_more_tokens),
         has_anonymous=host is not None and NO_TOKEN in host.tokens,
     )
+
+
+def activity(usage: Usage, now: float) -> float:
+    """Return the sum of connections, watchers and request rates, which orders ``/usage/clients``."""
+    requests = sum(usage.rate(kind, now) for kind in (READS, WRITES, REJECTED))
+    return usage.connections + usage.watchers + requests
 
 
 def combine(clients_by_node: Mapping[str, Iterable[ClientUsage]]) -> list[CombinedUsage]:
@@ -97,9 +106,9 @@ def _scopes(key: bytes) -> list[tuple[bytes, bool]]:
     return [*scopes, (key, False)] if len(key) < SAMPLED_KEY_BYTES_MAX else scopes
 
 
-def _costliest(table: UsageTable, count: int, now: float) -> list[Usage]:
-    largest = nlargest(count, table.users.values(), key=lambda usage: usage.cost(now))
-    return [usage for usage in largest if usage.cost(now)]
+def _largest(table: UsageTable, count: int, now: float, rank: _Rank) -> list[Usage]:
+    largest = nlargest(count, table.users.values(), key=lambda usage: rank(usage, now))
+    return [usage for usage in largest if rank(usage, now)]
 
 
 def _client_usage(usage: Usage, now: float) -> ClientUsage:

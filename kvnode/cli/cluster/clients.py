@@ -54,13 +54,15 @@ def token_table(tokens: list[Any]) -> str:
         [token["Accessor"] or "-", _token_name(token), token["LastAddress"], *_load(token)]
         for token in tokens
     ]
-    return table(("accessor", "description", "last address", *_LOAD, "main request"), rows).decode()
+    return table(
+        ("accessor", "description", "last address", *_LOAD, "via", "main request"), rows
+    ).decode()
 
 
 def address_table(addresses: list[Any]) -> str:
     """Return a table with the cluster-wide load of each address."""
     rows = [[address["Address"], *_load(address)] for address in addresses]
-    return table(("address", *_LOAD, "main request"), rows).decode()
+    return table(("address", *_LOAD, "via", "main request"), rows).decode()
 
 
 def _token_name(token: Any) -> str:
@@ -71,4 +73,6 @@ def _token_name(token: Any) -> str:
 def _load(client: Any) -> list[str]:
     values = [client[field] for field in _LOAD.values()]
     figures = [f"{value:.0f}" if value >= 10 else f"{value:.2g}" for value in values]
-    return [*figures, client["MainRequest"] or "-"]
+    busiest, *others = client["Nodes"]
+    via = busiest["Node"] + (f"+{len(others)}" if others else "")
+    return [*figures, via, client["MainRequest"] or "-"]

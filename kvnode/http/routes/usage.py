@@ -22,7 +22,7 @@ from kvnode.http.parameters import Parameter, own_number
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Group, Priority, Route, declare
 from kvnode.http.usage import UNKNOWN_TOKENS
-from kvnode.http.usage_report import ROWS_MAX, CombinedUsage, combine, summarize
+from kvnode.http.usage_report import ROWS_MAX, CombinedUsage, activity, combine, summarize
 from kvnode.net.addresses import canonical_ip
 from kvnode.net.api_error import ApiError
 from kvnode.replica.member_query import MemberReport
@@ -52,7 +52,7 @@ def routes(
     def clients(request: Request) -> Response:
         """List this node's connections, watchers and request rates by token and address."""
         now = asyncio.get_running_loop().time()
-        usage = summarize(admission, UsageQuery(_limit_of(request)), now)
+        usage = summarize(admission, UsageQuery(_limit_of(request)), now, activity)
         view = _View(context, access, request.secret)
         document = {
             "Node": context.settings.node_name,

@@ -44,6 +44,10 @@ async def test_large_poller_ranks_above_a_frequent_reader(start: Start, fast_pat
     assert (first["Description"], first["MainRequest"]) == ("large", "GET /v1/kv/app/large")
     assert first["BytesPerSecond"] >= 300_000 / 20
     assert (first["DeniedPerSecond"], first["Status"]) == (0, "valid")
+    names = [
+        row["Description"] for row in (await node.request("GET", "/usage/clients")).json["Tokens"]
+    ]
+    assert names.index("small") < names.index("large"), "the released order ignores bytes"
 
 
 async def test_deleted_token_is_named_and_unknown_ones_share_a_row(start: Start) -> None:
