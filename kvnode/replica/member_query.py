@@ -7,11 +7,13 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Generic
 
-from kvnode.errors import KvnodeError
-from kvnode.ports import Done
+from kvnode.errors import KvnodeError, PeerUnreachable
+from kvnode.ports import Done, Hello
 from kvnode.raft.types import Member
 from kvnode.replica.methods import PeerMethod, Request, Response
 from kvnode.replica.node import NodeContext
+from kvnode.replica.peer_client import call_address
+from kvnode.wire_limits import ADDRESSES_MAX
 
 _TIMEOUT_S: Final = 3.0
 
@@ -59,9 +61,32 @@ class MemberQuery(Generic[Request, Response]):
                 done(sorted(reports, key=lambda report: report.name), None)
 
         node.scheduler.call_soon(on_response, node.own_member(), self.describe(request), None)
+        dialed = 0
         for member in others:
             respond = partial(on_response, member)
-            node.peers.call(member.node_id, self._method, request, _TIMEOUT_S, respond)
+            if node.raft.id not in read_replicas or member.node_id not in read_replicas:
+                node.peers.call(member.node_id, self._method, request, _TIMEOUT_S, respond)
+            elif dialed < ADDRESSES_MAX:
+                dialed += 1
+                self._dial(member, request, respond)
+            else:
+                message = f"an agent queries at most {ADDRESSES_MAX} others; use a server's address"
+                node.scheduler.call_soon(respond, None, PeerUnreachable(message))
+
+    def _dial(self, member: Member, request: Request, done: Done[Response]) -> None:
+        """Use a new connection, because read replicas are not connected to each other."""
+
+        def on_response(value: tuple[Hello, Response] | None, error: KvnodeError | None) -> None:
+            if value is None:
+                done(None, error)
+            elif value[0].node_id != member.node_id:
+                done(None, PeerUnreachable(f"another node has its address, {member.address}"))
+            else:
+                done(value[1], None)
+
+        call_address(
+            self._node.transport, member.address, self._method, request, _TIMEOUT_S, on_response
+        )
 
     def _others(self) -> list[Member]:
         raft = self._node.raft

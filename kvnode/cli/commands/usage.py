@@ -61,8 +61,8 @@ def usage(
 ) -> None:
     """Show keys and bytes by prefix, and the costliest tokens and addresses of the whole cluster.
 
-    A client has a row for each member that it uses. With --clients it has one row, in which via is its busiest
-    member and the number of others. A warning names each member that did not respond.
+    A client has a row for each member that it uses. With --clients it has one row, in which via is its
+    busiest member and the number of others. A warning names each member that did not respond.
     With ACLs, clients and quotas require operator:read.
 
     Examples: kvnode usage · kvnode usage --clients · kvnode usage app/ --limit 5

@@ -59,6 +59,20 @@ async def test_members_are_summed_and_missing_ones_are_named(
             assert all(f"the clients of {node.name} are not shown" in messages for node in others)
 
 
+async def test_agent_sees_the_clients_of_another_agent(tmp_path: Path) -> None:
+    server, *agents = nodes = cluster_nodes(tmp_path)
+    server.flags = ["--bootstrap-expect=1"]
+    for agent in agents:
+        agent.flags = ["--read-replica", f"--retry-join=127.0.0.1:{server.peer_port}"]
+    async with running(nodes) as cluster:
+
+        async def shows_the_other_agent() -> bool:
+            await cluster.ready()  # its requests are the load
+            return agents[1].name in (await usage(agents[0])).stdout
+
+        await cluster.until(shows_the_other_agent, "the other agent reports its clients")
+
+
 @pytest.mark.integration
 async def test_member_of_an_earlier_release_is_named(tmp_path: Path) -> None:
     new, old = nodes = cluster_nodes(tmp_path, 2)
