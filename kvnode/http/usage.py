@@ -160,7 +160,7 @@ class UsageTable:
         self._by_secret_hash[usage.secret_hash] = usage
 
     def former_owner(self, secret: str) -> Usage:
-        """Return the row that reports the requests with an invalid secret. No limit may depend on it."""
+        """Return the row that reports the requests with an invalid secret. It must grant no capacity."""
         usage = self._by_secret_hash.get(hash(secret)) or self.users.get(UNKNOWN_TOKENS)
         if usage is None:
             usage = self.users[UNKNOWN_TOKENS] = self._idle[UNKNOWN_TOKENS] = Usage(UNKNOWN_TOKENS)
