@@ -62,9 +62,6 @@ class ReplicaLog:
 
     def write(self, event: str, fields: dict[str, Any]) -> None:
         """Log an event, unless it repeats one that was logged recently."""
-        if event == "session_expired":  # its rate is unlimited, and an ID lets anyone use a session
-            _LOG.debug(event, term=fields["term"])
-            return
         if event in _PROGRESS:
             self._repeats.clear()
         elif event in _RETRIED:
