@@ -39,12 +39,18 @@ _NODE_ID_FIELDS = ("peer", "leader", "member", "to")
 """The fields that may hold a node ID."""
 ACCESS_EVENT = "request_completed"
 """The event of the access log."""
-_AUDIT_PREFIXES = ("access_", ACCESS_EVENT, "lock_lost")
-"""The events that name keys or clients, which not every follower may read."""
+_AUDIT_PREFIXES = (
+    "access_",
+    ACCESS_EVENT,
+    "lock_lost",
+    "check_status_changed",
+    "service_deregistered",
+)
+"""The events that name keys, services or clients, which not every follower may read."""
 FOLLOWER_LINES_MAX = 1000
 """The maximum number of lines that are buffered for one follower."""
 RECENT_LINES_MAX = 1000
-"""The number of past lines that a follower can request. The audit log and the access log are not retained."""
+"""The number of past lines that a follower can request. It never receives past audit events."""
 
 
 class _Tee:
@@ -199,7 +205,7 @@ class Logs:
         Args:
             level: The minimum level, independent of the log's own level.
             as_json: Whether each line is a JSON object instead of human-readable text.
-            with_audit: Whether to include the audit log and the access log, which name keys and clients.
+            with_audit: Whether to include the events that name keys, services or clients.
             with_recent: Whether to begin with the most recent lines.
         """
         follower = LogFollower(_LEVELS[level], as_json=as_json, with_audit=with_audit)

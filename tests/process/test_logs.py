@@ -58,10 +58,13 @@ async def test_follower_has_its_own_level(logs: Logs, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("with_audit", [False, True])
-async def test_lost_lock_is_streamed_only_with_the_audit_log(logs: Logs, with_audit: bool) -> None:
+@pytest.mark.parametrize("event", ["lock_lost", "check_status_changed", "service_deregistered"])
+async def test_names_of_applications_are_streamed_only_with_the_audit_log(
+    logs: Logs, event: str, with_audit: bool
+) -> None:
     async with aclosing(logs.follow("info", False, with_audit)) as lines:
         task = await begin(lines)
-        _LOG.warning("lock_lost", key="private")
+        _LOG.warning(event, key="private")
         _LOG.warning("stumbled")
         assert (b"private" in await asyncio.wait_for(task, HANG_S)) is with_audit
 
