@@ -6,7 +6,13 @@ import re
 from typing import Final
 
 from kvnode.catalog.assignment import is_run
-from kvnode.store.encoding.catalog import MAINTENANCE, MEMBER_CHECK, PASSING, Check, is_expired
+from kvnode.store.encoding.catalog import (
+    MAINTENANCE,
+    PASSING,
+    Check,
+    is_expired,
+    is_membership_check,
+)
 
 _HTTP_STATUS: Final = re.compile(r"HTTP \w+ \S+: ([0-9]{3}) ")
 _NETWORK_FAILURE: Final = re.compile(
@@ -15,15 +21,17 @@ _NETWORK_FAILURE: Final = re.compile(
 )
 
 
-def status_reason(check: Check) -> str:
-    """Return why a check has its current status."""
+def status_reason(check: Check, *, is_registration: bool = False) -> str:
+    """Return why a check has its current status. ``is_registration`` is that of ``StatusChange``."""
     is_passing = check.status == PASSING
     if check.type == MAINTENANCE:
         return f"maintenance mode {'ended' if is_passing else 'began'}"
-    if check.is_local and check.check_id == MEMBER_CHECK:
+    if check.is_local and is_membership_check(check.check_id):
         return f"the member is {'reachable' if is_passing else 'unreachable'}"
     if not is_run(check):
         return "no heartbeat within the TTL" if is_expired(check) else "a client set the status"
+    if is_registration:
+        return "the check was registered again with this status"
     if check.type == "alias":
         return "the health of the alias's target changed"
     if is_passing:

@@ -44,7 +44,9 @@ class ApplicationLog:
         if self._node.is_leader:
             self._terms.append(self._node.raft.term)
 
-    def status_changed(self, index: int, check: Check, previous: str) -> None:
+    def status_changed(
+        self, index: int, check: Check, previous: str, is_registration: bool
+    ) -> None:
         """Log a ``StatusChange``."""
         if not self._has_appended(index):
             return
@@ -57,11 +59,11 @@ class ApplicationLog:
                 "check": check.check_id,
                 "previous": previous,
                 "status": check.status,
-                "reason": status_reason(check),
+                "reason": status_reason(check, is_registration=is_registration),
                 "index": index,
             },
-            group=check.service_name or check.node,
-            subject=(check.node, check.check_id),
+            check.service_name or check.node,
+            (check.node, check.check_id),
         )
 
     def service_evicted(self, index: int, service: Service, reason: str) -> None:
@@ -80,8 +82,8 @@ class ApplicationLog:
                 "reason": reason,
                 "index": index,
             },
-            group=service.name,
-            subject=(service.node, service.service_id),
+            service.name,
+            (service.node, service.service_id),
         )
 
     def lock_ended(self, index: int, key: bytes, session: Session, locks: int, reason: str) -> None:
@@ -101,8 +103,8 @@ class ApplicationLog:
                 "locks": locks,
                 "index": index,
             },
-            group=name.rpartition("/")[0].partition("/")[0],
-            subject=name,
+            name.rpartition("/")[0].partition("/")[0],
+            name,
         )
 
     def maintain(self, now: float) -> None:
@@ -123,7 +125,8 @@ class ApplicationLog:
         node = self._node
         return node.raft.log.term_at(Index(index - node.store.meta.index_offset)) in self._terms
 
-    def _write(self, event: str, fields: dict[str, Any], *, group: str, subject: Hashable) -> None:
+    def _write(self, event: str, fields: dict[str, Any], group: str, subject: Hashable) -> None:
+        """Log a line unless its ``LineBudget`` for this group and subject is exhausted."""
         if not self._budgets:
             self._period_end = self._node.scheduler.time() + PERIOD_S
         fields = {

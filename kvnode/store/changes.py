@@ -70,11 +70,13 @@ class Deregistered(NamedTuple):
 
 
 class StatusChange(NamedTuple):
-    """An existing check has a new status, or maintenance mode has begun or ended."""
+    """A check has a new status, or an outage marker was added or removed (``is_outage_marker``)."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
     check: Check
     previous: str
+    is_registration: bool = False
+    """Whether a registration set the status, as opposed to a probe, a heartbeat or an expiry."""
 
 
 class ServiceEvicted(NamedTuple):

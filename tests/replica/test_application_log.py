@@ -11,7 +11,7 @@ from kvnode.replica.application_log import FIELD_LENGTH_MAX, PERIOD_S
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.sessions import REPORTED_LOCKS_MAX, KvLock, SessionDestroy
-from kvnode.store.encoding.catalog import Check, CheckDefinition, Node, Service
+from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, CheckDefinition, Node, Service
 from tests.replica.clocks.sessions import SECOND, A, B, create
 from tests.support.cluster import Cluster
 
@@ -164,3 +164,34 @@ def test_mass_failure_hides_no_lost_lock_and_is_counted_when_the_node_stops(
     assert (len(logged(cluster, CHECKS)), len(logged(cluster, LOCKS))) == (SHARED_LINES_MAX, 1)
     cluster.machines[0].replica.halt()
     assert logged(cluster, "log_lines_dropped", "kind", "lines") == [(CHECKS, 1)]
+
+
+def test_short_outage_of_a_member_is_logged(cluster: Cluster) -> None:
+    """It hides the member's services although no existing check changes its status."""
+    cluster.run(5)
+    cluster.isolate(cluster.machines[2])
+    store = cluster.machines[0].replica.store
+    cluster.until(lambda: store.catalog().check("n2", UNREACHABLE_CHECK))
+    cluster.network.heal()
+    cluster.until(lambda: not store.catalog().check("n2", UNREACHABLE_CHECK))
+    cluster.run(1)
+    assert logged(cluster, CHECKS, "catalog_node", "status", "reason") == [
+        ("n2", "critical", "the member is unreachable"),
+        ("n2", "passing", "the member is reachable"),
+    ]
+
+
+def test_registration_that_resets_a_status_is_not_logged_as_a_probe(cluster: Cluster) -> None:
+    check = CHECK._replace(type="http", status="critical")
+    write(cluster, registration(check), update("passing")._replace(type="http"))
+    write(cluster, registration(check)._replace(keep_status=True))
+    assert logged(cluster, CHECKS, "reason") == [
+        ("the check was registered again with this status",),
+        ("the http probe succeeded",),
+    ]
+
+
+def test_check_that_only_imitates_maintenance_causes_no_line(cluster: Cluster) -> None:
+    check = CHECK._replace(check_id="m", type="maintenance", is_local=False)
+    write(cluster, registration(check), Deregister("app", check_id="m"))
+    assert not logged(cluster, CHECKS)

@@ -52,7 +52,6 @@ from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     CRITICAL,
     EXTINCTION_INDEX,
-    MAINTENANCE,
     MEMBER_CHECK,
     NODE_INDEX,
     PASSING,
@@ -68,6 +67,7 @@ from kvnode.store.encoding.catalog import (
     decode_service,
     fold,
     forget_decoded,
+    is_outage_marker,
     is_unchanged,
     node_key,
     service_key,
@@ -169,7 +169,9 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
         if command.sender and (yield from _claim_check_id(batch, index, check)):
             value = SHARED_CHECK_ID + position
             check = check._replace(shared_id=check.check_id if check.service_id else "")
-        yield from set_check(batch, index, check, keep_status=command.keep_status)
+        yield from set_check(
+            batch, index, check, keep_status=command.keep_status, is_registration=True
+        )
         yield
     if command.service is not None and command.replace_checks:
         kept = {fold(check.check_id) for check in command.checks}
@@ -301,7 +303,7 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
             moved = CatalogReader(batch).check(CLUSTER_NODE, check_id)
             return Result(not (moved and _was_handed_over(batch, node, moved.service_id)), index)
         batch.changes.append(Deregistered(node, check_key(node, check_id)))
-        if check.type == MAINTENANCE:
+        if is_outage_marker(check):
             batch.changes.append(StatusChange(index, check._replace(status=PASSING), check.status))
         yield from remove_check(batch, index, check)
     else:
@@ -480,7 +482,14 @@ def set_service(batch: Batch, index: int, service: Service, created: int = 0) ->
         yield from _instance_removed(batch, index, found.name)
 
 
-def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = False) -> Steps[None]:
+def set_check(
+    batch: Batch,
+    index: int,
+    check: Check,
+    *,
+    keep_status: bool = False,
+    is_registration: bool = False,
+) -> Steps[None]:
     """Write a check. If it is critical, invalidate the sessions that are bound to it.
 
     Raises:
@@ -499,9 +508,9 @@ def set_check(batch: Batch, index: int, check: Check, *, keep_status: bool = Fal
     if keep_status and found is not None:
         check = check._replace(status=found.status, output=found.output)
     if found is not None and found.status != check.status:
-        batch.changes.append(StatusChange(index, check, found.status))
-    elif found is None and check.type == MAINTENANCE:
-        batch.changes.append(StatusChange(index, check, PASSING))
+        batch.changes.append(StatusChange(index, check, found.status, is_registration))
+    elif found is None and is_registration and is_outage_marker(check):
+        batch.changes.append(StatusChange(index, check, PASSING, is_registration))
     if check.status == CRITICAL:
         yield from _end_sessions(batch, index, check.node, check.check_id, "became critical")
     batch.changes.append(CheckChange(check))

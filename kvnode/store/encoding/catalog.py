@@ -267,6 +267,11 @@ def is_membership_check(check_id: str) -> bool:
     return fold(check_id) in (fold(MEMBER_CHECK), fold(UNREACHABLE_CHECK))
 
 
+def is_outage_marker(check: Check) -> bool:
+    """Whether a check exists only while it is critical: during maintenance, or for an unreachable member."""
+    return check.is_local and (check.type == MAINTENANCE or check.check_id == UNREACHABLE_CHECK)
+
+
 def affects_services(node: str, check_id: str) -> bool:
     """Whether a check without a service counts toward the health of its node's services.
 
