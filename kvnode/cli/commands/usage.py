@@ -97,8 +97,14 @@ def usage(
         if rows := _rows_by_node(kind, combined, nodes):
             emit_text("\n")
             emit_table(
-                list(columns), [[row.get(field, "-") for field in columns.values()] for row in rows]
+                list(columns), [[_cell(row, field) for field in columns.values()] for row in rows]
             )
+
+
+def _cell(row: dict[str, Any], field: str) -> object:
+    """Return a value or a dash, because an empty cell would shift the later columns for a script."""
+    value = row.get(field, "")
+    return "-" if value == "" else value
 
 
 def _show_totals(cluster: Cluster, limit: int, output: Output) -> None:

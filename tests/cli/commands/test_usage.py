@@ -95,3 +95,9 @@ def test_clients_are_shown_without_keys(admin: Run) -> None:
     assert "Initial Management Token" in tokens
     assert [row[0] for row in rows(addresses)] == ["127.0.0.1"]
     assert "takes no prefix" in admin("usage --clients team/", 2).stderr
+
+
+def test_empty_cells_do_not_shift_the_columns(admin: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    unknown = {"Node": "solo", "Accessor": "", "Connections": 0, "Description": ""}
+    monkeypatch.setattr("kvnode.cli.commands.usage._rows_by_node", lambda *_: [unknown])
+    assert rows(admin("usage").stdout.split("\n\n")[1]) == [["solo", "-", "0", *["-"] * 10]]
