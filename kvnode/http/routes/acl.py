@@ -245,8 +245,7 @@ class AclRoutes:
 
     def _find_token(self, engine: Engine, accessor: str) -> Token | None:
         """Return a stored or built-in token, unless it has expired."""
-        built_in = (token for token in self._access.built_in() if token.row_id == accessor)
-        token = find(engine, Token, accessor) or next(built_in, None)
+        token = self._access.by_accessor(engine, accessor)
         return None if token is None or token.has_expired(self._replica.wall_clock.now()) else token
 
     def create_token(self, request: Request) -> Read:

@@ -9,8 +9,6 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from kvnode.acl.builtin import MANAGEMENT_ID
-from kvnode.acl.lookup import find
-from kvnode.acl.models import Token
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl, enforced
@@ -135,8 +133,7 @@ class _View:
         has_details = False
         status = "unknown" if client.key == UNKNOWN_TOKENS else "valid"
         if access is not None and client.accessor:
-            built_in = {each.row_id: each for each in access.built_in()}.get(client.accessor)
-            token = find(self._replica.store.engine, Token, client.accessor) or built_in
+            token = access.by_accessor(self._replica.store.engine, client.accessor)
             has_details = self._allows(Permission("acl", Access.READ))
             # Another member may have a management token in its settings that this node lacks.
             if token is None and client.accessor != MANAGEMENT_ID:
