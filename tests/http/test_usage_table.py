@@ -67,3 +67,10 @@ def test_address_reports_omitted_tokens_unless_they_have_expired() -> None:
     assert host.has_more_tokens
     assert len(host.tokens) == TOKENS_PER_ADDRESS_MAX
     assert {NO_TOKEN, "last"} <= host.tokens.keys()
+
+
+def test_only_the_latest_samples_are_retained() -> None:
+    usage = Usage("a")
+    for number in range(20):
+        usage.sample("GET", b"%d" % number)
+    assert [int(sample.key) for sample in usage.samples] == [*range(4, 20)]

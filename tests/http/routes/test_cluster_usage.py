@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.acl.models import Token
 from kvnode.http.usage import SAMPLED_KEY_BYTES_MAX, Sample
 from kvnode.http.usage_report import combine, main_request
 from kvnode.replica.member_reports import ClientUsage, Load, MainRequest
@@ -118,3 +119,23 @@ def test_main_request_names_a_key_or_its_folder(
 ) -> None:
     samples = [Sample(0, 4, "PUT", key) for key in keys] + [Sample(0, 1, "GET", b"other")]
     assert main_request(samples) == ("PUT", *expected)
+
+
+@pytest.mark.parametrize("policy", ["read", "list"])
+async def test_key_list_policy_hides_the_main_key(start: Start, policy: str) -> None:
+    node = await start(acls=True, acl_enable_key_list_policy=True)
+    rules = 'operator = "read"\n' + ALL_KEYS.replace("write", policy)
+    operator = await create_token(node, "operator", rules)
+    await send(node, (await create_token(node, "app"))["SecretID"], "/v1/kv/private")
+    usage = await usage_of(node, token=operator["SecretID"])
+    assert ("private" in str(usage)) is (policy == "list")
+
+
+async def test_expired_token_is_marked(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = await start(acls=True)
+    token = (await node.request("PUT", "/v1/acl/token", '{"ExpirationTTL": "1h"}')).json
+    await send(node, token["SecretID"], "/v1/kv/a")
+    assert {row["Status"] for row in (await usage_of(node))["Tokens"]} == {"valid"}
+    monkeypatch.setattr(Token, "has_expired", lambda token, _now: bool(token.expires))
+    statuses = {row["Accessor"]: row["Status"] for row in (await usage_of(node))["Tokens"]}
+    assert statuses[token["AccessorID"]] == "expired"
