@@ -141,6 +141,12 @@ bench: compiled system-packages ## compare the compiled build with etcd and Cons
 	-@sh benchmarks/download.sh consul
 	-@sh benchmarks/download.sh etcd
 	$(ON_COMPILED) benchmarks/run.py $(BENCH_ARGS)
+	$(if $(BENCH_ARGS),,$(ON_COMPILED) benchmarks/storms.py)
+
+.PHONY: bench-storms
+bench-storms: compiled system-packages ## time a bystander while one client overloads kvnode or Consul
+	-@sh benchmarks/download.sh consul
+	$(ON_COMPILED) benchmarks/storms.py $(BENCH_ARGS)
 
 .PHONY: bench-large
 bench-large: compiled ## compare the cost of puts and gets at a million keys of 1 kB and at a thousand

@@ -10,6 +10,8 @@
 - `report.py` turns the saved results into tables and a plot, using `stats.py`, `fixed_rate_tables.py`
   and `plot.py`.
 
+It then runs `storms.py`, which times a bystander while another client overloads the cluster.
+
 Terms:
 
 - *load*: one kind of request, such as `put` or `renew`, or a mix of several.

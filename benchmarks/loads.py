@@ -239,6 +239,40 @@ the catalog.
 LOADS = PRODUCTION_LOADS | SINGLE_LOADS
 
 
+def _get_and_close(n: int, _serial: int) -> Request:
+    return Request("GET", f"/v1/kv/{key(n)}", headers="Connection: close\r\n")
+
+
+def _import(n: int, serial: int) -> Request:
+    numbers = range(64 * n, 64 * (n + 1))
+    sets = [_set(f"app/import/{each % 100_000}", value(each, serial, 20)) for each in numbers]
+    return _put_json("/v1/txn", sets)
+
+
+def _register_with_agent(n: int, serial: int) -> Request:
+    service = {"ID": f"web{n % 2000}", "Name": "web", "Port": 80, "Tags": [f"{serial}-{n}"]}
+    return _put_json("/v1/agent/service/register", service | {"Check": {"TTL": "1h"}})
+
+
+_POLL_SERVICE = (9, _fixed("GET", "/v1/health/service/big?passing"), "")
+_POLL_FOLDER = (9, _fixed("GET", f"/v1/kv/{PREFIX}?recurse"), "")
+
+STORMS = {
+    "gets": (2000, LOADS["get-default"]),
+    "connections": (2000, Load("Get without keep-alive", _get_and_close, "")),
+    "puts": (2000, LOADS["put"]),
+    "large-values": (200, LOADS["put-100k"]),
+    "import": (200, Load("Transaction of 64 puts", _import, "", 2000)),
+    "poll-filter": (500, _mix("Poll a filter", (9, _filtered, ""), _ONE_CHECK)),
+    "poll-service": (500, _mix("Poll 500 instances", _POLL_SERVICE, _ONE_CHECK)),
+    "poll-folder": (200, _mix("Poll 10,000 values", _POLL_FOLDER, _ONE_PUT)),
+    "register": (1000, Load("Register with an agent", _register_with_agent, "", 4000)),
+}
+"""The connections and the load of each storm in `storms.py`, which checks no proofs. `register` is last,
+because its services cause background work afterwards.
+"""
+
+
 def seed_batches(writes: int) -> Iterator[list[tuple[str, bytes]]]:
     """Yield ``writes`` keys and values, in groups that fit a transaction of every system."""
     for first in range(0, writes, FOLDER_KEYS):

@@ -3,7 +3,7 @@
 --   wrk -t1 -s replay.lua [options] URL -- FILE PROOF CONNECTIONS SECONDS
 --
 -- FILE   requests, each as "<length>\n<bytes>"
--- PROOF  lines of which every successful response body contains at least one
+-- PROOF  lines of which every successful response body contains at least one; if empty, only the status counts
 --
 -- The measurement starts a few responses after all CONNECTIONS have had a request in flight, so it excludes
 -- connection setup, and lasts SECONDS. The script prints "STARTED" and "STOPPED" at those moments. When wrk
@@ -61,7 +61,7 @@ local function is_proven(body)
   for _, proof in ipairs(proofs) do
     if string.find(body, proof, 1, true) then return true end
   end
-  return false
+  return #proofs == 0
 end
 
 function response(status, headers, body)

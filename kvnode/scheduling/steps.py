@@ -88,15 +88,15 @@ def drain(
     handle: Callable[[T], None],
     has_time: Callable[[], bool],
     steps_max: int = UNLIMITED,
-    stride: int = 1,
 ) -> None:
     """Run one slice of a queue: pop items from the front and pass each to ``handle``.
 
-    The slice ends as in ``run_slice``, or when the queue is empty. If ``handle`` raises an exception, its
-    item is dropped and the others stay queued, so schedule the next slice in a ``finally`` clause.
+    The slice ends as in ``run_slice`` with a stride of 1, or when the queue is empty. If ``handle`` raises an
+    exception, its item is dropped and the others stay queued, so schedule the next slice in a ``finally``
+    clause.
     """
     for step in range(steps_max):
-        if not queue or (step and step % stride == 0 and not has_time()):
+        if not queue or (step and not has_time()):
             return
         handle(queue.popleft())
 

@@ -25,9 +25,19 @@ def test_slice_ends_at_the_step_limit_or_when_time_is_up(
 ) -> None:
     done: list[int] = []
     run_slice(counting(done, 10), steps_max, lambda: has_time, stride)
+    assert done == list(range(expected))
+
+
+@pytest.mark.parametrize(
+    ("steps_max", "has_time", "expected"),
+    [(UNLIMITED, False, 1), (6, True, 6), (UNLIMITED, True, 10)],
+)
+def test_drain_ends_at_the_step_limit_or_when_time_is_up(
+    steps_max: int, has_time: bool, expected: int
+) -> None:
     handled: list[int] = []
-    drain(deque(range(10)), handled.append, lambda: has_time, steps_max, stride)
-    assert done == handled == list(range(expected))
+    drain(deque(range(10)), handled.append, lambda: has_time, steps_max)
+    assert handled == list(range(expected))
 
 
 def test_short_work_does_not_check_the_budget() -> None:
@@ -36,7 +46,7 @@ def test_short_work_does_not_check_the_budget() -> None:
 
     with pytest.raises(StopIteration, match="result"):
         run_slice(counting([], 3), UNLIMITED, has_time, 4)
-    drain(deque(range(4)), lambda _: None, has_time, stride=4)
+    drain(deque([0]), lambda _: None, has_time)
 
 
 def test_failing_item_leaves_the_others_queued() -> None:

@@ -4,18 +4,20 @@ Code runs several times slower when it is not in the CPU's caches, and every rec
 evicts it. So each stage is run for many connections in a row, instead of handling one connection from
 start to finish. With 32 connections this saves a fifth of the leader's CPU time per read. With one
 connection, nothing is delayed.
+
+In both queues of this module, users (``pipeline.Client``) take turns, so that one user's backlog does not
+delay the others. A user that is alone gets every turn.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 from kvnode.ports import Scheduler
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
-from kvnode.scheduling.steps import drain
+from kvnode.scheduling.round_robin import RoundRobin
 
 SMALL_BYTES: Final = 4096
 """Larger requests and responses are not batched, because holding many of them would use too much memory."""
@@ -25,8 +27,10 @@ STEPS_MAX: Final = 256
 """The step limit per event-loop iteration. It takes a few milliseconds, so heartbeats and timers stay
 on time.
 """
-_STRIDE: Final = 16
-"""The number of steps between two checks of the time budget."""
+TURN_STEPS: Final = 16
+"""The most steps in one user's turn. A turn also ends with the time budget, so a user with expensive requests
+starts fewer of them.
+"""
 _FEW: Final = 3
 """With this many connections or fewer, batching is not worth waiting for the next iteration."""
 
@@ -47,18 +51,20 @@ class IoBatcher:
         self._loop = loop
         self._budget = TimeBudget(budget_table.IO_BATCH_S, loop)
         self._steps_max = steps_max
-        self._steps: deque[_Step] = deque()
+        self._steps: RoundRobin[_Step] = RoundRobin()
+        self._count = 0
         self.is_due = False
         self.is_worthwhile = False
         """Whether the last batch was large, which predicts that the next requests also arrive together."""
 
-    def add(self, step: Callable[[], None], abort: Callable[[], None]) -> None:
-        """Add a step to the next batch.
+    def add(self, step: Callable[[], None], abort: Callable[[], None], user: str = "") -> None:
+        """Add a step to the next batch. Steps without a user share their turns.
 
         If the step raises, ``abort`` closes its connection. A response may be missing then, so the
         client would otherwise wait forever or mistake the next response for it.
         """
-        self._steps.append((step, abort))
+        self._steps.add(user, (step, abort))
+        self._count += 1
         self.begin()
 
     def begin(self) -> None:
@@ -72,47 +78,67 @@ class IoBatcher:
         return self.is_due or waiting > _FEW
 
     def _run(self) -> None:
-        steps = self._steps
-        count = len(steps)
-        self.is_worthwhile = count > _FEW
+        self.is_worthwhile = self._count > _FEW
+        left, unchecked = min(self._count, self._steps_max), 0
         try:
-            drain(steps, _run_step, self._budget.has_time, min(count, self._steps_max), _STRIDE)
+            while left:
+                if unchecked >= TURN_STEPS:  # a check costs as much as a short step
+                    if not self._budget.has_time():
+                        break
+                    unchecked = 0
+                steps = self._steps.next_turn()
+                length = min(len(steps), left, TURN_STEPS)
+                left -= length
+                unchecked += length
+                for _ in range(length):
+                    self._count -= 1
+                    _run_step(steps.popleft())
         finally:  # a failed step must not strand the remaining ones
-            self.is_due = bool(steps)
-            if steps:
+            self.is_due = self._count > 0
+            if self.is_due:
                 self._loop.call_soon(self._run)
 
 
 class StartQueue:
-    """Limits the time per event-loop iteration in which requests are started. The others wait in order."""
+    """Limits the time per event-loop iteration in which requests are started. The others take turns."""
 
     def __init__(self, loop: Scheduler, budget_s: float) -> None:
         self._loop = loop
         self._budget = TimeBudget(budget_s, loop)
-        self._waiting: deque[tuple[float, _Step]] = deque()
+        self._waiting: RoundRobin[tuple[float, _Step]] = RoundRobin()
+        self._is_due = False
 
     def may_start(self, later_s: float) -> bool:
         """Return whether a request may start now. It will cost ``later_s`` in later iterations."""
-        return not self._waiting and self._budget.has_time(later_s)
+        return not self._is_due and self._budget.has_time(later_s)
 
-    def add(self, later_s: float, start: Callable[[], None], abort: Callable[[], None]) -> None:
+    def add(
+        self, later_s: float, start: Callable[[], None], abort: Callable[[], None], user: str = ""
+    ) -> None:
         """Queue a request that may not start now. ``abort`` is called if ``start`` raises."""
-        if not self._waiting:
+        if not self._is_due:
+            self._is_due = True
             self._loop.call_soon(self._run)
-        self._waiting.append((later_s, (start, abort)))
+        self._waiting.add(user, (later_s, (start, abort)))
 
     def _run(self) -> None:
         waiting = self._waiting
         try:
-            while waiting and self._budget.has_time(waiting[0][0]):
-                try:
-                    # The step stays queued, so that ``add`` does not schedule a second run.
-                    _run_step(waiting[0][1])
-                finally:
-                    waiting.popleft()
+            while waiting.has_items and self._budget.has_time():
+                self._run_turn()
         finally:
-            if waiting:
+            self._is_due = waiting.has_items
+            if self._is_due:
                 self._loop.call_soon(self._run)
+
+    def _run_turn(self) -> None:
+        """Start at least one request of the next user, so that no user loses a turn to the budget."""
+        requests = self._waiting.next_turn()
+        for started in range(min(len(requests), TURN_STEPS)):
+            has_time = self._budget.has_time(requests[0][0])
+            if started and not has_time:
+                return
+            _run_step(requests.popleft()[1])
 
 
 def _run_step(item: _Step) -> None:

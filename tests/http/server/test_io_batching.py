@@ -12,7 +12,7 @@ import pytest
 
 from kvnode.http.messages import Response
 from kvnode.http.server.fast_path.connection import FastPathConnection
-from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, IoBatcher
+from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, TURN_STEPS, IoBatcher, StartQueue
 from tests.support.http.wire import Wire, read_response
 from tests.support.loops import Loop
 from tests.support.server import Node, Start
@@ -44,6 +44,55 @@ def test_step_added_by_a_step_runs_in_the_following_iteration() -> None:
     loop.turn()
     assert done == [1]
     assert not loop.due
+
+
+def test_users_take_turns_in_a_batch() -> None:
+    loop, done = Loop(), []
+    batches = IoBatcher(loop)
+    for number in range(2 * STEPS_MAX):
+        batches.add(partial(done.append, number), ignore, "storm")
+    batches.add(partial(done.append, "bystander"), ignore, "bystander")
+    loop.turn()
+    assert done == [*range(TURN_STEPS), "bystander", *range(TURN_STEPS, STEPS_MAX - 1)]
+
+
+def test_user_that_is_alone_gets_the_whole_budget_for_starts() -> None:
+    loop, done = Loop(), []
+    starts = StartQueue(loop, 100.0)
+    for number in range(200):
+        starts.add(1.0, partial(done.append, number), ignore, "storm")
+    loop.turn()
+    assert done == list(range(100))
+
+
+def test_expensive_requests_do_not_slow_cheap_ones_to_their_rate() -> None:
+    loop, done = Loop(), []
+    starts = StartQueue(loop, 1.0)
+    for user, cost_s in [("slow", 1.0)] * 5 + [("fast", 0.01)] * 10:
+        starts.add(cost_s, partial(done.append, user), ignore, user)
+    loop.turn()
+    loop.turn()
+    assert done == ["slow", *["fast"] * 10, "slow"]
+
+
+@pytest.mark.usefixtures("io_batching_modes")
+@pytest.mark.parametrize("is_valid", [True, False])
+async def test_only_a_valid_token_has_turns_of_its_own(start: Start, is_valid: bool) -> None:
+    """All connections have one address. Without a time budget, each iteration starts one request."""
+    node = await start(acls=True, list_budget_s=0.0)
+    get = b"GET /v1/status/leader HTTP/1.1\r\nHost: h\r\nX-Consul-Token: %b\r\n\r\n"
+    storm = [await _connect(node) for _ in range(40)]
+    reader, _, bystander = await _connect(node)
+    for _, _, connection in storm:
+        connection.data_received(get % b"")
+    bystander.data_received(get % (node.token.encode() if is_valid else b"made-up"))
+    admission = node.server.admission_control
+    while node.server.recorder.fast < len(storm) // 2:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    waiting = len(storm) + 1 - node.server.recorder.fast
+    # The bystander's request is the only longer one, so the buffered bytes show whether it still waits.
+    assert (admission.body_bytes == waiting * len(get % b"")) == is_valid
+    assert (await read_response(reader)).status == 200
 
 
 def test_failing_step_aborts_only_its_own_connection() -> None:

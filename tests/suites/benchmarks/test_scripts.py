@@ -74,6 +74,12 @@ TINY_RUNS = {
         {"_GETS": 10, "_WATCHERS": 2, "_CHANGES": 1},
         ["curl"],
     ),
+    "storms": TinyRun(
+        "--systems kvnode --only puts:4 --seconds=0.3 --data-dir={tmp}",
+        "| Put, 4 | kvnode |",
+        {"_RAMP_S": 0, "_SETTLE_S": 0},
+        ["wrk"],
+    ),
 }
 FOLLOW_UPS = {
     "micro": ("micro", TinyRun("--keys=10 --data-dir={tmp}", "10 keys: put")),

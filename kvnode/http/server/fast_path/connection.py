@@ -160,7 +160,7 @@ class FastPathConnection(ExchangeOwner):
         )
         if is_crowded and not self._received and is_batchable(data):
             self._received = data
-            context.batches.add(self._read, self.abort)
+            context.batches.add(self._read, self.abort, self.client.user.key)
         else:
             data, self._received = self._received + data, b""
             self._process(data)
@@ -196,7 +196,7 @@ class FastPathConnection(ExchangeOwner):
             self.check_half_close()
         elif not (self._responses.is_paused or self._is_closing()):
             # Closing takes 10 µs, and thousands of clients may disconnect at the same moment.
-            self.context.batches.add(self.finish, self.abort)
+            self.context.batches.add(self.finish, self.abort, self.client.user.key)
         return not self._is_closing()
 
     def _is_closing(self) -> bool:
@@ -430,7 +430,7 @@ class FastPathConnection(ExchangeOwner):
                 return False
         self._next = _Next.QUEUED
         self.deadline = _NEVER
-        starts.add(later_s, self._take_turn, self.abort)
+        starts.add(later_s, self._take_turn, self.abort, self.client.user.key)
         return False
 
     def _take_turn(self) -> None:
@@ -515,7 +515,9 @@ class FastPathConnection(ExchangeOwner):
         if delegated is not None:
             delegated.disconnect()
             # Canceling a handler takes 40 µs, and thousands of clients may disconnect at the same moment.
-            self.context.starts.add(_DELEGATED_S / 4, delegated.release, self.abort)
+            self.context.starts.add(
+                _DELEGATED_S / 4, delegated.release, self.abort, self.client.user.key
+            )
 
     # --- flow control ----------------------------------------------------------------------
 
@@ -545,7 +547,7 @@ class FastPathConnection(ExchangeOwner):
             return
         if self.state is State.DRAINING or self._input is _Input.ENDED:
             if self._responses.awaits_batch:  # thousands of connections may close in one iteration
-                self.context.batches.add(self.finish, self.abort)
+                self.context.batches.add(self.finish, self.abort, self.client.user.key)
             else:
                 self._close_when_sent(now)
             return

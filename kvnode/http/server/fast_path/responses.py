@@ -74,7 +74,7 @@ class ResponseQueue:
                 context.admission_control.requests
             ):
                 if not self._outgoing:
-                    context.batches.add(self.send, owner.abort)
+                    context.batches.add(self.send, owner.abort, owner.client.user.key)
                 self._outgoing += data
             else:
                 self.send()
