@@ -32,8 +32,9 @@ class Quantity(NamedTuple):
     is_reset_by_restart: bool = False
 
 
+MEMORY = Quantity("private MiB", "Private memory of the largest server, MiB", 0.05, max, True)
 QUANTITIES = (
-    Quantity("private MiB", "Private memory of the largest server, MiB", 0.05, max, True),
+    MEMORY,
     Quantity("descriptors", "Descriptors of all servers", 0.05, sum, True),
     Quantity("volume %", "Use of the fullest volume, %", 0.05),
     Quantity(LATENCY, "p99 latency, ms", 0.25),
@@ -108,9 +109,9 @@ def series(samples: Sequence[Sample], quantity: Quantity) -> list[tuple[float, f
     ]
 
 
-def assess(recording: Recording) -> list[Verdict]:
+def assess(recording: Recording, quantities: Sequence[Quantity] = QUANTITIES) -> list[Verdict]:
     """Return a verdict for each quantity."""
-    return [_assess(recording, quantity) for quantity in QUANTITIES]
+    return [_assess(recording, quantity) for quantity in quantities]
 
 
 def _assess(recording: Recording, quantity: Quantity) -> Verdict:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from statistics import median
+from typing import Self
 
 from httptools import HttpResponseParser
 from isal.isal_zlib import crc32
@@ -45,8 +46,11 @@ class Client:
     def __init__(self, port: int) -> None:
         self._port = port
 
-    async def open(self) -> Client:
-        self._reader, self._writer = await asyncio.open_connection("127.0.0.1", self._port)
+    async def open(self, source: str = "") -> Self:
+        """Connect, from the loopback address ``source`` if it is given."""
+        self._reader, self._writer = await asyncio.open_connection(
+            "127.0.0.1", self._port, local_addr=(source, 0) if source else None
+        )
         return self
 
     def send(self, method: str, target: str, body: bytes = b"", headers: str = "") -> None:

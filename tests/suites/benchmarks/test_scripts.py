@@ -49,6 +49,7 @@ TINY_RUNS = {
         "--only=put --connections=1 --seconds=0.2", "| put, 1 |", programs=["wrk"]
     ),
     "lock_rush": TinyRun("--factors 2 --seconds=0.5 --rounds=1 --data-dir={tmp}", "| 2 x capacity"),
+    "memory": TinyRun("--lifetimes=0 --scale=0.001 --data-dir={tmp}", "The peak is"),
     "micro": TinyRun("--data-dir={tmp}", "256: decode", {"REPETITIONS": 1}),
     "python_clients": TinyRun("", "py-consul: ", {"ROUNDS": 1, "CALLS": 2}),
     "python_locks": TinyRun("2 0.1", "2 locks: "),
@@ -161,3 +162,13 @@ def test_script_completes_a_tiny_run(first, tmp_path, monkeypatch, capsys) -> No
 def test_script_starts_from_any_directory(file: Path, tmp_path: Path) -> None:
     output = subprocess.check_output([sys.executable, file, "--help"], cwd=tmp_path, text=True)
     assert output.startswith("usage: ")
+
+
+@pytest.mark.integration
+@pytest.mark.usefixtures("harness")
+def test_memory_script_fails_above_its_limit_and_without_a_verdict(tmp_path, monkeypatch) -> None:
+    script = importlib.import_module("benchmarks.memory")
+    argv = ["--scale=0.001", f"--data-dir={tmp_path}"]
+    assert script.main([*argv, "--lifetimes=2"]) == 1
+    monkeypatch.setattr(script, "LIMIT_MIB", 10)
+    assert script.main([*argv, "--lifetimes=0"]) == 1
