@@ -8,8 +8,17 @@ import typer
 
 from kvnode.cli.cluster.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
 from kvnode.cli.connection import Cluster
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, finish_effect
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_table,
+    fail,
+    finish_effect,
+    print_message,
+)
 from kvnode.client import KvnodeClient
+from kvnode.errors import KvnodeError
 
 app = typer.Typer(
     help="Limit the number and size of the keys under a prefix.", no_args_is_help=True
@@ -47,6 +56,7 @@ def set_(
     has_changed = cluster.call(lambda kv: _change(kv, prefix, limits))
     reason = f"{prefix!r} already has this quota"
     finish_effect(output, has_changed, f"set the quota of {prefix!r}", reason, prefix=prefix)
+    cluster.call(lambda kv: _warn_if_exceeded(kv, prefix, limits))
 
 
 @app.command("list")
@@ -85,3 +95,17 @@ async def _change(kv: KvnodeClient, prefix: str, limits: Limits) -> bool:
     before = limits_by_prefix(await list_quotas(kv)).get(prefix.lstrip("/"), {})
     await write_quota(kv, prefix, limits)
     return before != limits
+
+
+async def _warn_if_exceeded(kv: KvnodeClient, prefix: str, limits: Limits) -> None:
+    try:
+        quotas = {quota["Prefix"]: quota for quota in await list_quotas(kv)}
+    except KvnodeError:
+        return  # the quota is set, so the command has succeeded
+    for unit, limit in limits.items():
+        used = quotas.get(prefix.lstrip("/"), {}).get(unit.title()) or 0
+        if used > limit:
+            print_message(
+                f"kvnode: warning: {prefix!r} already exceeds its quota of {unit} ({used} > {limit}), "
+                f"so writes that add {unit} are rejected"
+            )

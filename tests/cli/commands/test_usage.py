@@ -35,6 +35,13 @@ def test_quota_rejects_writes_until_it_is_deleted(admin: Run) -> None:
     assert json.loads(admin("quota list -o json").stdout) == []
 
 
+def test_quota_below_the_usage_is_set_with_a_warning(admin: Run) -> None:
+    assert "warning" not in admin("quota set team/ --keys 2 --bytes 19").stderr
+    warnings = admin("quota set /team/ --keys 1 --bytes 18").stderr
+    assert "quota of keys (2 > 1)" in warnings
+    assert "quota of bytes (19 > 18)" in warnings
+
+
 @pytest.mark.parametrize(
     ("size", "expected"), [("4096", 4096), ("500kB", 500_000), ("2 gib", 2 << 30), ("1Mi", 1 << 20)]
 )
