@@ -27,6 +27,8 @@ _RELEASES_PER_ITERATION: Final = 32
 """For each client, because lifting a limit may release thousands of requests."""
 _SHORT_QUEUE: Final = 16
 """A shorter queue may use a reserve when the queues of other kinds or clients have used up the total."""
+_SMALL_QUEUE_DIVISOR: Final = 32
+"""A queue may use the reserve of bytes while its estimated size is at most the total divided by this."""
 
 
 @dataclass(slots=True, eq=False)
@@ -65,7 +67,7 @@ class _Bucket:
 class Throttle:
     """Enforces the store's ``client_limits`` on one node.
 
-    Waiting requests do not count toward ``requests_max``, and their bodies take at most half of the memory
+    Waiting requests do not count toward ``requests_max``, and their bodies take at most 5/8 of the memory
     for bodies, so they cause no rejection of other clients.
     """
 
@@ -129,13 +131,21 @@ class Throttle:
         return 0.0 if limit is None or self._is_closed else limit.rate
 
     def _has_space(self, queued: int, body_bytes: int) -> bool:
-        """Whether a request fits into a queue that holds ``queued`` others."""
+        """Whether a request fits into a queue that holds ``queued`` others.
+
+        A long queue leaves as many places free as it takes, and small queues have a reserve of places and of
+        bytes. Otherwise one client's flood would turn the delays of other limited clients into rejections.
+        """
         admission = self._admission
-        reserve = admission.requests_max // 4 if queued < _SHORT_QUEUE else 0
+        places = admission.requests_max
+        places += places // 4 if queued < _SHORT_QUEUE else -queued
+        bytes_max = admission.bytes_max // 2
+        if (queued + 1) * body_bytes <= bytes_max // _SMALL_QUEUE_DIVISOR:
+            bytes_max += bytes_max // 4
         return (
             queued < admission.requests_max // 2
-            and admission.delayed < admission.requests_max + reserve
-            and self._body_bytes + body_bytes <= admission.bytes_max // 2
+            and admission.delayed < places
+            and self._body_bytes + body_bytes <= bytes_max
         )
 
     def _forget_lifted(self) -> None:
