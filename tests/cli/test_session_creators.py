@@ -121,7 +121,7 @@ def test_session_that_acquires_a_key_after_the_list_survives(
         return sessions
 
     monkeypatch.setattr(command, "read_creators", read_and_acquire)
-    assert "destroyed 1 sessions; skipped 2" in admin(leak.destroy).stderr
+    assert "destroyed 1 session; skipped 2" in admin(leak.destroy).stderr
     assert leak.remaining() == leak.all - {leak.idle[1]}
 
 
@@ -151,6 +151,7 @@ def test_destroying_by_address_shows_its_users_and_asks(
     admin: Run, leak: Leak, flag: str, answer: str
 ) -> None:
     line = f"{leak.destroy} --address 127.0.0.1"
+    assert "several clients share 127.0.0.1" in admin(f"{line} --dry-run").stderr
     for refusal in ("", "n\n"):
         assert "several clients share 127.0.0.1" in admin(line, 1, stdin=refusal).stderr
     assert leak.remaining() == leak.all

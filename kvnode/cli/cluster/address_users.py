@@ -20,10 +20,15 @@ def confirm_address(cluster: Cluster, address: str, question: str, *, yes: bool)
     ``question`` is a sentence such as ``Limit 10.0.0.7?``. ``yes`` is the command's ``--yes``: the users are
     still shown, but nothing is asked. A script without it fails, because the end of input means no.
     """
-    for line in _describe_users(cluster, address):
-        print_message(line)
+    show_users(cluster, address)
     if not yes and not ask(question):
         fail("nothing was changed; pass --yes to proceed without confirmation")
+
+
+def show_users(cluster: Cluster, address: str) -> None:
+    """Print the recent users of an IP address on stderr, with a warning if there are several."""
+    for line in _describe_users(cluster, address):
+        print_message(line)
 
 
 def _describe_users(cluster: Cluster, address: str) -> list[str]:

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.cluster.address_users import confirm_address
+from kvnode.cli.cluster.address_users import confirm_address, show_users
 from kvnode.cli.connection import Cluster
 from kvnode.cli.formatting import table
 from kvnode.cli.hidden_sessions import may_hide_sessions
@@ -181,6 +181,10 @@ def _verb(dry_run: bool) -> str:
     return "would destroy" if dry_run else "destroyed"
 
 
+def _counted(session_ids: Sequence[str]) -> str:
+    return f"{len(session_ids)} session{'' if len(session_ids) == 1 else 's'}"
+
+
 def _destroy_selected(
     cluster: Cluster,
     selection: CreatorFilter,
@@ -197,19 +201,21 @@ def _destroy_selected(
     session_ids = [each.session_id for each in selected if with_keys or not each.holds_keys]
     skipped = [each.session_id for each in selected if each.holds_keys and not with_keys]
     print_message(_creator_table(selected).rstrip())
+    if dry_run and selection.address:
+        show_users(cluster, selection.address)
     if session_ids and not dry_run:
         if selection.address:
-            question = f"Destroy {len(session_ids)} sessions from {selection.address}?"
+            question = f"Destroy {_counted(session_ids)} from {selection.address}?"
             confirm_address(cluster, selection.address, question, yes=yes)
         outcome = cluster.call(lambda kv: destroy_sessions(kv, session_ids, with_keys=with_keys))
         if outcome.error is not None:
             print_message(
-                f"Stopped after destroying {len(outcome.destroyed)} of {len(session_ids)} sessions."
+                f"Stopped after destroying {len(outcome.destroyed)} of {_counted(session_ids)}."
             )
             raise outcome.error
         session_ids = sorted(outcome.destroyed)
         skipped += outcome.skipped
-    message = f"{_verb(dry_run)} {len(session_ids)} sessions"
+    message = f"{_verb(dry_run)} {_counted(session_ids)}"
     if skipped:
         message += f"; skipped {len(skipped)} that hold keys (--with-keys includes them)"
     if is_partial:
