@@ -23,6 +23,8 @@ IDLE_WINDOWS: Final = 12
 """A user without a connection is dropped after so many windows without a request."""
 TOKENS_PER_ADDRESS_MAX: Final = 32
 NO_TOKEN: Final = ""
+DESCRIPTION_MAX: Final = 256
+"""Reports show this many characters of a token's description."""
 UNKNOWN_TOKENS: Final = "?"
 """The key of the row that counts all secrets that the node cannot attribute to a token."""
 SAMPLED_KEY_BYTES_MAX: Final = 200

@@ -55,14 +55,14 @@ def token_table(tokens: list[Any]) -> str:
         for token in tokens
     ]
     return table(
-        ("accessor", "description", "last address", *_LOAD, "via", "main request"), rows
+        ("accessor", "description", "last address", *_LOAD, "limit/s", "via", "main request"), rows
     ).decode()
 
 
 def address_table(addresses: list[Any]) -> str:
     """Return a table with the cluster-wide load of each address."""
     rows = [[address["Address"], *_load(address)] for address in addresses]
-    return table(("address", *_LOAD, "via", "main request"), rows).decode()
+    return table(("address", *_LOAD, "limit/s", "via", "main request"), rows).decode()
 
 
 def _token_name(token: Any) -> str:
@@ -75,4 +75,5 @@ def _load(client: Any) -> list[str]:
     figures = [f"{value:.0f}" if value >= 10 else f"{value:.2g}" for value in values]
     busiest, *others = client["Nodes"]
     via = busiest["Node"] + (f"+{len(others)}" if others else "")
-    return [*figures, via, client["MainRequest"] or "-"]
+    limit = f"{client['LimitPerSecond']:.10g}" if client["LimitPerSecond"] else "-"
+    return [*figures, limit, via, client["MainRequest"] or "-"]

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
-from kvnode.errors import BadRequest, KvnodeError, Reason
+from kvnode.errors import BadRequest, KvnodeError, PermissionDenied, Reason
 
 Limit = dict[str, Any]
 """One item in the response of ``GET /limits``."""
@@ -37,6 +37,12 @@ async def lift_limit(kv: KvnodeClient, client: str) -> bool:
     return bool(await _request(kv, "DELETE", _path(client)))
 
 
+def describe_client(limit: Limit) -> str:
+    """Return the address or the accessor ID of a limit, with the token's description if that is known."""
+    description = f" ({limit['Description']!r})" if limit["Description"] else ""
+    return f"{limit['Client']}{description}"
+
+
 def describe_rate(rate: float) -> str:
     """Return a rate with its unit."""
     return f"{rate:.10g} request{'s' * (rate != 1)}/s per node"
@@ -49,6 +55,8 @@ def _path(client: str) -> str:
 async def _request(kv: KvnodeClient, method: str, path: str, *query: tuple[str, str]) -> Any:
     try:
         return (await kv.requester.request(method, path, query, safe=True)).json()
+    except PermissionDenied:
+        raise  # the common handler names the missing permission
     except BadRequest as error:
         is_old = error.reason == Reason.UNKNOWN_ROUTE
         fail("limits require a server with kvnode 0.8.0 or newer" if is_old else str(error))

@@ -2,23 +2,50 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from kvnode.cli.cluster.address_users import confirm_address
 from kvnode.cli.cluster.clients import fetch
-from kvnode.cli.cluster.limits import describe_rate, lift_limit, list_limits, set_limit
+from kvnode.cli.cluster.limits import (
+    describe_client,
+    describe_rate,
+    lift_limit,
+    limits_if_available,
+    list_limits,
+    set_limit,
+)
 from kvnode.cli.connection import Cluster
-from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, finish_effect
-from kvnode.errors import NotNow
+from kvnode.cli.output import (
+    Output,
+    OutputOption,
+    emit_json,
+    emit_table,
+    finish_effect,
+    print_message,
+)
+from kvnode.errors import NotNow, PermissionDenied
 from kvnode.net.addresses import canonical_ip, is_ip
 
 app = typer.Typer(help="Slow down the requests of one token or address.", no_args_is_help=True)
 
 _Client = Annotated[
-    str, typer.Argument(help="A token's accessor ID or an IP address, as kvnode usage shows them.")
+    str,
+    typer.Argument(
+        help="A token's accessor ID or an IP address, as kvnode usage --clients shows them."
+    ),
 ]
+
+
+def _parse_rate(text: str) -> float:
+    try:
+        rate = float(text.removesuffix("/s"))
+    except ValueError:
+        rate = 0.0
+    if rate > 0:
+        return rate
+    raise typer.BadParameter("pass a positive number of requests per second, such as 50 or 0.1")
 
 
 @app.command("set")
@@ -26,7 +53,12 @@ def set_(
     cluster: Cluster,
     client: _Client,
     rate: Annotated[
-        float, typer.Option(min=0.001, help="The requests per second that each node starts.")
+        float,
+        typer.Option(
+            parser=_parse_rate,
+            metavar="RATE",
+            help="The requests per second that each node starts, such as 50 or 0.1.",
+        ),
     ],
     yes: Annotated[
         bool, typer.Option("--yes", "-y", help="Limit an address without confirmation.")
@@ -44,9 +76,19 @@ def set_(
     client, shown = canonical_ip(client), describe_rate(rate)
     if is_ip(client):
         confirm_address(cluster, client, f"Limit all clients at {client} to {shown}?", yes=yes)
-    is_seen = not is_ip(client) and _is_in_use(cluster, client)
-    has_changed = cluster.call(lambda kv: set_limit(kv, client, rate, may_be_deleted=is_seen))
-    done, reason = f"limited {client} to {shown}", f"{client} already has this limit"
+    seen = None if is_ip(client) else _seen_token(cluster, client)
+    if seen is not None:
+        client = seen["Accessor"]
+    has_changed = cluster.call(lambda kv: set_limit(kv, client, rate, may_be_deleted=bool(seen)))
+    if seen is not None and seen["Status"] == "deleted" and not seen["LimitPerSecond"]:
+        print_message(
+            "kvnode: warning: the token is deleted, so the limit does not cover a new token or login"
+        )
+    limits = cluster.call(limits_if_available) or []
+    name = next(
+        (describe_client(one) for one in limits if one["Client"].lower() == client.lower()), client
+    )
+    done, reason = f"limited {name} to {shown}", f"{name} already has this limit"
     finish_effect(output, has_changed, done, reason, client=client)
 
 
@@ -60,13 +102,18 @@ def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
     if output is Output.json:
         emit_json(limits)
         return
-    rows = [[one["Client"], one["Kind"], f"{one['RequestsPerSecond']:.10g}"] for one in limits]
-    emit_table(("client", "kind", "requests/s"), rows)
+    rows = [
+        [one["Client"], one["Kind"], f"{one['RequestsPerSecond']:.10g}", one["Description"] or "-"]
+        for one in limits
+    ]
+    emit_table(("client", "kind", "requests/s", "description"), rows)
 
 
 @app.command("delete")
 def delete(cluster: Cluster, client: _Client, output: OutputOption = Output.text) -> None:
     """Lift the limit of a token or an address. Its waiting requests are served.
+
+    Exits with 1 if the client is neither an address, an existing token nor in kvnode limit list.
 
     Examples: kvnode limit delete 192.0.2.7
     """
@@ -75,10 +122,11 @@ def delete(cluster: Cluster, client: _Client, output: OutputOption = Output.text
     finish_effect(output, has_changed, done, reason, client=client)
 
 
-def _is_in_use(cluster: Cluster, accessor: str) -> bool:
-    """Whether a member has seen a token recently. This distinguishes a deleted token from a mistyped ID."""
+def _seen_token(cluster: Cluster, accessor: str) -> dict[str, Any] | None:
+    """Return a token's recent usage, or None. This distinguishes a deleted token from a mistyped ID."""
     try:
         usage = fetch(cluster, "/usage/cluster")
-    except NotNow:
-        return False
-    return usage is not None and any(token["Accessor"] == accessor for token in usage["Tokens"])
+    except (NotNow, PermissionDenied):
+        return None
+    tokens = [] if usage is None else usage["Tokens"]
+    return next((token for token in tokens if token["Accessor"].lower() == accessor.lower()), None)

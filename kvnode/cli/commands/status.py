@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.cluster.diagnosis import diagnose
-from kvnode.cli.cluster.limits import Limit, describe_rate
+from kvnode.cli.cluster.limits import Limit, describe_client, describe_rate
 from kvnode.cli.connection import Cluster
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
@@ -139,7 +139,7 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
 
 def _limit_line(limit: Limit) -> str:
     rate = describe_rate(limit["RequestsPerSecond"])
-    return f"Limit: {limit['Kind']} {limit['Client']} is limited to {rate}.\n"
+    return f"Limit: {limit['Kind']} {describe_client(limit)} is limited to {rate}.\n"
 
 
 def _headline(found: Diagnosis) -> str:

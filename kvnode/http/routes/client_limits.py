@@ -7,8 +7,9 @@ from functools import partial
 from typing import Final
 
 from kvnode.acl.builtin import ANONYMOUS_ID
-from kvnode.acl.lookup import find
-from kvnode.acl.models import Token, public_id_of
+from kvnode.acl.models import public_id_of
+from kvnode.acl.permissions import Permission
+from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.auth.users import token_identity
 from kvnode.http.conditions import SELECTORS
@@ -17,6 +18,7 @@ from kvnode.http.operations import Read, Request, Write
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, STALE, Number, Parameter
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE
 from kvnode.http.router import Priority, Route, operator_route
+from kvnode.http.usage import DESCRIPTION_MAX
 from kvnode.net.addresses import canonical_ip, is_ip
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
@@ -47,6 +49,10 @@ _DELETED: Final = Parameter(
     "deleted", "Accept the accessor ID of a token that no longer exists.", FLAG
 )
 _ACCESSOR: Final = re.compile(r"[0-9a-fA-F-]{36}")
+_UNKNOWN_CLIENT: Final = (
+    "the client is neither an IP address nor the accessor ID of an existing token"
+)
+"""It does not repeat the name, which may be a secret that was given by mistake."""
 
 
 class ClientLimitRoutes:
@@ -62,10 +68,29 @@ class ClientLimitRoutes:
         # A node catches up before it grants ``OPERATOR_WRITE``, so the handlers see the latest tokens.
         write = partial(route, needs=OPERATOR_WRITE, rejects=SELECTORS)
         return (
-            route("GET", "/limits", _list, (CONSISTENT, STALE, DC), needs=OPERATOR_READ),
+            route("GET", "/limits", self.list_limits, (CONSISTENT, STALE, DC), needs=OPERATOR_READ),
             write("PUT", "/limits/", self.put, (_RATE, _DELETED, DC)),
             write("DELETE", "/limits/", self.delete, (DC,)),
         )
+
+    def list_limits(self, request: Request) -> Read:
+        """List the rate limits of tokens and addresses."""
+
+        def respond(store: ReadableStore, *_: object) -> Response:
+            limits = sorted(read_client_limits(store.engine).values(), key=lambda limit: limit.name)
+            return json_response(
+                [
+                    {
+                        "Client": limit.name,
+                        "Kind": "token" if limit.accessor else "address",
+                        "RequestsPerSecond": limit.rate,
+                        "Description": self._description(limit.accessor, request.secret),
+                    }
+                    for limit in limits
+                ]
+            )
+
+        return Read(request.options.validated(), respond, v1=False)
 
     def put(self, request: Request) -> Write:
         """Limit the request rate of a token or an address."""
@@ -82,30 +107,38 @@ class ClientLimitRoutes:
         ):
             client = request.name, request.name
         if client is None:
-            # The name is not repeated, because it may be a secret that was given by mistake.
-            raise ApiError(
-                400,
-                "the client is neither an IP address nor the accessor ID of an existing token; "
-                "kvnode usage shows both",
-            )
+            raise ApiError(400, f"{_UNKNOWN_CLIENT}; kvnode usage --clients shows both")
         return Write(SetClientLimit(*client, scaled_rate), _respond, False)
 
-    def delete(self, request: Request) -> Write | Response:
+    def delete(self, request: Request) -> Write:
         """Lift the rate limit of a token or an address."""
         client = self._resolve(request.name)
         if client is None:
-            return json_response(False)
+            raise ApiError(400, f"{_UNKNOWN_CLIENT}; kvnode limit list shows the limited clients")
         return Write(SetClientLimit(*client, 0), _respond, False)
+
+    def _description(self, accessor: str, secret: str) -> str:
+        """Return a token's description, or an empty string if it is deleted or the caller may not read it."""
+        access = enforced(self._access)
+        if not (accessor and access and access.allows(secret, Permission("acl", Access.READ))):
+            return ""
+        token = access.by_accessor(self._replica.store.engine, accessor)
+        return "" if token is None else token.description[:DESCRIPTION_MAX]
 
     def _may_be_accessor(self, name: str) -> bool:
         """Whether a name has the format of an accessor ID, and is not a secret."""
         access = enforced(self._access)
-        return bool(access and _ACCESSOR.fullmatch(name) and access.find_token(name) is None)
+        if access is None or not _ACCESSOR.fullmatch(name):
+            return False
+        return not any(map(access.find_token, _spellings(name)))
 
     def _resolve(self, name: str) -> tuple[str, str] | None:
         """Return ``ClientLimit.client`` and ``accessor`` for an address or an accessor ID, or None."""
         if is_ip(name):
             return canonical_ip(name), ""
+        return next(filter(None, map(self._resolve_accessor, _spellings(name))), None)
+
+    def _resolve_accessor(self, name: str) -> tuple[str, str] | None:
         store = self._replica.store
         for limit in store.client_limits.values():  # a limit outlives the token that named it
             if limit.name == name:
@@ -113,30 +146,15 @@ class ClientLimitRoutes:
         access = enforced(self._access)
         if access is None:
             return None
-        built_in = {token.row_id: token for token in access.built_in()}
-        token = find(store.engine, Token, name) or built_in.get(name)
+        token = access.by_accessor(store.engine, name)
         if token is None or not public_id_of(token):
             return None
         return token_identity(token), token.row_id
 
 
-def _list(request: Request) -> Read:
-    """List the rate limits of tokens and addresses."""
-
-    def respond(store: ReadableStore, *_: object) -> Response:
-        limits = sorted(read_client_limits(store.engine).values(), key=lambda limit: limit.name)
-        return json_response(
-            [
-                {
-                    "Client": limit.name,
-                    "Kind": "token" if limit.accessor else "address",
-                    "RequestsPerSecond": limit.rate,
-                }
-                for limit in limits
-            ]
-        )
-
-    return Read(request.options.validated(), respond, v1=False)
+def _spellings(name: str) -> tuple[str, ...]:
+    """Return the spellings of a UUID, the exact one first, because a token's creator may choose its IDs."""
+    return name, name.lower(), name.upper()
 
 
 def _respond(result: Result) -> Response:

@@ -19,7 +19,7 @@ from kvnode.http.operations import ReplicaCall, Request
 from kvnode.http.parameters import Parameter, own_number
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Group, Priority, Route, declare
-from kvnode.http.usage import UNKNOWN_TOKENS
+from kvnode.http.usage import DESCRIPTION_MAX, UNKNOWN_TOKENS
 from kvnode.http.usage_report import ROWS_MAX, CombinedUsage, activity, combine, summarize
 from kvnode.net.addresses import canonical_ip
 from kvnode.net.api_error import ApiError
@@ -140,7 +140,7 @@ class _View:
                 status = "deleted"
             elif token and token.expires and token.has_expired(self._replica.wall_clock.now()):
                 status = "expired"
-        description = token.description[:256] if token else client.description
+        description = token.description[:DESCRIPTION_MAX] if token else client.description
         return {
             "Accessor": client.accessor,
             "Description": description if has_details else "",
@@ -153,7 +153,10 @@ class _View:
         self, client: CombinedUsage, describe: Callable[[ClientUsage], dict[str, Any]]
     ) -> dict[str, Any]:
         nodes = [{"Node": name} | self._load(usage) for name, usage in client.by_node]
-        return describe(client.total) | {"Nodes": nodes}
+        limits = self._replica.store.client_limits
+        limit = limits.get(client.total.key) or limits.get(client.total.accessor)
+        rate = 0 if limit is None else limit.rate
+        return describe(client.total) | {"LimitPerSecond": rate, "Nodes": nodes}
 
     def _load(self, client: ClientUsage) -> dict[str, Any]:
         load = {

@@ -36,6 +36,7 @@ from kvnode.http.usage import (
     BYTES,
     BYTES_PER_COST,
     DENIED,
+    DESCRIPTION_MAX,
     READS,
     REJECTED,
     WRITE_COST,
@@ -58,7 +59,6 @@ _SMALL_USER_REQUESTS: Final = 16
 _FORM_WARNING: Final = warning_head(
     "the value is the whole multipart form; to store only a file, use curl --data-binary @FILE"
 )
-_DESCRIPTION_MAX: Final = 256
 _NOBODY: Final = Usage("")
 _NO_CERTIFICATE: Final = Response(
     403,
@@ -136,7 +136,7 @@ class Client:
         if access is not None and identity:
             self.user.accessor = access.accessor(secret)
             token = access.find_token(secret)
-            self.user.description = "" if token is None else token.description[:_DESCRIPTION_MAX]
+            self.user.description = "" if token is None else token.description[:DESCRIPTION_MAX]
             tokens.record_secret(self.user, secret)
         # A token that is unknown now may reach this node a moment later.
         self.secret = secret if identity or access is None else ""

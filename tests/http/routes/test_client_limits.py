@@ -15,7 +15,7 @@ from tests.support.acl.client import AclClient, secret_for
 from tests.support.server import Node, Start
 
 LIMIT = "/limits/192.0.2.1"
-LISTED = [{"Client": "192.0.2.1", "Kind": "address", "RequestsPerSecond": 2.5}]
+LISTED = [{"Client": "192.0.2.1", "Kind": "address", "RequestsPerSecond": 2.5, "Description": ""}]
 
 
 async def test_writes_report_whether_they_changed_anything(node: Node) -> None:
@@ -49,6 +49,23 @@ async def test_limits_need_operator_permissions(
     secret = await secret_for(AclClient(node), f'operator = "{policy}"')
     requests = [("GET", "/limits"), ("PUT", f"{LIMIT}?rate=1"), ("DELETE", LIMIT)]
     assert [(await node.request(*each, token=secret)).status for each in requests] == statuses
+
+
+async def test_secret_in_another_case_is_not_stored_as_an_accessor(start: Start) -> None:
+    node = await start(acls=True)
+    secret = await secret_for(AclClient(node), 'operator = "read"')
+    assert (await node.request("PUT", f"/limits/{secret.upper()}?rate=1&deleted")).status == 400
+
+
+async def test_description_needs_acl_read(start: Start) -> None:
+    node = await start(acls=True)
+    token = await node.request_json("PUT", "/v1/acl/token", {"Description": "shop"})
+    await node.request_json("PUT", f"/limits/{token['AccessorID']}?rate=1")
+    client = AclClient(node)
+    for rules, description in [("", ""), ('acl = "read"', "shop")]:
+        secret = await secret_for(client, f'operator = "read"\n{rules}')
+        (limit,) = (await node.request("GET", "/limits", token=secret)).json
+        assert limit["Description"] == description
 
 
 async def test_full_table_still_accepts_changes(node: Node) -> None:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+from contextlib import suppress
 
 import pytest
 
+from kvnode.errors import LimitExceeded
+from kvnode.http.server.throttle import Throttle
 from tests.http.server.raw_http import request
 from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, prepare, signed
@@ -101,6 +104,9 @@ async def test_limit_survives_a_new_login(node: Node) -> None:
     await node.request_json("DELETE", f"/v1/acl/token/{first['AccessorID']}")
     second = (await login(client, signed(jti="another"))).json
     await delayed(node, "PUT", "/v1/kv/shop/a", token=second["SecretID"])
+    tokens = (await node.request_json("GET", "/usage/cluster"))["Tokens"]
+    limited = [each["Accessor"] for each in tokens if each["LimitPerSecond"]]
+    assert limited == [second["AccessorID"]]
     assert await node.request_json("DELETE", f"/limits/{first['AccessorID']}") is True
 
 
@@ -173,6 +179,52 @@ async def test_full_queues_leave_the_capacity_to_others(node: Node) -> None:
         await delayed(node, method, "/v1/kv/a", token=secret)
     assert await status(node, "GET", "/v1/kv/a", token=secret) == 429
     assert await status(node, "PUT", "/kv/b", bytes(30_000)) == 200
+
+
+async def test_large_bodies_leave_space_for_another_limited_client(node: Node) -> None:
+    token = await AclClient(node).token(WRITER)
+    await exhaust(node, token["AccessorID"], token["SecretID"])
+    await exhaust(node)
+    await delayed(node, "PUT", "/kv/a", bytes(50_000), token["SecretID"])
+    assert await status(node, "PUT", "/kv/a", bytes(1000), token["SecretID"]) == 429
+    await delayed(node, "PUT", "/kv/b", bytes(1000))
+
+
+async def test_long_queues_leave_space_for_another_limited_client(start: Start) -> None:
+    node = await start(requests_max=256)
+    admission = node.server.admission_control
+    throttle = Throttle(node.replica, admission)
+    accepted = []
+    for client, kind in [("192.0.2.1", "GET"), ("192.0.2.1", "PUT"), ("192.0.2.2", "GET")]:
+        await node.request_json("PUT", f"/limits/{client}?rate=0.001")
+        before = admission.delayed
+        with suppress(LimitExceeded):
+            for _ in range(256):
+                admission.enter()
+                if throttle.delay(client, kind, 0, admission.leave) is None:
+                    admission.leave()
+        admission.leave()  # the rejected request
+        accepted.append(admission.delayed - before)
+    await throttle.close()
+    assert accepted == [128, 64, 32]
+
+
+async def test_release_parameter_exempts_no_other_write(node: Node) -> None:
+    session = (await node.request_json("PUT", "/v1/session/create", {"TTL": "1h"}))["ID"]
+    await node.request_json("PUT", "/v1/kv/source")
+    await exhaust(node)
+    for other in ("", "add=1", "copy=source", "move=source", "ttl=1h", f"acquire={session}"):
+        await status(node, "PUT", f"/v1/kv/a?release={session}&{other}")
+        assert node.replica.store.get(b"a") is None, other
+
+
+async def test_exempt_request_does_not_overtake_on_its_connection(node: Node) -> None:
+    session = (await node.request_json("PUT", "/v1/session/create", {"TTL": "1h"}))["ID"]
+    await exhaust(node)
+    reader, writer = await delayed(node, "PUT", f"/v1/kv/a?acquire={session}")
+    writer.write(request("PUT", f"/v1/kv/a?release={session}&token={node.token}"))
+    await node.request_json("DELETE", f"/limits/{LOCAL}")
+    assert [(await read_response(reader)).json for _ in range(2)] == [True, True]
 
 
 async def test_kinds_of_requests_take_turns(node: Node) -> None:
