@@ -96,7 +96,7 @@ class ClientLimitRoutes:
         """Limit the request rate of a token or an address."""
         scaled_rate = _RATE.parse(request.options)
         if scaled_rate is None:
-            raise ApiError(400, f"add ?rate=; the {_BAD_RATE}")
+            raise ApiError(400, f"the parameter rate is required; the {_BAD_RATE}")
         if request.name == ANONYMOUS_ID:
             raise ApiError(400, "the anonymous token cannot be limited; limit the client's address")
         client = self._resolve(request.name)
