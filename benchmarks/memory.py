@@ -32,12 +32,13 @@ _MANAGEMENT = str(uuid.uuid4())
 
 
 class SingleNode(Kvnode):
-    """One node with ACLs and DNS, but without TLS."""
+    """One node with ACLs and DNS, but without TLS. It knows the memory limit, which nothing enforces."""
 
     nodes = 1
 
     def _argv(self, node: int) -> Sequence[str]:
         return [
+            *("prlimit", f"--rss={LIMIT_MIB << 20}"),
             *(word for word in super()._argv(node) if not word.startswith("--dns-port")),
             *(f"--dns-port={self.gossip_ports[node]}", "--cluster-hosts=localhost"),
             *("--acl-enabled", f"--acl-initial-management={_MANAGEMENT}"),

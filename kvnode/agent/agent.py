@@ -51,6 +51,7 @@ from kvnode.agent.tasks.inherited_acls import InheritedAcls
 from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.agent.tasks.leader_label import LeaderLabel
 from kvnode.agent.tasks.loop_monitor import LoopMonitor
+from kvnode.agent.tasks.memory_pressure import relieve_memory_pressure
 from kvnode.agent.tasks.metrics import NodeCollector, engine_of
 from kvnode.agent.tasks.outage import OutageMonitor
 from kvnode.agent.tasks.recent_activity import SAMPLES_MAX, sample_activity
@@ -207,7 +208,7 @@ class Agent:
             searches = copy_check.run_until_admitted(replica, self._process.fail)
             await self._keep_running(searches, "copy check")
             await self._start_dns(replica)
-            await self._start_monitors(monitors)
+            await self._start_monitors(replica, monitors)
             await self._keep_running(
                 sample_activity(self._activity, replica, http.recorder), "activity"
             )
@@ -441,11 +442,12 @@ class Agent:
         )
         return http
 
-    async def _start_monitors(self, monitors: _Monitors) -> None:
+    async def _start_monitors(self, replica: Replica, monitors: _Monitors) -> None:
         monitors.stalls.start()  # not earlier: startup may block the loop, but serves no client yet
         await self._keep_running(monitors.times.run(), "times of changes")
         await self._keep_running(monitors.acl_bypasses.run(), "ACL bypasses")
         await self._keep_running(monitors.catalog.run(), "catalog counts")
+        await self._keep_running(relieve_memory_pressure(replica), "memory pressure")
         self._stack.push_async_callback(monitors.checks.close)
         monitors.checks.start()
 

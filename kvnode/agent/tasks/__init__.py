@@ -5,6 +5,7 @@
   ``cluster_address``, ``kubernetes_services`` and ``leader_label``.
 - Monitoring: ``metrics``, ``catalog_counts``, ``recent_activity``, ``change_times``, ``report``, ``outage``,
   ``loop_monitor`` and ``replica_log``.
+- Memory: ``memory_pressure``.
 - Peers: ``address_hints``.
 
 ``background`` runs one of them for the lifetime of a block.

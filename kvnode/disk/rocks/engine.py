@@ -250,7 +250,7 @@ class RocksEngine:
         self.writes = 0
         self.snapshots: set[RocksSnapshot] = set()
         self._deleted_ranges = DeletedRanges()
-        self._recent = RowCache(spare_bytes(config.recent_keys_bytes))
+        self.row_cache = RowCache(spare_bytes(config.recent_keys_bytes))
         self._db: Any = _CLOSED
         self._bursts = Bursts(path, self._buffer_bytes)
         try:
@@ -283,7 +283,7 @@ class RocksEngine:
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
-        cached = self._recent.get(key)
+        cached = self.row_cache.get(key)
         if cached is not None:
             return cached
         try:
@@ -295,7 +295,7 @@ class RocksEngine:
             value: bytes | None = self._db.get(key)
         except Exception as error:
             raise self.failed(error, "the state engine could not be read") from error
-        self._recent.add(key, value)
+        self.row_cache.add(key, value)
         return value
 
     def scan(self, start: bytes, stop: bytes | None, *, reverse: bool = False) -> Rows:
@@ -415,7 +415,7 @@ class RocksEngine:
 
     def _update_caches(self, batch: Collection[Write]) -> None:
         self._deleted_ranges.update(batch)
-        self._recent.update(batch)
+        self.row_cache.update(batch)
 
     def note_empty(self, start: bytes, stop: bytes) -> None:
         """Cover a range of deleted rows with one range tombstone.
@@ -519,7 +519,7 @@ class RocksEngine:
             self._can_link = False
             self._ingest(paths)
         self._deleted_ranges.forget()
-        self._recent.forget()
+        self.row_cache.forget()
 
     @property
     def is_settled(self) -> bool:
@@ -717,7 +717,7 @@ class RocksEngine:
         """Return the memory use in bytes by kind, or an empty dict if the engine is closed."""
         with suppress(DbClosedError):
             found = {kind: self._db.property_int_value(name) or 0 for kind, name in _MEMORY.items()}
-            return found | {"recent_keys": self._recent.size}
+            return found | {"recent_keys": self.row_cache.size}
         return {}
 
     def snapshot(self) -> RocksSnapshot:
@@ -742,7 +742,7 @@ class RocksEngine:
             self._closed = True
         for snapshot in list(self.snapshots):
             snapshot.close()
-        self._recent.close()
+        self.row_cache.close()
         database, self._db, self._bursts.database = self._db, _CLOSED, _CLOSED
         with suppress(Exception):
             database.close()

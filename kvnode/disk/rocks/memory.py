@@ -3,23 +3,35 @@
 from __future__ import annotations
 
 import os
+import resource
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 _MIB: Final = 1024 * 1024
 NEEDED_BYTES: Final = 512 * _MIB
-"""The memory that a node may need for everything else, at all limits; see ``docs/reference/limits.md``."""
+"""The memory that a node usually needs at most for everything else; see ``docs/reference/limits.md``."""
 
 
 def spare_bytes(wanted: int, root: Path = Path("/")) -> int:
     """Return how many of the ``wanted`` bytes are available. This is 0 on a small machine or container."""
-    return max(0, min(_limit(root) - NEEDED_BYTES, wanted))
+    return max(0, min(limit_bytes(root) - NEEDED_BYTES, wanted))
 
 
-def _limit(root: Path) -> int:
-    """Return the physical memory, or the lowest limit of this process's cgroups if that is less."""
+def private_bytes() -> int:
+    """Return the resident memory that the kernel cannot evict, or 0 if it is unknown."""
+    try:
+        _, resident, shared, *_ = Path("/proc/self/statm").read_bytes().split()
+    except OSError:
+        return 0
+    return (int(resident) - int(shared)) * os.sysconf("SC_PAGE_SIZE")
+
+
+def limit_bytes(root: Path = Path("/")) -> int:
+    """Return the lowest of the physical memory, ``ulimit -m`` and the limits of this process's cgroups."""
     limit = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    if (advised := resource.getrlimit(resource.RLIMIT_RSS)[0]) != resource.RLIM_INFINITY:
+        limit = min(limit, advised)
     with suppress(OSError):  # other operating systems have no cgroups
         for line in (root / "proc/self/cgroup").read_text().splitlines():
             _, controllers, group = line.split(":", 2)

@@ -13,6 +13,7 @@ from itertools import islice
 from typing import Final
 
 from kvnode.disk.rocks.priority import yield_gil
+from kvnode.scheduling.steps import Steps
 from kvnode.store.encoding.records import INDEXES, KV, NODES, SERVICES, SESSIONS
 from kvnode.store.engine import Write
 
@@ -26,6 +27,7 @@ PARTS: Final = 1024
 """The number of shards. Resizing or freeing a dict is one step: 0.1 s for a million rows, 0.1 ms per
 shard.
 """
+_PARTS_PER_STEP: Final = 8
 _MASK: Final = PARTS - 1
 _TABLES: Final = KV + SESSIONS + INDEXES + NODES + SERVICES
 _IS_CACHED: Final = bytes([table in _TABLES for table in range(256)])
@@ -38,10 +40,11 @@ class RowCache:
     It stays empty until the first read, so an engine that is still being loaded uses no cache memory.
     """
 
-    __slots__ = ("_free_bytes", "_is_read", "_parts", "_shard_bytes", "_stale_parts")
+    __slots__ = ("_bytes_max", "_free_bytes", "_is_read", "_parts", "_shard_bytes", "_stale_parts")
 
     def __init__(self, bytes_max: int) -> None:
         """Cache about ``bytes_max`` bytes. 0 disables the cache."""
+        self._bytes_max = bytes_max
         self._shard_bytes = bytes_max // PARTS
         self._is_read = False
         self._stale_parts: list[dict[bytes, bytes]] = []
@@ -95,6 +98,21 @@ class RowCache:
         if self._stale_parts:
             self._stale_parts.pop()
 
+    def resizing(self, bytes_max: int) -> Steps[None]:
+        """Change the limit, up to the initial one. Each step evicts the excess of some shards."""
+        # A limit of 0 would stop the updates of the rows that are still cached.
+        shard_bytes = max(1, min(bytes_max, self._bytes_max) // PARTS)
+        change = shard_bytes - self._shard_bytes
+        if not self._shard_bytes or not change:
+            return
+        self._shard_bytes = shard_bytes
+        self._free_bytes = [free + change for free in self._free_bytes]
+        for at in range(PARTS):
+            while self._free_bytes[at] < 0 and self._parts[at]:
+                self._free_bytes[at] += _drop_oldest(self._parts[at])
+            if not at % _PARTS_PER_STEP:
+                yield
+
     def forget(self) -> None:
         """Clear the cache. The old shards are freed gradually, one with each new row."""
         self._stale_parts += self._parts
@@ -115,5 +133,5 @@ def _drop_oldest(part: dict[bytes, bytes]) -> int:
     """
     freed = 0
     for key in list(islice(part, len(part) // 8 + 1)):
-        freed += len(key) + len(part.pop(key)) + ROW_OVERHEAD
+        freed += len(key) + len(part.pop(key, b"")) + ROW_OVERHEAD  # ``close`` may run meanwhile
     return freed

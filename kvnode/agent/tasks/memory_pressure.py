@@ -1,0 +1,33 @@
+"""Shrinks the cache of recent keys while the rest of the node needs its memory.
+
+The other caches and buffers are rarely full together, but then they leave no room for this one in 1 GiB.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from kvnode.agent.tasks.metrics import engine_of
+from kvnode.disk.rocks.memory import limit_bytes, private_bytes
+from kvnode.disk.rocks.row_cache import RowCache
+from kvnode.replica import Replica
+from kvnode.replica.futures import ChangePoller
+
+HEADROOM_BYTES: Final = 320 * 1024 * 1024
+"""What a burst of large writes and responses can add between two checks."""
+_INTERVAL_S: Final = 1.0
+
+
+async def relieve_memory_pressure(replica: Replica) -> None:
+    """Adjust the cache until cancelled."""
+    poller, limit = ChangePoller(replica), limit_bytes()
+    while True:
+        await poller.sleep(_INTERVAL_S)
+        await fit_cache(engine_of(replica).row_cache, limit - private_bytes())
+
+
+async def fit_cache(cache: RowCache, free_bytes: int) -> None:
+    """Let the cache use only the memory that exceeds the headroom."""
+    for _ in cache.resizing(cache.size + free_bytes - HEADROOM_BYTES):
+        await asyncio.sleep(0)
