@@ -77,8 +77,8 @@ async def fits(node: SingleNode, scale: float) -> bool:
         async for title in filler.steps():
             peaks.append(node.processes[0].take_peak_kib() >> 10)
             print(f"| {title} | {node.private_mib:.0f} | {peaks[-1]} |", flush=True)
-    print(f"\nThe peak is {max(peaks)} of {LIMIT_MIB} MiB.")
-    print("Not included: TLS, and the messages and the log that a leader keeps for followers.")
+    print(f"\nThe peak is {max(peaks)} of {LIMIT_MIB} MiB, at {scale:.1%} of the full load.")
+    print("Not included: TLS, socket buffers, a restore, and what a leader keeps for followers.")
     return max(peaks) <= LIMIT_MIB
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import select
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import ExitStack, closing, suppress
@@ -130,6 +131,7 @@ class Filler:
         self._scale = scale
         self._policies: list[str] = []
         self._secrets: list[str] = []
+        self._large_writes = 0
         self._connections = ExitStack()
 
     def close(self) -> None:
@@ -154,15 +156,21 @@ class Filler:
         await for_each(tokens, self._use_token)
         yield f"{len(tokens):,} tokens with different sets of {_POLICY_RULES} rules"
 
-        for number in (watchers := self._numbers(_WATCHERS)):
+        watchers = [
             self._leave_unread(f"/v1/kv/watched/{number}?index={1 << 40}&wait=10m", number)
+            for number in self._numbers(_WATCHERS)
+        ]
         await for_each(folders, self._list_folder)
+        if ended := sum(map(_has_ended, watchers)):
+            raise HarnessError(f"{ended} blocking queries have ended; check the open-file limit")
         yield f"{len(watchers):,} blocking queries, and {len(folders):,} compressed lists"
 
         for number in (heavy := self._numbers(_HEAVY_CLIENTS)):
             self._leave_unread(f"/v1/kv/full/{number % 100:02}?recurse", number)
         self._leave_unread("/v1/snapshot", 0)
         await asyncio.gather(*(for_each([number], self._write_large) for number in heavy))
+        if not self._large_writes:
+            raise HarnessError("the node accepted no large write")
         yield f"A backup, {len(heavy)} unread lists, and {len(heavy)} writers of 500 kB"
 
     async def _write_folder(self, operator: Caller, number: int) -> None:
@@ -202,9 +210,17 @@ class Filler:
         with suppress(HarnessError):  # above its limits, the node rejects a write and disconnects
             for _ in range(4):
                 await operator.call("PUT", f"/v1/kv/large/{number % 100}", value)
+                self._large_writes += 1
 
-    def _leave_unread(self, path: str, client: int) -> None:
+    def _leave_unread(self, path: str, client: int) -> socket.socket:
         """Send a request from the address of a client, and never read the response."""
         node, source = ("127.0.0.1", self._target.http_port), (str(_FIRST_ADDRESS + client), 0)
         connection = self._connections.enter_context(socket.create_connection(node, 30, source))
         connection.sendall(Request("GET", path).encode("" if client else self._target.token))
+        return connection
+
+
+def _has_ended(connection: socket.socket) -> bool:
+    poll = select.poll()
+    poll.register(connection, select.POLLIN)
+    return bool(poll.poll(0))

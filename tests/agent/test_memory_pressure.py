@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import resource
+from types import SimpleNamespace
 
 import pytest
 
+from kvnode.agent.tasks import memory_pressure
+from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.memory_pressure import HEADROOM_BYTES, fit_cache
 from kvnode.disk.rocks.memory import limit_bytes
 from kvnode.disk.rocks.row_cache import RowCache
+from tests.support.waiting import until
 
 MIB = 1 << 20
 KEYS = [b"k%d" % number for number in range(30_000)]
@@ -50,3 +54,18 @@ def test_shrinking_cache_serves_no_overwritten_row() -> None:
 def test_ulimit_counts_as_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resource, "getrlimit", {resource.RLIMIT_RSS: (MIB, MIB)}.get)
     assert limit_bytes() == MIB
+
+
+async def test_task_counts_the_memory_of_its_process(monkeypatch: pytest.MonkeyPatch) -> None:
+    cache = fill(RowCache(MIB))
+    monkeypatch.setattr(memory_pressure, "limit_bytes", lambda: HEADROOM_BYTES + 2 * MIB)
+    monkeypatch.setattr(memory_pressure, "engine_of", lambda _: SimpleNamespace(row_cache=cache))
+    async with background(memory_pressure.relieve_memory_pressure(None), "memory pressure"):
+        await until(lambda: cache.size == 0)
+
+
+async def test_forgotten_rows_are_freed_without_new_ones() -> None:
+    cache = fill(RowCache(MIB))
+    cache.forget()
+    await fit_cache(cache, 100 * HEADROOM_BYTES)
+    assert not cache._stale_parts

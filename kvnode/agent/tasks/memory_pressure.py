@@ -1,6 +1,7 @@
 """Shrinks the cache of recent keys while the rest of the node needs its memory.
 
 The other caches and buffers are rarely full together, but then they leave no room for this one in 1 GiB.
+Small rows share their pages, so evicting some of them frees little, and the next check evicts more.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from kvnode.agent.tasks.metrics import engine_of
 from kvnode.disk.rocks.memory import limit_bytes, private_bytes
 from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.replica import Replica
-from kvnode.replica.futures import ChangePoller
+from kvnode.replica.futures import IDLE_POLL_S
 
 HEADROOM_BYTES: Final = 320 * 1024 * 1024
 """What a burst of large writes and responses can add between two checks."""
@@ -21,10 +22,11 @@ _INTERVAL_S: Final = 1.0
 
 async def relieve_memory_pressure(replica: Replica) -> None:
     """Adjust the cache until cancelled."""
-    poller, limit = ChangePoller(replica), limit_bytes()
+    limit = limit_bytes()
     while True:
-        await poller.sleep(_INTERVAL_S)
-        await fit_cache(engine_of(replica).row_cache, limit - private_bytes())
+        free_bytes = limit - private_bytes()
+        await fit_cache(engine_of(replica).row_cache, free_bytes)
+        await asyncio.sleep(_INTERVAL_S if free_bytes < 2 * HEADROOM_BYTES else IDLE_POLL_S)
 
 
 async def fit_cache(cache: RowCache, free_bytes: int) -> None:

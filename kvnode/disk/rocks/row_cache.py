@@ -100,6 +100,9 @@ class RowCache:
 
     def resizing(self, bytes_max: int) -> Steps[None]:
         """Change the limit, up to the initial one. Each step evicts the excess of some shards."""
+        while self._stale_parts:  # a node without new rows would keep them
+            del self._stale_parts[-_PARTS_PER_STEP:]
+            yield
         # A limit of 0 would stop the updates of the rows that are still cached.
         shard_bytes = max(1, min(bytes_max, self._bytes_max) // PARTS)
         change = shard_bytes - self._shard_bytes
