@@ -24,12 +24,12 @@ async def relieve_memory_pressure(replica: Replica) -> None:
     """Adjust the cache until cancelled."""
     limit = limit_bytes()
     while True:
-        free_bytes = limit - private_bytes()
-        await fit_cache(engine_of(replica).row_cache, free_bytes)
-        await asyncio.sleep(_INTERVAL_S if free_bytes < 2 * HEADROOM_BYTES else IDLE_POLL_S)
+        unused_bytes = limit - private_bytes()
+        await fit_cache(engine_of(replica).row_cache, unused_bytes)
+        await asyncio.sleep(_INTERVAL_S if unused_bytes < 2 * HEADROOM_BYTES else IDLE_POLL_S)
 
 
-async def fit_cache(cache: RowCache, free_bytes: int) -> None:
+async def fit_cache(cache: RowCache, unused_bytes: int) -> None:
     """Let the cache use only the memory that exceeds the headroom."""
-    for _ in cache.resizing(cache.size + free_bytes - HEADROOM_BYTES):
+    for _ in cache.resizing(cache.size + unused_bytes - HEADROOM_BYTES):
         await asyncio.sleep(0)
