@@ -1,6 +1,6 @@
 """Static files of the web UI: an overview, keys, services, nodes, locks, the cluster, usage and ACLs.
 
-``kvnode.http.routes.ui`` serves these files under ``/ui/``, and ``ui_api`` the summaries that only the UI
+``kvnode.http.routes.web.ui`` serves these files under ``/ui/``, and ``ui_api`` the summaries that only the UI
 needs. The files are plain ES modules, with no framework and no build step. Each begins with its purpose.
 
 ===========  ==========================================================================================

@@ -13,7 +13,7 @@ from kvnode.acl.rules import Access, Rule
 from kvnode.acl.shared_rules import SharedRules
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
-from kvnode.http.routes.acl_crud import plan_method_removal
+from kvnode.http.routes.access.acl_crud import plan_method_removal
 from kvnode.scheduling.steps import finish
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.store import Store

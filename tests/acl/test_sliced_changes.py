@@ -27,7 +27,7 @@ from kvnode.acl.models import (
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
 from kvnode.http.operations import Request
-from kvnode.http.routes import acl_crud, acl_requests
+from kvnode.http.routes.access import acl_crud, acl_requests
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_rows
 from tests.store import memory

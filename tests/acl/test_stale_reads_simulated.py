@@ -14,7 +14,7 @@ from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response
 from kvnode.http.operations import Read
 from kvnode.http.query_options import parse_options
-from kvnode.http.routes.acl_crud import rows_of
+from kvnode.http.routes.access.acl_crud import rows_of
 from kvnode.store.commands.acl import AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.support.cluster import Cluster, Machine

@@ -131,7 +131,7 @@ async def test_lock_without_a_wait_succeeds_only_if_it_is_free(start, name, valu
 @pytest.fixture
 def earlier_server(monkeypatch) -> None:
     """Make the server ignore ``queue``."""
-    monkeypatch.setattr("kvnode.http.routes.kv_parameters.queued", lambda write, *_: write)
+    monkeypatch.setattr("kvnode.http.routes.keys.kv_parameters.queued", lambda write, *_: write)
 
 
 @pytest.mark.interpreted

@@ -7,7 +7,7 @@ import pytest
 from kvnode.cli.commands.status import as_text
 from kvnode.conditions import Condition, Severity
 from kvnode.diagnosis import Diagnosis, analyze
-from kvnode.http.routes.pods import as_document
+from kvnode.http.routes.operations.pods import as_document
 from scripts import condition_docs
 from tests.support.cluster import Cluster, Completion
 from tests.support.server import start as start

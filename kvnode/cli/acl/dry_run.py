@@ -20,7 +20,7 @@ from kvnode.cli.acl.text import Item
 from kvnode.client.acl import AclKind
 from kvnode.feature_levels import LEVEL
 from kvnode.gocompat.go_json import JsonFields
-from kvnode.http.routes import acl_requests, acl_serializers, login
+from kvnode.http.routes.access import acl_requests, acl_serializers, login
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import encode_acl_row
 from kvnode.store.engine import Rows

@@ -11,40 +11,31 @@ from kvnode.http.admission import AdmissionControl
 from kvnode.http.context import HttpContext
 from kvnode.http.restore_gate import gated
 from kvnode.http.router import Route, declare
-from kvnode.http.routes import (
-    agent_token,
-    member_settings,
-    pods,
-    purge,
-    quotas,
-    search,
-    session_creators,
-    times,
-    ui,
-    ui_api,
-    ui_overview,
-    unsupported,
-    usage,
-    write_log,
-)
-from kvnode.http.routes.acl import AclRoutes
-from kvnode.http.routes.agent import AgentRoutes
-from kvnode.http.routes.agent_reads import AgentReadRoutes
-from kvnode.http.routes.agent_requests import AgentRequests
-from kvnode.http.routes.batch import BatchRoutes
-from kvnode.http.routes.catalog import CatalogRoutes
-from kvnode.http.routes.client_limits import ClientLimitRoutes
-from kvnode.http.routes.events import EventRoutes
-from kvnode.http.routes.feed import Feeds
-from kvnode.http.routes.health import HealthRoutes
-from kvnode.http.routes.kv import KeyRoutes
-from kvnode.http.routes.operator import OperatorRoutes
-from kvnode.http.routes.queries import QueryRoutes
-from kvnode.http.routes.registration import RegistrationRoutes
-from kvnode.http.routes.root_key import RootKeyRoutes
-from kvnode.http.routes.session import SessionRoutes
-from kvnode.http.routes.snapshot import SnapshotRoutes
-from kvnode.http.routes.txn import TxnRoute
+from kvnode.http.routes import unsupported
+from kvnode.http.routes.access import agent_token
+from kvnode.http.routes.access.acl import AclRoutes
+from kvnode.http.routes.history import purge, times, write_log
+from kvnode.http.routes.history.feed import Feeds
+from kvnode.http.routes.keys import quotas, search
+from kvnode.http.routes.keys.batch import BatchRoutes
+from kvnode.http.routes.keys.kv import KeyRoutes
+from kvnode.http.routes.keys.txn import TxnRoute
+from kvnode.http.routes.operations import member_settings, pods, usage
+from kvnode.http.routes.operations.agent import AgentRoutes
+from kvnode.http.routes.operations.client_limits import ClientLimitRoutes
+from kvnode.http.routes.operations.health import HealthRoutes
+from kvnode.http.routes.operations.operator import OperatorRoutes
+from kvnode.http.routes.operations.snapshot import SnapshotRoutes
+from kvnode.http.routes.services.agent_reads import AgentReadRoutes
+from kvnode.http.routes.services.agent_requests import AgentRequests
+from kvnode.http.routes.services.catalog_reads import CatalogRoutes
+from kvnode.http.routes.services.events import EventRoutes
+from kvnode.http.routes.services.queries import QueryRoutes
+from kvnode.http.routes.services.registration import RegistrationRoutes
+from kvnode.http.routes.sessions import session_creators
+from kvnode.http.routes.sessions.session import SessionRoutes
+from kvnode.http.routes.web import ui, ui_api, ui_overview
+from kvnode.http.routes.web.root_key import RootKeyRoutes
 
 
 def build_routes(

@@ -16,7 +16,7 @@ from kvnode.http.listing.list_builder import ListBuilder
 from kvnode.http.metrics import build_registry
 from kvnode.http.request_counters import RequestCounters
 from kvnode.http.router import Group, Router
-from kvnode.http.routes.feed import Feeds
+from kvnode.http.routes.history.feed import Feeds
 from kvnode.http.routes.table import build_routes
 from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import AccessLog

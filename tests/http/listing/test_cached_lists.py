@@ -18,7 +18,7 @@ from kvnode.http.listing import key_lists
 from kvnode.http.listing.key_lists import KeyListQuery, PrefixIndexQuery
 from kvnode.http.listing.list_builder import _Job
 from kvnode.http.operations import Request
-from kvnode.http.routes.catalog import KINDS, CatalogRoutes
+from kvnode.http.routes.services.catalog_reads import KINDS, CatalogRoutes
 from kvnode.scheduling.steps import finish
 from kvnode.store.cache.watches import RowWatches
 from kvnode.store.commands.catalog import Deregister, Register

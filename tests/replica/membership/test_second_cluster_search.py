@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.diagnosis import analyze
 from kvnode.errors import ClusterReplaced, PeerUnreachable
-from kvnode.http.routes.pods import as_document
+from kvnode.http.routes.operations.pods import as_document
 from kvnode.replica.membership.joining import yield_rule
 from kvnode.replica.membership.joining.second_cluster_search import (
     IDLE_INTERVAL_S,

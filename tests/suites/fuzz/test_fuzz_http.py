@@ -24,7 +24,7 @@ from kvnode.http.paths import resolve
 from kvnode.http.query_options import parse_options
 from kvnode.http.query_string import encode_query, parse_query
 from kvnode.http.router import Router
-from kvnode.http.routes import kv
+from kvnode.http.routes.keys import kv
 from kvnode.http.server.headers import HeadParser, RequestHead
 from kvnode.store.commands.base import Command, check_command
 from kvnode.store.commands.idempotency import Idempotent

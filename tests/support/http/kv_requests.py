@@ -6,7 +6,7 @@ from kvnode.http import HttpSettings, errors
 from kvnode.http.messages import Response
 from kvnode.http.operations import Operation
 from kvnode.http.paths import resolve
-from kvnode.http.routes import kv
+from kvnode.http.routes.keys import kv
 from kvnode.net.api_error import ApiError
 
 

@@ -1,0 +1,14 @@
+"""The routes under ``/v1/acl``, and the agent's own tokens.
+
+======================  ==========================================================
+``acl``                 tokens, policies and roles
+``templated_policies``  policy templates
+``login``               login, auth methods and binding rules
+``login_diagnosis``     explains why logins succeed or fail
+``oidc``                login through an OpenID Connect provider
+``token_issuer``        builds the token of a login, which ``token_writer`` stores
+``agent_token``         ``/v1/agent/token``
+======================  ==========================================================
+
+They share ``acl_requests`` for parsing, ``acl_crud`` for operations and ``acl_serializers`` for JSON.
+"""

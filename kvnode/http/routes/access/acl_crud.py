@@ -1,0 +1,343 @@
+"""Read and write operations for ACL objects (tokens, policies and so on), shared by their routes.
+
+Changes use optimistic concurrency. A change is validated against this node's rows after a consistent
+read, and takes effect only if no row has changed since (``kvnode.store.commands.acl``). Otherwise it is
+validated again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import uuid
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from datetime import datetime
+from functools import partial
+from itertools import chain, islice
+from typing import Any, Final, NamedTuple, TypeVar
+
+import structlog
+
+from kvnode import limits
+from kvnode.acl import sizes
+from kvnode.acl.advice import literal_warning, overlap_warning
+from kvnode.acl.errors import acl_not_found
+from kvnode.acl.filtered_store import require_permissions
+from kvnode.acl.lookup import each_login_token, find_all, read_rules
+from kvnode.acl.models import (
+    KINDS,
+    SECRET,
+    AuthMethod,
+    BindingRule,
+    Policy,
+    Role,
+    Template,
+    Token,
+    hashed,
+    put,
+)
+from kvnode.auth.enforcer import AccessControl, enforced
+from kvnode.http.listing.json_stream import Document, Items
+from kvnode.http.messages import Response, dump_json, json_response
+from kvnode.http.operations import (
+    CATALOG_WATCHES,
+    QUERIES,
+    Listing,
+    Read,
+    ReadResult,
+    Request,
+    WatchCondition,
+    Write,
+)
+from kvnode.http.query_options import NO_OPTIONS, QueryOptions
+from kvnode.http.route_permissions import ACL_WRITE
+from kvnode.http.routes.access.acl_requests import stamp
+from kvnode.net.api_error import ApiError
+from kvnode.replica.facade import ReplicaFacade, TimeOfDay
+from kvnode.replica.futures import catch_up, wait_for
+from kvnode.scheduling import budget_table
+from kvnode.scheduling.budget import WorkQueue
+from kvnode.scheduling.steps import Job, Steps, finish, run_slice
+from kvnode.store.commands.acl import ACL_INDEX, AclPut, AclWrite, read_acl_index, read_query_index
+from kvnode.store.encoding.records import Meta
+from kvnode.store.engine import Engine
+from kvnode.store.readable import ReadableStore
+from kvnode.store.results import Refused, Result
+from kvnode.store.view import View
+
+_LOG = structlog.get_logger("kvnode.http")
+
+V = TypeVar("V")
+D = TypeVar("D", Policy, Template, Role, AuthMethod, BindingRule)
+
+_EXPIRY_SCAN_TOKENS: Final = 100
+"""The number of tokens that are checked for expiry whenever a token is created."""
+_ROWS_PER_STEP: Final = 16
+"""The number of rows that a sliced change scans between two checks for conflicts."""
+_SLICED_TRIES_MAX: Final = 5
+"""After this many conflicts, a change is planned in a single iteration. Otherwise continuous logins
+could prevent an auth method from ever being deleted.
+"""
+
+
+class AclChange(NamedTuple):
+    """The rows that a request writes and removes."""
+
+    puts: Sequence[AclPut]
+    removals: Sequence[tuple[str, str]]
+    document: Callable[[int], Any]
+    """Builds the response, a JSON value or a ``Response``, from the index at which the change was
+    applied.
+    """
+
+    def command(self, as_of: int) -> AclWrite:
+        """Return a command that applies the change unless a row has changed after index ``as_of``."""
+        return AclWrite(as_of, tuple(self.puts), tuple(self.removals))
+
+    def build_response(self, result: Result) -> Response:
+        """Build the response to the applied change."""
+        document = self.document(result.index)
+        return document if isinstance(document, Response) else json_response(document)
+
+
+AclPlan = Callable[[Engine], AclChange]
+"""Validates a request against the current rows, and returns its change."""
+SlicedAclPlan = Callable[[Engine], AclChange | Steps[AclChange]]
+"""An ``AclPlan`` that may instead return steps, one per row. No scan may stay open between two steps."""
+
+
+class AclRows:
+    """Unfiltered access to the ACL rows. The routes are responsible for authorization."""
+
+    def __init__(
+        self,
+        replica: ReplicaFacade,
+        access: AccessControl | None,
+        *,
+        are_queries: bool = False,
+    ) -> None:
+        """Prepared queries have their own index, and they also end with their sessions."""
+        self._read_index = read_query_index if are_queries else read_acl_index
+        self._are_queries = are_queries
+        self._access = access
+        self._replica = replica
+        self._in_thread = asyncio.Lock()
+        """Allows one threaded job at a time, because each thread competes with the event loop for the
+        GIL.
+        """
+
+    def read(
+        self,
+        request: Request,
+        find: Callable[[Engine], V | None],
+        show: Callable[[Engine, V], Any],
+        missing: ApiError | None = None,
+    ) -> Read:
+        """Respond with one object as JSON. If it does not exist, raise ``missing``, or else deny access."""
+        options = request.options.validated()
+
+        def respond(*_: object) -> ReadResult:
+            engine = self._replica.store.engine
+            found = find(engine)
+            if found is None:
+                raise missing or acl_not_found()
+            return ReadResult(self._current_index(), dump_json(show(engine, found)))
+
+        return Read(options, respond, self._watch(options))
+
+    def list(
+        self, request: Request, question: Hashable, each: Callable[[View], Iterator[Any]]
+    ) -> Read:
+        """Respond with an array. ``each`` yields the items, and None for a row that is left out."""
+        return self.list_by_viewer(request, question, lambda _store, view: each(view))
+
+    def list_by_viewer(
+        self,
+        request: Request,
+        question: Hashable,
+        each: Callable[[ReadableStore, View], Iterator[Any]],
+    ) -> Read:
+        """Like ``list``, but ``each`` also gets the caller's store, whose rules are part of the cache key."""
+        options = request.options.validated()
+
+        def respond(store: ReadableStore, *_: object) -> Listing:
+            document = Document(
+                (question, store.viewer),
+                lambda view: (self._reported_index(view.get, view.meta), Items(each(store, view))),
+                options.pretty,
+            )
+            return Listing(document, store=self._replica.store)
+
+        return Read(options, respond, self._watch(options))
+
+    def _reported_index(self, get: Callable[[bytes], bytes | None], meta: Meta) -> int:
+        """Return the index of a read. No row records the end of a query's session."""
+        return max(self._read_index(get), meta.session_index if self._are_queries else 0)
+
+    def _current_index(self) -> int:
+        store = self._replica.store
+        return self._reported_index(store.engine.get, store.meta)
+
+    def _watch(self, options: QueryOptions) -> WatchCondition | None:
+        def has_changed(*_: object) -> bool:
+            return self._current_index() > options.index
+
+        # The prefix also matches the index of prepared queries, so a wake-up may be spurious.
+        watches = QUERIES if self._are_queries else CATALOG_WATCHES
+        watch = WatchCondition(watches, ACL_INDEX.encode(), True, has_changed, recheck=True)
+        return watch if options.index else None
+
+    def change(self, plan: AclPlan) -> Read:
+        """Plan a change from the current rows and propose it. It is planned again after a conflict."""
+
+        def propose(*_: object) -> Write:
+            engine = self._replica.store.engine
+            as_of = self._read_index(engine.get)
+            change = plan(engine)
+            return Write(change.command(as_of), change.build_response, retry=self.change(plan))
+
+        return Read(NO_OPTIONS, propose)
+
+    def remove(self, kind: type[D], row_id: str) -> Read:
+        """Delete an object that has no dependent rows, whether or not it exists."""
+        return self.change(lambda _: AclChange((), [(KINDS[kind], row_id)], lambda _: True))
+
+    async def change_in_slices(self, request: Request, plan: SlicedAclPlan) -> Response:
+        """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
+        attempt.
+        """
+        replica, tries, slices = self._replica, 0, WorkQueue(budget_table.ACL_CHANGE_S)
+        while True:
+            await catch_up(replica)
+            require_permissions(request.store(), ACL_WRITE(request, replica.store))
+            as_of = self._read_index(replica.store.engine.get)
+            found = plan(replica.store.engine)
+            tries += 1
+            change: AclChange | None
+            if isinstance(found, AclChange):
+                change = found
+            else:
+                change = (
+                    finish(found)
+                    if tries > _SLICED_TRIES_MAX
+                    else await slices.run(self._while_unchanged(found, replica.store.engine, as_of))
+                )
+            if change is not None:
+                access = enforced(self._access)
+                write = replica.write if access is None else partial(access.propose, request.caller)
+                result: Result = await wait_for(partial(write, change.command(as_of)))
+                if not isinstance(result.value, Refused):
+                    return change.build_response(result)
+
+    async def change_after(self, job: Job, request: Request, plan: SlicedAclPlan) -> Response:
+        """Run ``job`` in a thread to do the expensive part of the plan, then call ``change_in_slices``."""
+        async with self._in_thread:
+            await asyncio.to_thread(job)
+        return await self.change_in_slices(request, plan)
+
+    def _while_unchanged(
+        self, steps: Steps[AclChange], engine: Engine, as_of: int
+    ) -> Steps[AclChange | None]:
+        """Run a plan. Return None as soon as the rows change or the engine is replaced."""
+        while self._replica.store.engine is engine and self._read_index(engine.get) == as_of:
+            try:
+                yield run_slice(steps, _ROWS_PER_STEP, lambda: True)
+            except StopIteration as end:
+                change: AclChange = end.value
+                return change
+        return None
+
+
+def plan_method_removal(name: str, engine: Engine) -> Steps[AclChange]:
+    """Plan the removal of an auth method, its binding rules, and the tokens that it issued."""
+    rows = [(KINDS[AuthMethod], name)]
+    for rule in find_all(engine, BindingRule):
+        if rule.method == name:
+            rows.append((KINDS[BindingRule], rule.row_id))
+        yield
+    secrets = []
+    for found in each_login_token(engine, name):
+        if found is not None:
+            rows.append((KINDS[Token], found[0]))
+            secrets.append(found[1])
+        yield
+    # RocksDB writes all rows in one step, which is faster if they are sorted.
+    rows += [(SECRET, secret) for secret in sorted(secrets)]
+    return AclChange((), rows, lambda _: True)
+
+
+def plan_put(former: D | None, value: D, show: Callable[[D], Any]) -> AclChange:
+    """Plan a write of ``value`` that replaces ``former``, if any, and responds with the stored value."""
+    stored = value._replace(create_index=former.create_index if former else 0)
+    return AclChange([put(value)], (), lambda index: show(with_indexes(stored, index)))
+
+
+def with_warning(change: AclChange, value: Policy | Template) -> AclChange:
+    """Return a change that reports a questionable rule in the log and in ``X-Kvnode-Warning``."""
+    name, text = (
+        (value.name, value.rules) if isinstance(value, Policy) else (value.row_id, value.text)
+    )
+    rules = read_rules(text).rules
+    is_template = isinstance(value, Template)
+    overlap = overlap_warning(rules) if is_template else ""
+    warning = overlap or literal_warning(rules, is_template=is_template)
+
+    def respond(index: int) -> Response:
+        if overlap:
+            _LOG.warning("acl_template_overlaps", name=name, detail=warning)
+        else:
+            _LOG.warning("acl_rule_matches_literally", name=name, detail=warning)
+        head = b"X-Kvnode-Warning: %b\r\n" % warning.encode("ascii", "backslashreplace")
+        return json_response(change.document(index), head=head)
+
+    return change._replace(document=respond) if warning else change
+
+
+def within_limits(
+    engine: Engine, former: sizes.Linked | None, update: sizes.Linked, change: AclChange
+) -> Steps[AclChange]:
+    """Return ``change`` unless the update takes a token over the limit on its rules."""
+    try:
+        yield from sizes.check_update(engine, former, update)
+    except limits.LimitError as error:
+        raise ApiError(400, f"Bad request: {error}") from error
+    return change
+
+
+def new_token(secret: str, now: datetime) -> Token:
+    """Create a token without permissions."""
+    return Token(str(uuid.uuid4()), hashed(secret), created=stamp(now))
+
+
+def expired_token_rows(engine: Engine, clock: TimeOfDay, near: str) -> list[tuple[str, str]]:
+    """Return the rows of some expired tokens, to be removed when a new token is created.
+
+    Only a few tokens are checked: those whose IDs follow ``near``, the new token's ID. IDs are random,
+    so every token is checked eventually.
+    """
+    sample = islice(
+        chain(find_all(engine, Token, near), find_all(engine, Token)), _EXPIRY_SCAN_TOKENS
+    )
+    return list(
+        dict.fromkeys(
+            [row for token in sample if _is_removable(token, clock) for row in rows_of(token)]
+        )
+    )
+
+
+def _is_removable(token: Token, clock: TimeOfDay) -> bool:
+    """Whether a token has expired even if one member's clock is wrong (RC-83)."""
+    if not token.expires:
+        return False
+    expires = datetime.fromisoformat(token.expires).timestamp()
+    created = datetime.fromisoformat(token.created or token.expires).timestamp()
+    return clock.has_passed(expires, expires - created)
+
+
+def rows_of(token: Token) -> list[tuple[str, str]]:
+    """Return the rows to remove when a token is deleted."""
+    return [(KINDS[Token], token.row_id), (SECRET, token.secret)]
+
+
+def with_indexes(value: Any, index: int) -> Any:
+    """Return ``value`` with the create and modify indexes that it has after a write at ``index``."""
+    return value._replace(create_index=value.create_index or index, modify_index=index)

@@ -1,0 +1,151 @@
+"""``/v1/acl/login/…``: shows an operator why logins succeed or fail. Nothing is stored."""
+
+from __future__ import annotations
+
+import json
+from functools import partial
+from typing import Any
+
+from kvnode import limits
+from kvnode.acl.lookup import find
+from kvnode.acl.models import AuthMethod, Token
+from kvnode.auth import bindings, jwts
+from kvnode.auth.authenticator import config_of
+from kvnode.auth.fetch import FetchError
+from kvnode.auth.identity import Identity, LoginError
+from kvnode.auth.method_config import METHOD_TYPES, JwtConfig, load_config, validate_config
+from kvnode.errors import PermissionDenied
+from kvnode.gocompat.go_json import JsonFields
+from kvnode.gocompat.go_text import quote
+from kvnode.http.messages import Response, json_response
+from kvnode.http.operations import Request
+from kvnode.http.parameters import WRITING
+from kvnode.http.route_permissions import ACL_READ, ACL_WRITE
+from kvnode.http.router import Route
+from kvnode.http.routes.access import acl_requests
+from kvnode.http.routes.access.acl_serializers import binding_rule_json
+from kvnode.http.routes.access.token_issuer import EvaluatedLogin, TokenIssuer
+from kvnode.net.api_error import ApiError
+from kvnode.replica.facade import ReplicaFacade
+from kvnode.replica.futures import catch_up
+
+
+class LoginDiagnosisRoutes:
+    """The handlers that run parts of a login without issuing a token."""
+
+    def __init__(self, replica: ReplicaFacade, issuer: TokenIssuer) -> None:
+        self._replica = replica
+        self._issuer = issuer
+
+    def routes(self) -> tuple[Route, ...]:
+        """Return the routes that this class handles."""
+        return (
+            Route("POST", "/v1/acl/login/explain", self.explain, WRITING, needs=ACL_READ),
+            # The caller chooses a URL that the node requests, as when it writes an auth method.
+            Route("POST", "/v1/acl/login/check-provider", self.check, WRITING, needs=ACL_WRITE),
+        )
+
+    async def check(self, request: Request) -> Response:
+        """Check that this node can use the provider of the auth method in the body."""
+        fields = acl_requests.decode_body(request.body, "AuthMethod")
+        with acl_requests.decoding("AuthMethod"):
+            method_type = fields.text("Type")
+            if method_type not in METHOD_TYPES:
+                raise ValueError(f"Type must be one of {', '.join(METHOD_TYPES)}")
+            validate_config(method_type, fields.get("Config"))
+            config = load_config(method_type, json.dumps(fields.get("Config")))
+        try:
+            await self._issuer.authenticator.check_provider(config)
+        except (FetchError, LoginError) as error:
+            return json_response({"Error": str(error)})
+        return json_response({"Error": ""})
+
+    async def explain(self, request: Request) -> Response:
+        """Show which binding rules match a login or a set of claims, and why the others do not."""
+        with acl_requests.decoding("LoginExplanation"):
+            limits.LOGIN_BODY.check(len(request.body))
+        fields = acl_requests.decode_body(request.body, "LoginExplanation")
+        while True:
+            await catch_up(self._replica)
+            try:
+                method, identity = await self._identify(fields)
+            except (LoginError, FetchError) as error:
+                raise ApiError(400, f"Bad request: {error}") from error
+            login = await self._issuer.evaluate(method, identity)
+            if (verdict := self._verdict(login)) is not None:
+                break
+        rules = await self._issuer.authenticator.compute(partial(_rules_json, login))
+        return json_response(
+            {"AuthMethod": method.row_id, "Identity": identity.fields, "Rules": rules, **verdict}
+        )
+
+    async def _identify(self, fields: JsonFields) -> tuple[AuthMethod, Identity]:
+        with acl_requests.decoding("LoginExplanation"):
+            name = acl_requests.limited_text(fields, "AuthMethod", limits.ACL_NAME)
+            accessor = acl_requests.limited_text(fields, "AccessorID", limits.ACL_NAME)
+            bearer = acl_requests.limited_text(fields, "BearerToken", limits.BEARER_TOKEN)
+            claims = fields.typed("Claims", dict, "map[string]interface {}")
+        if [bool(accessor), bool(bearer), claims is not None].count(True) != 1:
+            raise LoginError("exactly one of AccessorID, BearerToken and Claims is required")
+        if accessor:
+            return self._recorded(accessor, name)
+        method = self._method(name)
+        authenticator = self._issuer.authenticator
+        if claims is None:
+            return method, await authenticator.identify(method, bearer)
+        return method, await authenticator.compute(
+            partial(jwts.identity_in, _jwt_config(method), claims)
+        )
+
+    def _recorded(self, accessor: str, name: str) -> tuple[AuthMethod, Identity]:
+        token = find(self._replica.store.engine, Token, accessor)
+        if token is None:
+            raise LoginError("no token has this accessor ID; it may have expired")
+        if not token.claims:
+            raise LoginError(
+                "this token has no record of claims; pass the claims or a bearer token"
+            )
+        if name not in ("", token.auth_method):
+            raise LoginError(f"this token is from the auth method {quote(token.auth_method)}")
+        method = self._method(token.auth_method)
+        return method, jwts.mapped_identity(_jwt_config(method), json.loads(token.claims))
+
+    def _method(self, name: str) -> AuthMethod:
+        method = find(self._replica.store.engine, AuthMethod, name)
+        if method is None:
+            raise LoginError(f"cannot find auth method with name {quote(name)}")
+        return method
+
+    def _verdict(self, login: EvaluatedLogin) -> dict[str, Any] | None:
+        """Return the result of the whole login, or None if its method or rules have just changed."""
+        engine = self._replica.store.engine
+        missing = [each.name for each in bindings.missing_links(engine, login.bindings)]
+        verdict = {"Missing": missing, "WritablePrefixes": [], "Error": ""}
+        try:
+            token = self._issuer.grant(Token("", ""), login, engine)
+            if token is None:
+                return None
+            return verdict | {"WritablePrefixes": self._issuer.writable_prefixes(token)}
+        except (PermissionDenied, LoginError, limits.LimitError) as error:
+            return verdict | {"Error": str(error)}
+
+
+def _jwt_config(method: AuthMethod) -> JwtConfig:
+    config = config_of(method)
+    if isinstance(config, JwtConfig):
+        return config
+    raise LoginError(f"an auth method of type {method.type} has no claims; pass a bearer token")
+
+
+def _rules_json(login: EvaluatedLogin) -> list[dict[str, Any]]:
+    return [
+        {
+            **binding_rule_json(outcome.rule),
+            "Bound": [each.variable or each.name for each in outcome.bindings],
+            "Reason": outcome.reason,
+            "Skipped": [
+                {"Value": each.value[:256], "Reason": each.reason} for each in outcome.skipped
+            ],
+        }
+        for outcome in login.outcomes
+    ]

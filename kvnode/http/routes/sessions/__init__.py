@@ -1,0 +1,9 @@
+"""The routes under ``/v1/session``. Locks are acquired and released through ``keys.kv``.
+
+=====================  ====================================================
+``session``            creates, renews, reads and destroys sessions
+``session_creators``   reveals who created a session
+``session_ids``        parses session IDs
+``session_placement``  chooses the node of a session that depends on checks
+=====================  ====================================================
+"""

@@ -1,0 +1,44 @@
+"""The diagnosis and the graphs of the web UI's overview. These routes are internal."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from kvnode.acl.rules import Access
+from kvnode.diagnosis import Diagnosis, analyze, is_up
+from kvnode.http.context import HttpContext
+from kvnode.http.messages import JSON_TYPE, Response, dump_json
+from kvnode.http.operations import Request
+from kvnode.http.route_permissions import OPERATOR_READ, agent
+from kvnode.http.router import Route, operator_route
+from kvnode.http.routes.operations.pods import pods_json, query_pods
+
+
+def routes(context: HttpContext) -> tuple[Route, ...]:
+    """Return the routes of the overview. They work without a leader."""
+    reads = agent(Access.READ, context.settings.node_name)
+    get = partial(operator_route, "GET")
+    cluster, activity = partial(_cluster, context), partial(_activity, context)
+    return (
+        get("/ui/api/cluster", cluster, needs=OPERATOR_READ, consul_path="/pods"),
+        get("/ui/api/activity", activity, needs=reads, consul_path="/v1/agent/metrics"),
+    )
+
+
+async def _cluster(context: HttpContext, request: Request) -> Response:
+    """List the members, and the problems that `kvnode status` reports (internal to the web UI)."""
+    pods, _ = await query_pods(context)
+    members = pods_json(pods, request)
+    diagnosis = analyze(members) if members else Diagnosis()
+    body = {
+        "members": [member | {"up": is_up(member)} for member in members],
+        "leader": diagnosis.leader,
+        "problems": [problem._asdict() for problem in diagnosis.problems],
+        "warnings": diagnosis.warnings,
+    }
+    return Response(200, JSON_TYPE, dump_json(body))
+
+
+def _activity(context: HttpContext, _request: Request) -> Response:
+    """Read the node's request rates, latency and lag of the last 15 minutes (internal to the web UI)."""
+    return Response(200, JSON_TYPE, dump_json(list(context.activity)))
