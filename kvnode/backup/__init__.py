@@ -6,7 +6,7 @@ HTTP.
 
 - ``restore`` runs a restore. At feature level 2, every record takes effect at one index.
 - ``legacy`` restores into a cluster at a lower level, with weaker guarantees that its report states.
-- ``catalog`` selects the nodes, services and checks to restore.
+- ``catalog_selection`` selects the nodes, services and checks to restore.
 - ``migration`` adapts an archive of Consul whose clients are still running.
 - ``staging`` proposes the pieces and the final entry.
 - ``spool`` frees the disk space of the uploaded archive while it is staged.

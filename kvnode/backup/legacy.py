@@ -17,7 +17,7 @@ from kvnode.acl.models import KINDS, Policy, Role
 from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.catalog import ArchivedNode, omit_record
 from kvnode.backup.archive.omissions import Omissions
-from kvnode.backup.catalog import report_ended_sessions, select_catalog
+from kvnode.backup.catalog_selection import report_ended_sessions, select_catalog
 from kvnode.backup.report import (
     AclOutcome,
     ClusterHasKeys,

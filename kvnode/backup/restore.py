@@ -18,7 +18,7 @@ from kvnode.backup.archive.acls import AclRecord, record_key
 from kvnode.backup.archive.container import ArchiveMeta
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.scratch import Table
-from kvnode.backup.catalog import SelectedCatalog, report_ended_sessions, select_catalog
+from kvnode.backup.catalog_selection import SelectedCatalog, report_ended_sessions, select_catalog
 from kvnode.backup.index_skip import indexes_to_skip
 from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.migration import prepare_migration

@@ -2,7 +2,7 @@
 catalog.
 
 - ``wire``: parses queries and serializes responses. No I/O.
-- ``catalog``: reads the catalog in steps and caches the results.
+- ``catalog_cache``: reads the catalog in steps and caches the results.
 - ``zone``: finds the records for a name in the cluster's domain.
 - ``records``: converts nodes and service instances to records.
 - ``truncation``: picks a random subset of the records that fits into a response.

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 import structlog
 
 from kvnode.dns import wire
-from kvnode.dns.catalog import Unfinished
+from kvnode.dns.catalog_cache import Unfinished
 from kvnode.dns.records import reverse_address
 from kvnode.dns.recursor import Recursor
 from kvnode.dns.settings import DnsSettings

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from kvnode.catalog.prepared_queries import resolve as resolve_query
 from kvnode.dns import wire
-from kvnode.dns.catalog import CatalogCache, HealthyInstances
+from kvnode.dns.catalog_cache import CatalogCache, HealthyInstances
 from kvnode.dns.records import (
     Resolve,
     address_record,

@@ -38,7 +38,7 @@ also parses its value, and declares its limits and its error.
 
 Modules
 -------
-- ``routes``: one module per part of the API; ``routes.table`` collects them.
+- ``routes``: one package per part of the API; ``routes.table`` collects them.
 - ``operations``, ``parameters``, ``runner``: the operations above, shared parameters, and their execution.
 - ``blocking``: blocking queries. ``listing``: long responses, built within a time budget.
 - ``server``: the listener, the fast path and the aiohttp server. ``admission``: their shared limits.

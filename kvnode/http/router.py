@@ -1,7 +1,8 @@
 """Maps a request's method and path to a route.
 
 Exact paths match first, then prefixes that end with a slash, longest first, as in Go's ``ServeMux``.
-OPTIONS, 404, 405 and unsupported parameters (``conditions``) are handled here, before the body is read.
+OPTIONS, 404, 405 and unsupported parameters (``unimplemented_options``) are handled here, before the body
+is read.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from typing import Any, Final, NamedTuple, final
 from kvnode.acl.permissions import Permission
 from kvnode.errors import Reason
 from kvnode.http.bodies import Stream
-from kvnode.http.conditions import PRECONDITIONS, check_query
 from kvnode.http.messages import VARY, Response, error_head, own_text, text, warning_head
 from kvnode.http.operations import Operation, Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.paths import redirect, resolve, unquote
 from kvnode.http.route_permissions import data_permissions_only
+from kvnode.http.unimplemented_options import PRECONDITIONS, check_query
 from kvnode.limits import Limit
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
@@ -71,7 +72,7 @@ class Route(NamedTuple):
     """An exact path, or a prefix if it ends with a slash. It is also the route's label in the metrics."""
     handler: Handler
     parameters: tuple[Parameter, ...] = ()
-    """The parameters that the route implements. ``conditions`` handles all others."""
+    """The parameters that the route implements. ``unimplemented_options`` handles all others."""
     namespaced: bool = False
     """True if the route's data is namespaced in Consul Enterprise. Requests that name a namespace are
     rejected.

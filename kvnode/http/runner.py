@@ -24,7 +24,6 @@ from kvnode.http import errors, idempotency
 from kvnode.http.admission import LARGE_RESPONSE_BYTES
 from kvnode.http.blocking import BlockingQuery, BlockingQueryManager, Cancellable
 from kvnode.http.bodies import Stream
-from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
 from kvnode.http.context import HttpSettings, SaveRegistration
 from kvnode.http.filtered_watch import filtered_watch
 from kvnode.http.guarded_streams import while_allowed
@@ -54,6 +53,7 @@ from kvnode.http.query_options import (
 from kvnode.http.queued_acquire import QueuedAcquire
 from kvnode.http.route_permissions import OPERATOR_WRITE, data_permissions_only, no_permission
 from kvnode.http.router import HandlerResult, Route
+from kvnode.http.unimplemented_options import IF_MATCH, IF_NONE_MATCH
 from kvnode.net.api_error import ApiError
 from kvnode.ports import Done
 from kvnode.replica.facade import Consistency, ReadView, ReplicaFacade

@@ -15,7 +15,7 @@ from kvnode.agent.tasks.background import background
 from kvnode.config import Config
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.operations import Request
-from kvnode.http.routes.operations.health import HealthRoutes
+from kvnode.http.routes.operations.probes import HealthRoutes
 from kvnode.kubernetes import ApiServer
 from kvnode.raft.types import Role
 from tests.support.deployment import api_server

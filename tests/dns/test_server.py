@@ -17,7 +17,7 @@ from dnslib import RCODE, A, DNSRecord
 
 from kvnode.auth.enforcer import AccessControl
 from kvnode.dns import DnsServer, DnsSettings
-from kvnode.dns.catalog import CatalogCache, HealthyInstances, Unfinished
+from kvnode.dns.catalog_cache import CatalogCache, HealthyInstances, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpSettings
 from kvnode.scheduling.steps import Steps

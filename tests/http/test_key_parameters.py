@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.key_parameters import KEY_SELECTORS
 from kvnode.http.operations import Write
 from kvnode.http.parameters import BLOCKING, Parameter, selector_names
 from kvnode.http.routes.keys.kv import KeyRoutes, parse_decoded
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
 
 SETTINGS = HttpSettings()

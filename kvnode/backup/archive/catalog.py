@@ -4,10 +4,10 @@ An archive has three kinds of nodes:
 
 - An *external* node was registered through the catalog API and has no agent. It is restored with its services
   and checks.
-- A *member* of a kvnode cluster is marked as such. ``kvnode.backup.catalog`` decides whether its services are
-  restored. The leader registers its node, its ``consul`` service and its ``serfHealth`` check.
-- A Consul agent has a ``serfHealth`` check and no mark. Nothing would maintain its services in kvnode, so
-  they are skipped and reported.
+- A *member* of a kvnode cluster is marked as such. ``kvnode.backup.catalog_selection`` decides whether its
+services are restored. The leader registers its node, its ``consul`` service and its ``serfHealth`` check. -
+A Consul agent has a ``serfHealth`` check and no mark. Nothing would maintain its services in kvnode, so
+they are skipped and reported.
 """
 
 from __future__ import annotations

@@ -23,8 +23,8 @@ from kvnode.http.routes.keys.txn import TxnRoute
 from kvnode.http.routes.operations import member_settings, pods, usage
 from kvnode.http.routes.operations.agent import AgentRoutes
 from kvnode.http.routes.operations.client_limits import ClientLimitRoutes
-from kvnode.http.routes.operations.health import HealthRoutes
 from kvnode.http.routes.operations.operator import OperatorRoutes
+from kvnode.http.routes.operations.probes import HealthRoutes
 from kvnode.http.routes.operations.snapshot import SnapshotRoutes
 from kvnode.http.routes.services.agent_reads import AgentReadRoutes
 from kvnode.http.routes.services.agent_requests import AgentRequests

@@ -16,12 +16,12 @@ from typing import Final, final
 from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 from multidict import CIMultiDict, CIMultiDictProxy, istr
 
-from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH
 from kvnode.http.key_parameters import ACQUIRE, QUEUE
 from kvnode.http.messages import TEXT_TYPE, Response
 from kvnode.http.parameters import HASH
 from kvnode.http.query_options import parse_options
 from kvnode.http.router import Router
+from kvnode.http.unimplemented_options import IF_MATCH, IF_NONE_MATCH
 
 LINES_MAX: Final = 1000
 """The limit on the header lines of a request."""

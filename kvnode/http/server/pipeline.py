@@ -17,7 +17,6 @@ from kvnode.errors import KvnodeError, LimitExceeded, Reason
 from kvnode.http import errors
 from kvnode.http.admission import LARGE_RESPONSE_BYTES, AdmissionControl
 from kvnode.http.bodies import Stream, Upload
-from kvnode.http.conditions import reject_headers
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import TEXT_TYPE, Response, error_head, prettified, warning_head
 from kvnode.http.operations import Request
@@ -32,6 +31,7 @@ from kvnode.http.server.headers import RequestHead, is_blocking
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.server.throttle import Delay, Throttle
+from kvnode.http.unimplemented_options import reject_headers
 from kvnode.http.usage import (
     BYTES,
     BYTES_PER_COST,

@@ -43,7 +43,6 @@ from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import PermissionDenied, Reason
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
-from kvnode.http.conditions import reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, Request
@@ -72,6 +71,7 @@ from kvnode.http.routes.access.acl_serializers import (
 from kvnode.http.routes.access.login import LoginRoutes
 from kvnode.http.routes.access.templated_policies import TemplateRoutes
 from kvnode.http.routes.unsupported import require_acls
+from kvnode.http.unimplemented_options import reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps

@@ -9,13 +9,13 @@ from __future__ import annotations
 from functools import partial
 
 from kvnode.http import errors
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.key_parameters import RECURSE
 from kvnode.http.messages import JSON_TYPE, Response
 from kvnode.http.operations import Request, Write
 from kvnode.http.parameters import DC
 from kvnode.http.router import Group, Route, data_route
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.results import Result

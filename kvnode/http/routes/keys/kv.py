@@ -15,7 +15,6 @@ from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http import errors
-from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH, REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.key_parameters import (
     ACQUIRE,
@@ -74,6 +73,7 @@ from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Group, Route, declare
 from kvnode.http.routes.keys import kv_parameters, preconditions
 from kvnode.http.routes.sessions import session_ids
+from kvnode.http.unimplemented_options import IF_MATCH, IF_NONE_MATCH, REVISIONS, SELECTORS, reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReadView
 from kvnode.store.commands.base import Command

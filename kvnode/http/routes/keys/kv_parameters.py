@@ -16,7 +16,6 @@ from urllib.parse import quote_from_bytes
 from kvnode import limits
 from kvnode.errors import Reason
 from kvnode.gocompat.go_text import format_duration, parse_uint, quote
-from kvnode.http.conditions import REVISIONS, SELECTORS, reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.key_parameters import (
     ACQUIRE,
@@ -52,6 +51,7 @@ from kvnode.http.parameters import (
 )
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.routes.sessions.session_ids import session_in_query
+from kvnode.http.unimplemented_options import REVISIONS, SELECTORS, reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.locks.queues import WAIT_MAX_S
 from kvnode.store.commands.base import Command

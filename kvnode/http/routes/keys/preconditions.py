@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 
-from kvnode.http.conditions import IF_MATCH, IF_NONE_MATCH, unsupported_header
 from kvnode.http.context import HttpSettings
 from kvnode.http.operations import Write, WriteResponse
+from kvnode.http.unimplemented_options import IF_MATCH, IF_NONE_MATCH, unsupported_header
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet

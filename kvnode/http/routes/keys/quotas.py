@@ -10,7 +10,6 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.acl.filtered_store import require_permissions
 from kvnode.http import errors
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, json_response
@@ -18,6 +17,7 @@ from kvnode.http.operations import Listing, Read, Request, Write
 from kvnode.http.parameters import CONSISTENT, DC, STALE, Parameter, own_number
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Group, Priority, Route, data_route
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.permissions import Access, Permission
 from kvnode.store.commands.quota import SetQuota

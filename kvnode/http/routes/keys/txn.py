@@ -32,7 +32,6 @@ from kvnode.gocompat.go_json import JsonFields, kind_of, load
 from kvnode.gocompat.go_text import quote
 from kvnode.http import errors
 from kvnode.http.admission import LARGE_RESPONSE_BYTES
-from kvnode.http.conditions import PRECONDITIONS, SELECTORS, reject, reject_headers
 from kvnode.http.context import HttpSettings
 from kvnode.http.kv_serializers import entry_json
 from kvnode.http.large_bodies import if_large
@@ -43,6 +42,7 @@ from kvnode.http.parameters import IDEMPOTENCY_KEY, READING
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.router import Route
 from kvnode.http.routes.sessions.session_ids import canonical
+from kvnode.http.unimplemented_options import PRECONDITIONS, SELECTORS, reject, reject_headers
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import ReadView

@@ -4,7 +4,7 @@
 ``agent``            ``/v1/status``, and this node's members, metrics, log and ``host`` information
 ``operator``         membership, leadership, autopilot and upgrades
 ``snapshot``         backup and restore
-``health``           the node's own health probes
+``probes``           the node's own health probes
 ``pods``             the status of all pods
 ``member_settings``  the settings in effect on every member
 ``usage``            the load by token and by address

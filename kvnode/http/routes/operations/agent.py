@@ -27,7 +27,6 @@ from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.features import RELEASES
 from kvnode.http import metrics, route_permissions
 from kvnode.http.bodies import Stream
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import CONSUL_VERSION, HttpContext
 from kvnode.http.errors import error_code
 from kvnode.http.listing.json_stream import Document, Items
@@ -43,6 +42,7 @@ from kvnode.http.route_permissions import (
 )
 from kvnode.http.router import Priority, Route, operator_route
 from kvnode.http.routes.operations import host
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
 from kvnode.process.build_info import is_compiled
 from kvnode.raft.types import Index

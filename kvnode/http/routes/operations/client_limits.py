@@ -12,12 +12,12 @@ from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl, enforced
 from kvnode.auth.users import token_identity
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, Request, Write
 from kvnode.http.parameters import CONSISTENT, DC, FLAG, STALE, Number, Parameter
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE
 from kvnode.http.router import Priority, Route, operator_route
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.http.usage import DESCRIPTION_MAX
 from kvnode.net.addresses import canonical_ip, is_ip
 from kvnode.net.api_error import ApiError

@@ -15,7 +15,6 @@ from kvnode.acl.rules import Access
 from kvnode.errors import BadRequest, Reason
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import CONSUL_VERSION, HttpSettings
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.listing.list_builder import ListResult
@@ -25,6 +24,7 @@ from kvnode.http.parameters import BOOLEAN, DC, FLAG, INTEGER, TEXT, Number, Par
 from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Priority, Route, declare, operator_route
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import (

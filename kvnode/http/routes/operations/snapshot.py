@@ -53,7 +53,6 @@ from kvnode.http.bodies import (
     open_spool,
     reserve_space,
 )
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import VARY, Response, json_response
 from kvnode.http.operations import Request
@@ -62,6 +61,7 @@ from kvnode.http.query_options import QueryOptions
 from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.router import Group, Route, declare
 from kvnode.http.runner import read_head
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.limits import RESTORE_INDEX_BUMP, LimitError
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode

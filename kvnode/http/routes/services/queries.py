@@ -28,7 +28,6 @@ from kvnode.catalog.prepared_queries import (
 from kvnode.catalog.query_definitions import check_query, check_template, read_query
 from kvnode.catalog.serializers import health_json
 from kvnode.errors import BadRequest
-from kvnode.http.conditions import reject
 from kvnode.http.context import HttpSettings
 from kvnode.http.large_bodies import if_large
 from kvnode.http.listing.json_stream import Document, Items
@@ -39,6 +38,7 @@ from kvnode.http.route_permissions import data_permissions_only
 from kvnode.http.router import Route
 from kvnode.http.routes.access.acl_crud import AclChange, AclRows
 from kvnode.http.routes.access.acl_requests import is_id
+from kvnode.http.unimplemented_options import reject
 from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.catalog_reads import Instance

@@ -26,7 +26,6 @@ from kvnode.catalog.ownership import Addressee, placed_on, reason_to_stay
 from kvnode.catalog.targets import Target
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.gocompat.go_text import FALSE, TRUE, quote
-from kvnode.http.conditions import SELECTORS
 from kvnode.http.context import HttpSettings
 from kvnode.http.errors import error_response
 from kvnode.http.large_bodies import if_large
@@ -46,6 +45,7 @@ from kvnode.http.routes.services.agent_requests import (
     id_in_path,
     with_warning,
 )
+from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.addresses import canonical_ip
 from kvnode.net.api_error import ApiError
 from kvnode.replica.clocks.heartbeats import repeated_check

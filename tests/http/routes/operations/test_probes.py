@@ -9,7 +9,7 @@ from kvnode.errors import NoLeader
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.messages import Response
 from kvnode.http.operations import Request
-from kvnode.http.routes.operations import health
+from kvnode.http.routes.operations import probes
 from kvnode.raft.types import Role
 from kvnode.replica.facade import Consistency
 from tests.support.replicas import OTHER, ObservedReplica
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("virtual_time")
 async def call_leader_route(replica: ObservedReplica) -> Response:
     context = HttpContext(replica=replica, settings=HttpSettings(node_name="kvnode-0"))  # type: ignore[arg-type]
     request = Request("GET", b"/health/leader", b"", CIMultiDict(), b"")
-    return await health.HealthRoutes(context).leader(request)
+    return await probes.HealthRoutes(context).leader(request)
 
 
 async def test_leader_passes_after_a_quorum_confirms_it() -> None:
@@ -49,7 +49,7 @@ async def test_partitioned_leader_fails() -> None:
 async def test_leader_fails_if_the_confirmation_times_out(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(health, "CONFIRM_S", 0.02)
+    monkeypatch.setattr(probes, "CONFIRM_S", 0.02)
     replica = ObservedReplica()
     replica.held = []
     response = await call_leader_route(replica)
