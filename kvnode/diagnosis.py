@@ -51,7 +51,7 @@ class Diagnosis:
         return [warning for node in self.nodes for warning in _warnings_of(node)]
 
 
-class _Cause(NamedTuple):
+class _ProbeCause(NamedTuple):
     """A reason why a probe fails."""
 
     action: str
@@ -69,27 +69,27 @@ _REPLACE_PODS: Final = (
     "and upgrade again. See Most pods are broken in docs/operations/kubernetes/failures.md."
 )
 _ADDRESS: Final = "Check its --advertise address and the firewall."
-_CAUSES: Final[dict[ContactFailure, _Cause]] = {
-    "unresolved": _Cause("Check its DNS record and this node's resolver."),
-    "expired": _Cause(
+_CAUSES: Final[dict[ContactFailure, _ProbeCause]] = {
+    "unresolved": _ProbeCause("Check its DNS record and this node's resolver."),
+    "expired": _ProbeCause(
         "Renew the certificates, or correct the clocks. Nodes reload the files within seconds.",
         is_running=True,
     ),
-    "timeout": _Cause(
+    "timeout": _ProbeCause(
         "Check its load, the network and the firewall.",
     ),
-    "peer_secret": _Cause(
+    "peer_secret": _ProbeCause(
         "Give all nodes the same --peer-secret-file. Nodes reload it within seconds.",
         is_running=True,
     ),
-    "tls": _Cause(
+    "tls": _ProbeCause(
         "Check both nodes' certificates and --tls-ca-file with kvnode validate. Nodes reload the files "
         "within seconds.",
         is_running=True,
     ),
-    "rejected": _Cause("Read both nodes' logs for the reason.", is_running=True),
+    "rejected": _ProbeCause("Read both nodes' logs for the reason.", is_running=True),
 }
-_STOPPED: Final = _Cause("Start it, or read the last lines of its log.")
+_STOPPED: Final = _ProbeCause("Start it, or read the last lines of its log.")
 """Any other failure, usually a refused connection."""
 
 
@@ -200,7 +200,7 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
     )
 
 
-def _cause(node: Pod) -> _Cause:
+def _cause(node: Pod) -> _ProbeCause:
     """Return the cause of a node's failed probe."""
     return _CAUSES.get(contact_failure(node["error"], node["address"]), _STOPPED)
 

@@ -13,7 +13,7 @@ from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck, as_register
 from kvnode.store.commands.catalog_apply import missing_service_message
-from kvnode.store.commands.id_conflicts import Conflict, conflicts_of
+from kvnode.store.commands.id_conflicts import IdConflict, conflicts_of
 from kvnode.store.commands.permissions import Permission as Permission
 from kvnode.store.commands.permissions import of_operations, read_permission
 from kvnode.store.commands.txn import ADDING_VERBS, Txn, Verb
@@ -62,7 +62,7 @@ def authorize_ids(
     return used
 
 
-def _message_for(conflict: Conflict) -> str:
+def _message_for(conflict: IdConflict) -> str:
     """Explain a denial without naming the owner. A conflict within one node has Consul's message."""
     if not conflict.is_at_cluster_address:
         return _DENIED

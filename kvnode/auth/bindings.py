@@ -35,7 +35,7 @@ class Binding(NamedTuple):
     """The variable of a templated policy."""
 
 
-class Skipped(NamedTuple):
+class SkippedClaim(NamedTuple):
     """A value of a claim, such as a group, from which a rule took no name."""
 
     value: str
@@ -49,7 +49,7 @@ class Outcome(NamedTuple):
     bindings: tuple[Binding, ...] = ()
     reason: str = ""
     """Why the rule binds nothing."""
-    skipped: tuple[Skipped, ...] = ()
+    skipped: tuple[SkippedClaim, ...] = ()
     fails_login: bool = False
     """True if the rule cannot be evaluated. It is not ignored, because its role might contain a deny."""
 
@@ -140,24 +140,24 @@ def _bind_each(rule: BindingRule, identity: Identity) -> Outcome:
     results = [_bind_value(rule, identity.variables, claim, value) for value in values]
     bindings = tuple(dict.fromkeys([each for each in results if isinstance(each, Binding)]))
     limits.ACL_LINKS.check(len(bindings))
-    skipped = tuple([each for each in results if isinstance(each, Skipped)][:_SKIPPED_MAX])
+    skipped = tuple([each for each in results if isinstance(each, SkippedClaim)][:_SKIPPED_MAX])
     return Outcome(rule, bindings, "" if bindings else f"no value of {claim} gives a name", skipped)
 
 
 def _bind_value(
     rule: BindingRule, variables: Mapping[str, str], claim: str, value: str
-) -> Binding | Skipped:
+) -> Binding | SkippedClaim:
     part: str | None = value
     if rule.bind_pattern:
         pattern = parse_pattern(rule.bind_pattern)
         limits.MATCH_COST.check(pattern.cost(value))
         part = pattern.capture(value)
     if not part:
-        return Skipped(value, "does not match the pattern")
+        return SkippedClaim(value, "does not match the pattern")
     # A pattern's result keeps its case, or the groups /Shop and /shop would become one team.
     name = _interpolate(rule.bind_variable, {**variables, claim: part}, lower=not rule.bind_pattern)
     if not is_identity_name(name):
-        return Skipped(value, "gives no valid name (lowercase letters, digits, - and _)")
+        return SkippedClaim(value, "gives no valid name (lowercase letters, digits, - and _)")
     return Binding(TEMPLATED, rule.bind_name, name)
 
 

@@ -19,7 +19,7 @@ _BUSY_SHARE: Final = 0.8
 _SLOWDOWN: Final = 1.25
 
 
-class Step(NamedTuple):
+class RateStep(NamedTuple):
     """The result at one rate."""
 
     rate: float
@@ -49,7 +49,7 @@ class CapacitySearch:
             raise BadRequest("--find-capacity needs a target, such as --threshold 'p99<20ms'")
         self._max_rate = max_rate or inf
         self.first_rate = min(first_rate or _FIRST_RATE, self._max_rate)
-        self._steps: list[Step] = []
+        self._steps: list[RateStep] = []
         self._runs: dict[float, dict[str, Any]] = {}
         self._highest_met = 0.0
         self._lowest_missed = inf
@@ -65,7 +65,7 @@ class CapacitySearch:
             return None
         return min(met * 2, (met + missed) / 2, self._max_rate)
 
-    def note(self, run: dict[str, Any]) -> Step:
+    def note(self, run: dict[str, Any]) -> RateStep:
         """Judge and record a finished step."""
         rate = run["settings"]["rate"]
         latency = run["all_latency_ms"]
@@ -74,7 +74,7 @@ class CapacitySearch:
             self._lowest_missed = rate
         else:
             self._highest_met = rate
-        step = Step(
+        step = RateStep(
             rate, run["per_second"], latency["p50"], latency["p99"], unsuccessful(run), missed
         )
         self._steps.append(step)

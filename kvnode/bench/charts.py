@@ -28,7 +28,7 @@ class Trace(NamedTuple):
     """SVG's ``stroke-dasharray``."""
 
 
-class Event(NamedTuple):
+class ChartMarker(NamedTuple):
     """A position that a line chart marks."""
 
     label: str
@@ -99,7 +99,7 @@ def _stroke(trace: Trace) -> str:
 
 
 def time_chart(
-    title: str, traces: Sequence[Trace], events: Sequence[Event], *, logarithmic: bool = False
+    title: str, traces: Sequence[Trace], events: Sequence[ChartMarker], *, logarithmic: bool = False
 ) -> str:
     """Return a line chart with one value for each second, and a vertical line for each event."""
     seconds = max(1, *(len(trace.values) for trace in traces))
@@ -108,7 +108,12 @@ def time_chart(
 
 
 def line_chart(
-    title: str, axis: Axis, traces: Sequence[Trace], events: Sequence[Event], *, logarithmic: bool
+    title: str,
+    axis: Axis,
+    traces: Sequence[Trace],
+    events: Sequence[ChartMarker],
+    *,
+    logarithmic: bool,
 ) -> str:
     """Return a line chart with one value for each position, and a vertical line for each event."""
     scale = _Scale(traces, logarithmic=logarithmic)

@@ -19,7 +19,7 @@ from kvnode.net.error_texts import is_definite_rejection
 _ANSWERED: Final = RequestOutcome.ANSWERED
 
 
-class Reply(NamedTuple):
+class OperationResult(NamedTuple):
     """The result of an operation."""
 
     response: BenchResponse
@@ -55,7 +55,7 @@ class BenchClient:
         self.connection.close()
         self._watcher.close()
 
-    async def perform(self, operation: Operation, key: int) -> Reply:
+    async def perform(self, operation: Operation, key: int) -> OperationResult:
         """Perform an operation on one of ``own_keys``. Catalog and session operations ignore the key."""
         fixtures = self._fixtures
         match operation:
@@ -90,11 +90,11 @@ class BenchClient:
                 assert_never(operation)
         return reply
 
-    async def put(self, path: str, body: bytes) -> Reply:
+    async def put(self, path: str, body: bytes) -> OperationResult:
         """Send a PUT request to any route."""
         return _classify(await self.connection.request("PUT", path, body))
 
-    async def remove(self, key: int) -> Reply:
+    async def remove(self, key: int) -> OperationResult:
         """Delete a key by compare-and-set if it holds a value of this run, and otherwise leave it."""
         current = await self.connection.request("GET", self._path(key), whole_body=True)
         if current.status != 200:
@@ -104,13 +104,15 @@ class BenchClient:
             # X-Consul-Index would not do, because it can be higher, as after a snapshot restore.
             value, index = b64decode(entry["Value"] or ""), entry["ModifyIndex"]
         except (ValueError, LookupError, TypeError):
-            return Reply(current, RequestOutcome.FAILED)
+            return OperationResult(current, RequestOutcome.FAILED)
         if writer_of(value) != self._keys.run_id:
-            return Reply(current._replace(body=b""), _ANSWERED)  # the caller retains each response
+            return OperationResult(
+                current._replace(body=b""), _ANSWERED
+            )  # the caller retains each response
         path = f"{self._path(key)}?cas={index}"
         return _classify_conditional(await self.connection.request("DELETE", path))
 
-    async def _get(self, connection: BenchConnection, key: int) -> Reply:
+    async def _get(self, connection: BenchConnection, key: int) -> OperationResult:
         response = await connection.request("GET", self._path(key) + "?raw")
         if response.status in (200, 404):
             self._keys.check(key, response.body if response.status == 200 else None)
@@ -119,16 +121,16 @@ class BenchClient:
     def _path(self, key: int) -> str:
         return "/v1/kv/" + quote(self._keys.names[key], safe="/")
 
-    async def _read(self, path: str) -> Reply:
+    async def _read(self, path: str) -> OperationResult:
         return _classify_read(await self.connection.request("GET", path))
 
-    async def _put(self, key: int, put: int, value: bytes, query: str = "") -> Reply:
+    async def _put(self, key: int, put: int, value: bytes, query: str = "") -> OperationResult:
         response = await self.connection.request("PUT", self._path(key) + query, value)
         reply = _classify_conditional(response)
         self._keys.note(key, put, reply.outcome)
         return reply
 
-    async def _transaction(self, key: int) -> Reply:
+    async def _transaction(self, key: int) -> OperationResult:
         put, value = self._keys.next_value()
         written, names = (key, self.random.choice(self.own_keys)), self._keys.names
         encoded = b64encode(value).decode()
@@ -139,21 +141,21 @@ class BenchClient:
             self._keys.note(each, put, reply.outcome)
         return reply
 
-    async def _lock(self, key: int) -> Reply:
+    async def _lock(self, key: int) -> OperationResult:
         session = self._fixtures.session
         reply = await self._put(key, *self._keys.next_value(), f"?acquire={session}")
         if reply.outcome is not _ANSWERED:
             return reply
         return await self._put(key, *self._keys.next_value(), f"?release={session}")
 
-    async def _watch(self, key: int) -> Reply:
+    async def _watch(self, key: int) -> OperationResult:
         """Put a value while a blocking query waits for it."""
         began, watcher, path = monotonic(), self._watcher, self._path(key) + "?raw"
         if not await watcher.is_open():
-            return Reply(NO_RESPONSE, RequestOutcome.REFUSED)
+            return OperationResult(NO_RESPONSE, RequestOutcome.REFUSED)
         seen = await self._get(watcher, key)
         if seen.outcome is not _ANSWERED:
-            return Reply(seen.response, RequestOutcome.REFUSED)  # nothing was written
+            return OperationResult(seen.response, RequestOutcome.REFUSED)  # nothing was written
         pending = watcher.request("GET", f"{path}&index={seen.response.consul_index}")
         setup_s = monotonic() - began
         put, value = self._keys.next_value()
@@ -167,25 +169,27 @@ class BenchClient:
         if seen.outcome is _ANSWERED and not seen.response.body.startswith(value[:VALUE_BYTES_MIN]):
             # A blocking query may return without a change. The put has been acknowledged by now.
             seen = await self._get(watcher, key)
-        return Reply(seen.response, seen.outcome, setup_s)
+        return OperationResult(seen.response, seen.outcome, setup_s)
 
 
-def _classify(response: BenchResponse) -> Reply:
+def _classify(response: BenchResponse) -> OperationResult:
     status = response.status
     if status == 200:
-        return Reply(response, _ANSWERED)
+        return OperationResult(response, _ANSWERED)
     if status in (413, 429) or is_definite_rejection(response.body.decode(errors="replace")):
-        return Reply(response, RequestOutcome.REFUSED)
-    return Reply(response, RequestOutcome.FAILED if 400 <= status < 500 else RequestOutcome.UNKNOWN)
+        return OperationResult(response, RequestOutcome.REFUSED)
+    return OperationResult(
+        response, RequestOutcome.FAILED if 400 <= status < 500 else RequestOutcome.UNKNOWN
+    )
 
 
-def _classify_read(response: BenchResponse) -> Reply:
+def _classify_read(response: BenchResponse) -> OperationResult:
     """Classify a read of keys, for which a missing key is a valid result."""
-    return Reply(response, _ANSWERED) if response.status == 404 else _classify(response)
+    return OperationResult(response, _ANSWERED) if response.status == 404 else _classify(response)
 
 
-def _classify_conditional(response: BenchResponse) -> Reply:
+def _classify_conditional(response: BenchResponse) -> OperationResult:
     """Classify a write, whose response is ``false`` if its condition did not hold."""
     if response.status == 200 and response.body.strip() == b"false":
-        return Reply(response, RequestOutcome.REFUSED)
+        return OperationResult(response, RequestOutcome.REFUSED)
     return _classify(response)

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.bench.capacity import STEPS_MAX, CapacitySearch, Step
+from kvnode.bench.capacity import STEPS_MAX, CapacitySearch, RateStep
 from kvnode.bench.lateness import Lateness
-from kvnode.bench.load import Load
+from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.observer import detect_other_runs, observe
 from kvnode.bench.plan import WRITES, BenchPlan
 from kvnode.bench.thresholds import Threshold
@@ -43,7 +43,7 @@ class Experiment:
         Raises:
             BadRequest: A threshold needs an operation that the mix lacks.
         """
-        self.load = Load(plan, warmup_s + plan.duration_s * (STEPS_MAX if search else 1))
+        self.load = BenchmarkRun(plan, warmup_s + plan.duration_s * (STEPS_MAX if search else 1))
         self.stage = ""
         self._plan = replace(plan, rate=search.first_rate) if search else plan
         self._verifies = verify
@@ -61,7 +61,7 @@ class Experiment:
             if each.metric == "gap" and WRITES.isdisjoint(operations):
                 raise BadRequest(f"--threshold {each.text} needs a write in --mix")
 
-    async def run(self, on_step: Callable[[Step], None] = lambda _: None) -> dict[str, Any]:
+    async def run(self, on_step: Callable[[RateStep], None] = lambda _: None) -> dict[str, Any]:
         """Return the document, which is empty if ``stop`` came before the measurement.
 
         Raises:
@@ -86,7 +86,7 @@ class Experiment:
             self._deadline.reschedule(asyncio.get_running_loop().time() + _STOP_GRACE_S)
         self.load.stop()
 
-    async def _run_stages(self, on_step: Callable[[Step], None]) -> None:
+    async def _run_stages(self, on_step: Callable[[RateStep], None]) -> None:
         load = self.load
         await load.fill()
         if self._warmup_s:
@@ -103,7 +103,7 @@ class Experiment:
             await load.verify()
             self._unread = ""
 
-    async def _run_steps(self, search: CapacitySearch, on_step: Callable[[Step], None]) -> None:
+    async def _run_steps(self, search: CapacitySearch, on_step: Callable[[RateStep], None]) -> None:
         while rate := search.next_rate():
             await self._measure(f"rate {rate:,g}", replace(self._plan, rate=rate))
             if self.load.is_stopped:

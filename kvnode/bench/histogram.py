@@ -15,7 +15,7 @@ _BUCKETS: Final = 1200
 _BINS_MS: Final = [digit * 10**power / 100 for power in range(10) for digit in (1, 2, 5)]
 
 
-class Histogram:
+class LatencyHistogram:
     """A histogram of durations in seconds. Percentiles are accurate to 2 %; min, max, mean and count
     are exact.
     """

@@ -9,7 +9,7 @@ from math import inf
 from time import thread_time
 from typing import Any, Final
 
-from kvnode.bench.histogram import Histogram
+from kvnode.bench.histogram import LatencyHistogram
 
 _TICK_S: Final = 0.01
 _CPU_SATURATED: Final = 0.9
@@ -24,7 +24,7 @@ class Lateness:
 
     def __init__(self) -> None:
         """Start to count CPU time."""
-        self._delays = Histogram()
+        self._delays = LatencyHistogram()
         self._began = time.monotonic()
         self._cpu_s = thread_time()
 

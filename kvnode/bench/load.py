@@ -12,7 +12,7 @@ from math import ceil
 from time import monotonic
 from typing import Final
 
-from kvnode.bench.client import BenchClient, Reply
+from kvnode.bench.client import BenchClient, OperationResult
 from kvnode.bench.connection import BenchResponse
 from kvnode.bench.fixtures import INSTANCES, Fixtures, SetupRequest
 from kvnode.bench.keys import KeyTracker, LostWrite, writer_of
@@ -30,7 +30,7 @@ _STOP_POLL_S: Final = 0.1
 """How often a client that waits for its next request at a low rate checks for ``stop``."""
 
 
-class Load:
+class BenchmarkRun:
     """One benchmark run. Call ``fill``, ``run`` and optionally ``verify`` and ``clean``, in this order.
 
     Attributes:
@@ -221,7 +221,7 @@ class Load:
         self,
         label: str,
         count: int,
-        send: Callable[[BenchClient, int], Awaitable[Reply]],
+        send: Callable[[BenchClient, int], Awaitable[OperationResult]],
         *,
         patient: bool,
     ) -> dict[int, BenchResponse]:

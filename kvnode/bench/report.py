@@ -7,7 +7,7 @@ from html import escape
 from math import ceil
 from typing import Final
 
-from kvnode.bench.charts import Axis, Event, Trace, bar_chart, line_chart, time_chart
+from kvnode.bench.charts import Axis, ChartMarker, Trace, bar_chart, line_chart, time_chart
 from kvnode.bench.comparison import compare, side_by_side
 from kvnode.bench.summary import OPERATION_COLUMNS, STEP_COLUMNS, RunSummary, step_rows
 from kvnode.bench.verdicts import Verdict
@@ -95,7 +95,7 @@ def _capacity(run: RunSummary) -> str:
         if each.metric in ("p50", "p99") and not each.operation
     ]
     capacity = run.figures.get("capacity per second")
-    events = [Event("capacity", capacity)] if capacity else []
+    events = [ChartMarker("capacity", capacity)] if capacity else []
     axis = Axis("requests per second", rates, ceil(max(rates)))
     chart = line_chart("Latency in milliseconds by load", axis, traces, events, logarithmic=True)
     table = _table(f"Steps of {run.name}", STEP_COLUMNS, step_rows(run.steps))
@@ -131,7 +131,9 @@ def _charts(runs: Sequence[RunSummary]) -> Iterator[str]:
             for series, (field, label) in enumerate(labels.items())
         ]
 
-    events = [Event(named(run, "new leader"), at) for run in runs for at in run.leader_changes]
+    events = [
+        ChartMarker(named(run, "new leader"), at) for run in runs for at in run.leader_changes
+    ]
     if any(run.series for run in runs):
         rates = traces(per_second="successful operations per second")
         yield time_chart("Throughput", rates, events)

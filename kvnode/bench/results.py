@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
 
-from kvnode.bench.histogram import Histogram
+from kvnode.bench.histogram import LatencyHistogram
 from kvnode.bench.plan import WRITES, BenchPlan, Operation, RequestOutcome
 from kvnode.bench.rounds import Round
 from kvnode.bench.series import Series
@@ -21,7 +21,7 @@ _UNANSWERED = [outcome for outcome in RequestOutcome if outcome is not RequestOu
 class OperationStats:
     """The measurements of one kind of operation."""
 
-    times: Histogram = field(default_factory=Histogram)
+    times: LatencyHistogram = field(default_factory=LatencyHistogram)
     """The latencies in seconds, from a request's scheduled time to its response."""
     unanswered: Counter[RequestOutcome] = field(default_factory=Counter)
 
@@ -58,7 +58,7 @@ class Results:
         self.leader_changes: list[float] = []
         self._date = datetime.now(UTC)
         self.busy_s = 0.0
-        self._all = Histogram()
+        self._all = LatencyHistogram()
         self._rounds = [Round() for _ in range(plan.rounds)]
         self._round_s = plan.duration_s / plan.rounds
         self._plan = plan

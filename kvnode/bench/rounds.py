@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Any
 
-from kvnode.bench.histogram import Histogram
+from kvnode.bench.histogram import LatencyHistogram
 from kvnode.bench.plan import Operation
 
 
@@ -15,8 +15,8 @@ class Round:
     def __init__(self) -> None:
         """Create an empty round."""
         self.unsuccessful = 0
-        self._all = Histogram()
-        self._operations: defaultdict[Operation, Histogram] = defaultdict(Histogram)
+        self._all = LatencyHistogram()
+        self._operations: defaultdict[Operation, LatencyHistogram] = defaultdict(LatencyHistogram)
 
     def add(self, operation: Operation, latency_s: float) -> None:
         """Record a successful request."""

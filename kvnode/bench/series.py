@@ -6,14 +6,14 @@ from dataclasses import dataclass, field
 from math import ceil
 from typing import Any
 
-from kvnode.bench.histogram import Histogram
+from kvnode.bench.histogram import LatencyHistogram
 
 
 @dataclass(slots=True)
 class Second:
     """The requests that completed within one second."""
 
-    times: Histogram = field(default_factory=Histogram)
+    times: LatencyHistogram = field(default_factory=LatencyHistogram)
     unsuccessful: int = 0
     connections_lost: int = 0
 

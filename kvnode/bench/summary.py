@@ -10,7 +10,7 @@ from datetime import datetime
 from math import inf, isfinite
 from typing import Any, Final, NamedTuple
 
-from kvnode.bench.capacity import Step
+from kvnode.bench.capacity import RateStep
 from kvnode.bench.lateness import generator_limit, is_starved
 from kvnode.bench.thresholds import FAILURES, Threshold, missed_rate, unsuccessful
 from kvnode.bench.verdicts import Verdict, verdicts
@@ -42,7 +42,7 @@ class RunSummary:
     date: datetime | None
     server: str
     verdicts: dict[str, Verdict]
-    steps: list[Step]
+    steps: list[RateStep]
     """The steps of a capacity search, by rate."""
     thresholds: list[Threshold]
     lateness_ms: dict[str, float | None]
@@ -93,7 +93,9 @@ class RunSummary:
             date=datetime.fromisoformat(document["date"]) if "date" in document else None,
             server=str(document.get("server") or ""),
             verdicts=verdicts(document),
-            steps=sorted(Step(**step) for step in document.get("capacity", {}).get("steps", ())),
+            steps=sorted(
+                RateStep(**step) for step in document.get("capacity", {}).get("steps", ())
+            ),
             thresholds=[*map(Threshold.parse, document.get("thresholds", ()))],
             lateness_ms=dict(document.get("generator", {}).get("lateness_ms", {})),
             is_generator_limit=bool(generator_limit(document)),
@@ -205,7 +207,7 @@ def format_figure(figure: float | None) -> str:
     return f"{figure:,.0f}" if figure >= 100 or figure % 1 == 0 else f"{figure:.2f}"
 
 
-def step_rows(steps: Sequence[Step]) -> Iterator[list[str]]:
+def step_rows(steps: Sequence[RateStep]) -> Iterator[list[str]]:
     """Yield a row of ``STEP_COLUMNS`` for each step."""
     for step in steps:
         figures = (step.rate, step.per_second, step.p50_ms, step.p99_ms, step.unsuccessful)

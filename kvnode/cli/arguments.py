@@ -51,7 +51,7 @@ class _PlainHelp:
         return usage(self)
 
 
-class Command(_PlainHelp, TyperCommand):
+class CliCommand(_PlainHelp, TyperCommand):
     """A command that accepts options and arguments in any order, and turns errors into exit codes."""
 
     any_text = False
@@ -109,8 +109,8 @@ class Command(_PlainHelp, TyperCommand):
             _usage_error(ctx, str(error))
 
 
-class Group(_PlainHelp, TyperGroup):
-    """A group of ``Command`` objects. The group's own options precede the command's name."""
+class CliGroup(_PlainHelp, TyperGroup):
+    """A group of ``CliCommand`` objects. The group's own options precede the command's name."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Separate the options from the other words, then parse them."""
@@ -137,12 +137,12 @@ def _usage_error(context: Any, message: str) -> NoReturn:
 
 
 def install_argument_parsing(app: typer.Typer) -> None:
-    """Make every command and group of an application a ``Command`` or ``Group``, nested ones included."""
-    app.info.cls = Group
+    """Make every command and group, at any depth, a ``CliCommand`` or ``CliGroup``."""
+    app.info.cls = CliGroup
     for command in app.registered_commands:
-        if not (command.cls and issubclass(command.cls, Command)):
-            command.cls = Command
+        if not (command.cls and issubclass(command.cls, CliCommand)):
+            command.cls = CliCommand
     for group in app.registered_groups:
-        group.cls = Group
+        group.cls = CliGroup
         if group.typer_instance is not None:
             install_argument_parsing(group.typer_instance)

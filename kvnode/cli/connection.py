@@ -50,7 +50,7 @@ Stale = Annotated[
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Cluster:
+class ClusterAccess:
     """The addresses and credentials for connecting to a cluster."""
 
     addresses: list[str]
@@ -64,7 +64,7 @@ class Cluster:
     """The file with the bearer token for the login. Empty means the pod's service account token."""
 
     @classmethod
-    def from_environment(cls, environment: Environment, timeout_s: float) -> Cluster:
+    def from_environment(cls, environment: Environment, timeout_s: float) -> ClusterAccess:
         """Return the connection that the options and variables describe."""
         return cls(
             addresses=environment.addresses(),
@@ -258,7 +258,7 @@ def _with_options(function: Callable[..., Any]) -> Callable[..., Any]:
     )
 
     def command(**given: Any) -> Any:
-        cluster = Cluster.from_environment(_environment(given["context"]), given["timeout"])
+        cluster = ClusterAccess.from_environment(_environment(given["context"]), given["timeout"])
         if "datacenter" not in own:
             cluster.require_datacenter(given["datacenter"])
         return function(cluster, **{name: _value(p, given) for name, p in own.items()})

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from kvnode.cli.cluster.clients import fetch
-from kvnode.cli.connection import Cluster, expect_requests
+from kvnode.cli.connection import ClusterAccess, expect_requests
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.client.results import expecting
@@ -78,7 +78,7 @@ class CreatorFilter(NamedTuple):
         )
 
 
-def read_creators(cluster: Cluster) -> list[CreatedSession]:
+def read_creators(cluster: ClusterAccess) -> list[CreatedSession]:
     """Return the sessions that the token may read, with their creators.
 
     Raises:

@@ -16,7 +16,7 @@ from kvnode.client.durations import Duration
 from kvnode.client.handles import ServiceHandle
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import with_metadata
-from kvnode.client.registration import Heartbeats, service_definition
+from kvnode.client.registration import RegistrationRequests, service_definition
 from kvnode.client.results import Answer
 from kvnode.client.routes import (
     Consistency,
@@ -169,7 +169,7 @@ class Catalog:
         definition = service_definition(name, service_id, address, port, tags, meta)
         return ServiceHandle(service_id)._bind(
             self._cleanups,
-            lambda handle: Heartbeats(
+            lambda handle: RegistrationRequests(
                 handle, self.requester, definition, ttl, deregister_after, start_disconnected,
                 self._frozen_after_s,
             ).begin(),

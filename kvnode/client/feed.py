@@ -19,7 +19,7 @@ from yarl import URL
 
 from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.events import Event, EventParser
-from kvnode.client.network.transport import Transport
+from kvnode.client.network.transport import HttpTransport
 from kvnode.client.origin import has_server_headers
 from kvnode.client.results import Change, parse_change, parse_compacted, parse_entry
 from kvnode.client.routes import Outgoing, display_url, route_url
@@ -57,7 +57,8 @@ class ChangeFeed:
 
     def __init__(
         self,
-        session: aiohttp.ClientSession | Callable[[], Awaitable[aiohttp.ClientSession | Transport]],
+        session: aiohttp.ClientSession
+        | Callable[[], Awaitable[aiohttp.ClientSession | HttpTransport]],
         ssl: SSLContext | bool,
         bases: Sequence[URL],
         prefix: str,
@@ -75,9 +76,9 @@ class ChangeFeed:
         ``session`` can be a coroutine function that opens one. It is called when iteration starts.
         """
 
-        async def connect() -> Transport:
+        async def connect() -> HttpTransport:
             pool = await session() if callable(session) else session
-            if isinstance(pool, Transport):
+            if isinstance(pool, HttpTransport):
                 return pool
             from kvnode.client.network.connections import Connections
 
@@ -194,7 +195,7 @@ class ChangeFeed:
             await runtime.sleep(self._backoff.next())
 
     async def _follow(
-        self, connections: Transport, base: URL
+        self, connections: HttpTransport, base: URL
     ) -> AsyncGenerator[Change | None, None]:
         """Yield the changes of one connection, and raise ``NotNow`` with the reason when it ends."""
         url = route_url(base, self._path, self._query)

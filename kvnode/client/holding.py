@@ -36,7 +36,7 @@ from kvnode.client.locks import (
 )
 from kvnode.client.releasing import CLEAN_UP_S, Release
 from kvnode.client.results import Answer
-from kvnode.client.upkeep.loop_monitor import LoopMonitor
+from kvnode.client.upkeep.loop_monitor import LoopProbe
 from kvnode.client.upkeep.watching import ATTEMPT_S, watch
 from kvnode.errors import (
     BadRequest,
@@ -162,7 +162,7 @@ class Holding(Generic[S]):
         self._is_ended = self._is_loss_logged = False
         self._releaser: object = None
         """The task or thread that is in ``end``."""
-        self._monitor = LoopMonitor(describe(lease, held), lease.client._frozen_after_s)
+        self._monitor = LoopProbe(describe(lease, held), lease.client._frozen_after_s)
         value._valid_until = lease.valid_until
         lease.on_renewed, lease.may_renew = self._extend, self._monitor.may_renew
         self._jobs: list[background.Job] = []

@@ -35,8 +35,8 @@ from kvnode.client.network.requester import Requester
 from kvnode.client.network.resolver import resolve
 from kvnode.client.releasing import CLEAN_UP_S, best_effort
 from kvnode.client.routes import Query, Reply, milliseconds, path_segment, string_list
-from kvnode.client.upkeep.loop_monitor import LoopMonitor
-from kvnode.client.upkeep.shared_instance import Heartbeat, SharedInstance
+from kvnode.client.upkeep.loop_monitor import LoopProbe
+from kvnode.client.upkeep.shared_instance import AcknowledgedHeartbeat, SharedInstance
 from kvnode.client.upkeep.watching import ATTEMPT_S, RETRY_S
 from kvnode.errors import (
     BadRequest,
@@ -88,7 +88,7 @@ def service_definition(
     }
 
 
-class Heartbeats:
+class RegistrationRequests:
     """The requests of one registration. The arguments are those of ``KvnodeClient.service``."""
 
     def __init__(
@@ -111,7 +111,7 @@ class Heartbeats:
         }
         self._definition: dict[str, Any] = definition | {"Check": check}
         self._start_disconnected = start_disconnected
-        self._monitor = LoopMonitor(f"the service {registration.service_id}", frozen_after_s)
+        self._monitor = LoopProbe(f"the service {registration.service_id}", frozen_after_s)
         self._process, self._sender = os.getpid(), uuid.uuid4().hex
         self._shared = SharedInstance()
         self._job: background.Job | None = None
@@ -163,7 +163,7 @@ class Heartbeats:
         finally:
             self._shared.close(remove=is_deregistered)
 
-    def _adopt(self, latest: Heartbeat | None) -> None:
+    def _adopt(self, latest: AcknowledgedHeartbeat | None) -> None:
         if latest is not None:
             self._nodes.update(latest.nodes)
 
@@ -234,7 +234,7 @@ class Heartbeats:
             LOG.warning("heartbeats of the service %s succeed again", registration.service_id)
         registration.error = None
         self._shared.record(
-            Heartbeat(self._sender, sent_at, registration.status, list(self._nodes))
+            AcknowledgedHeartbeat(self._sender, sent_at, registration.status, list(self._nodes))
         )
 
     async def deregister(self) -> None:

@@ -11,7 +11,7 @@ from typing import IO
 from kvnode.client.concurrency import callbacks, runtime
 from kvnode.client.durations import Duration, limit_seconds
 from kvnode.client.network.requester import Requester
-from kvnode.client.network.transport import PIECE_BYTES, Stream
+from kvnode.client.network.transport import PIECE_BYTES, UnreadResponse
 from kvnode.client.origin import number_in
 from kvnode.client.results import RestoreReport, Skipped
 from kvnode.client.routes import Outgoing, Query, make_query, route_url
@@ -136,7 +136,7 @@ class Snapshots:
         timeout_s: Duration,
         upload: Callable[[], AsyncIterable[bytes] | None] = lambda: None,
         size: int | None = None,
-    ) -> AsyncIterator[Stream]:
+    ) -> AsyncIterator[UnreadResponse]:
         """Send the request once, to the first node that accepts a connection."""
         limit_s = limit_seconds("timeout_s", timeout_s) or math.inf
         headers = {} if size is None else {"Content-Length": str(size)}

@@ -17,7 +17,7 @@ from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.client import KvnodeClient
 from kvnode.client.concurrency import background, runtime
 from kvnode.client.concurrency.background import Cleanups, Work
-from kvnode.client.concurrency.scope import Scope
+from kvnode.client.concurrency.scope import CancelScope
 from kvnode.client.feed import ChangeFeed
 from kvnode.client.releasing import best_effort
 from kvnode.client.results import Change, KVPair
@@ -73,8 +73,8 @@ def _close(client: KvnodeClient, processes: dict[int, Calls]) -> None:
     calls = processes.get(os.getpid())
     try:
         if calls is not None:
-            Scope().run(best_effort(calls.interrupt()))
-        Scope().run(client.close())
+            CancelScope().run(best_effort(calls.interrupt()))
+        CancelScope().run(client.close())
     finally:
         processes.pop(os.getpid(), None)
 
@@ -104,7 +104,7 @@ async def _close_items(items: _Items[object], busy: threading.Lock) -> None:
 
 def _discard(cleanups: Cleanups, cleanup: Work) -> None:
     cleanups.pop(cleanup, None)
-    Scope().run(cleanup())
+    CancelScope().run(cleanup())
 
 
 class SyncIterator(Generic[T]):
@@ -116,7 +116,7 @@ class SyncIterator(Generic[T]):
         self._calls = thread
         self._items = items
         self._is_closed = False
-        self._readers: set[Scope] = set()
+        self._readers: set[CancelScope] = set()
         self._busy = threading.Lock()
         """Held while ``_items`` runs."""
         self._cleanup = partial(_close_items, items, self._busy)
@@ -148,7 +148,7 @@ class SyncIterator(Generic[T]):
         self._is_closed = True
         for scope in self._readers.copy():
             scope.cancel()
-        Scope().run(self._cleanup())
+        CancelScope().run(self._cleanup())
 
     def _read(self, read: Callable[[], Coroutine[Any, Any, R]]) -> R:
         async def read_alone() -> R:
@@ -160,7 +160,7 @@ class SyncIterator(Generic[T]):
             finally:
                 self._busy.release()
 
-        self._readers.add(scope := Scope())
+        self._readers.add(scope := CancelScope())
         try:
             return self._calls.run(read_alone(), scope)
         except ClientClosed:

@@ -10,7 +10,7 @@ from collections.abc import Coroutine
 from typing import Any, TypeVar
 
 from kvnode.client.concurrency import runtime
-from kvnode.client.concurrency.scope import Scope
+from kvnode.client.concurrency.scope import CancelScope
 from kvnode.client.network.requester import Requester
 from kvnode.errors import ClientClosed
 
@@ -28,7 +28,7 @@ class Calls:
         self.requester = requester
         self._process = os.getpid()
         self._is_closed = False
-        self._pending: dict[Scope, tuple[int, bool]] = {}
+        self._pending: dict[CancelScope, tuple[int, bool]] = {}
         """The thread of each call, and whether the call is a cleanup."""
 
     @property
@@ -37,10 +37,14 @@ class Calls:
         return self._is_closed or self._process != os.getpid()
 
     def run(
-        self, work: Coroutine[Any, Any, T], scope: Scope | None = None, *, is_cleanup: bool = False
+        self,
+        work: Coroutine[Any, Any, T],
+        scope: CancelScope | None = None,
+        *,
+        is_cleanup: bool = False,
     ) -> T:
         """Run a coroutine in this thread. Closing the client interrupts it, unless it is a cleanup."""
-        scope = scope or Scope()
+        scope = scope or CancelScope()
         self._pending[scope] = threading.get_ident(), is_cleanup
         try:
             if self.is_gone and not is_cleanup:

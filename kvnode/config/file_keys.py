@@ -7,7 +7,7 @@ from typing import Any
 
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.notices import FileValue, Findings, Notice, UnknownName
+from kvnode.config.notices import ConfigNotices, FileValue, Notice, UnknownName
 from kvnode.config.protections import has_requirement, is_loopback
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert
@@ -24,7 +24,9 @@ _BY_KEY: dict[str, tuple[Setting, int]] = {
 _LEVELS_MAX = 4
 
 
-def read_file_keys(document: dict[str, Any], where: str, findings: Findings) -> dict[str, Value]:
+def read_file_keys(
+    document: dict[str, Any], where: str, findings: ConfigNotices
+) -> dict[str, Value]:
     """Return the valid settings of one file, and record each of its keys in ``findings``."""
     found: dict[str, Value] = {}
     ranks: dict[str, int] = {}
@@ -56,7 +58,7 @@ def read_file_keys(document: dict[str, Any], where: str, findings: Findings) -> 
     return found
 
 
-def apply_listeners(found: dict[str, Value], findings: Findings) -> None:
+def apply_listeners(found: dict[str, Value], findings: ConfigNotices) -> None:
     """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files."""
     keys = findings.keys
     https, http = keys.get("ports.https"), keys.get("addresses.http")
@@ -121,7 +123,7 @@ def _valid_headers(
 
 
 def _flattened(
-    document: dict[str, Any], prefix: str, where: str, findings: Findings
+    document: dict[str, Any], prefix: str, where: str, findings: ConfigNotices
 ) -> Iterator[tuple[str, Any]]:
     """Yield the dotted keys and their values in file order. An object that is a setting is not
     flattened.

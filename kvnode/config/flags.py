@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from kvnode.config import consul
 from kvnode.config.declaration import Setting, Value
-from kvnode.config.notices import FileValue, Findings, Notice
+from kvnode.config.notices import ConfigNotices, FileValue, Notice
 from kvnode.config.protections import has_requirement
 from kvnode.config.settings import SETTINGS
 from kvnode.config.values import convert
@@ -20,7 +20,7 @@ _BY_FLAG: dict[str, Setting] = {
 }
 
 
-def read_flags(argv: Sequence[str], findings: Findings) -> dict[str, Value]:
+def read_flags(argv: Sequence[str], findings: ConfigNotices) -> dict[str, Value]:
     """Return the settings that were given as flags.
 
     Consul flags that have no effect are added to the notices of ``findings``, or to its keys if they
@@ -86,7 +86,7 @@ def _next(argument: str, rest: Iterator[str]) -> str:
 
 
 def _skip_consul_flag(
-    name: str, value: str | None, rest: Iterator[str], findings: Findings
+    name: str, value: str | None, rest: Iterator[str], findings: ConfigNotices
 ) -> None:
     if name in consul.SILENT_SWITCHES:
         return

@@ -24,7 +24,7 @@ from kvnode.config.invocation import (
     image_files,
 )
 from kvnode.config.misspellings import intended_setting, widens_access
-from kvnode.config.notices import FileValue, Findings, Notice, UnknownName
+from kvnode.config.notices import ConfigNotices, FileValue, Notice, UnknownName
 from kvnode.config.protections import check_protections, has_peer_tls
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
@@ -94,7 +94,7 @@ def load_with_errors(
     Raises:
         SettingError: A flag is invalid, so the meaning of the following arguments is unknown.
     """
-    findings = Findings()
+    findings = ConfigNotices()
     notices, keys = findings.notices, findings.keys
     flags = read_flags(argv, findings)
     variables = _read_variables(environ, findings)
@@ -132,7 +132,7 @@ def load_with_errors(
 # -- variables --------------------------------------------------------------------------------------
 
 
-def _read_variables(environ: Mapping[str, str], findings: Findings) -> dict[str, Value]:
+def _read_variables(environ: Mapping[str, str], findings: ConfigNotices) -> dict[str, Value]:
     known = {setting.variable: setting for setting in SETTINGS.values()}
     found: dict[str, Value] = {}
     # `env $(cat FILE)` passes on the byte order mark of a file that was saved on Windows.
@@ -161,7 +161,7 @@ def _read_variables(environ: Mapping[str, str], findings: Findings) -> dict[str,
 
 
 def _read_consul_addresses(
-    environ: Mapping[str, str], invocation: Invocation, findings: Findings
+    environ: Mapping[str, str], invocation: Invocation, findings: ConfigNotices
 ) -> dict[str, Value]:
     """Return the listen addresses from the variables of Consul's image."""
     found: dict[str, Value] = {}
@@ -176,7 +176,7 @@ def _read_consul_addresses(
     return found
 
 
-def _skip_variable(name: str, value: str, reason: str, findings: Findings) -> None:
+def _skip_variable(name: str, value: str, reason: str, findings: ConfigNotices) -> None:
     notice = Notice("variable_ignored", f"{name} {reason}")
     findings.unknown.append(UnknownName(name[len("KVNODE_") :], trim(value), name, notice))
 
@@ -185,7 +185,7 @@ def _skip_variable(name: str, value: str, reason: str, findings: Findings) -> No
 
 
 def _read_files(
-    where: Config, mounted: list[Path], environ: Mapping[str, str], findings: Findings
+    where: Config, mounted: list[Path], environ: Mapping[str, str], findings: ConfigNotices
 ) -> tuple[dict[str, Value], list[Definition]]:
     """Read the configuration files, then ``CONSUL_LOCAL_CONFIG`` (of Consul's image), then ``--hcl``.
 
@@ -299,7 +299,7 @@ def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:
     return replace(config, tls_verify_clients=False)
 
 
-def _report_unknown(config: Config, findings: Findings) -> None:
+def _report_unknown(config: Config, findings: ConfigNotices) -> None:
     """Turn each unknown name into a warning, or into an error if ignoring it widens access."""
     for name, value, place, notice in findings.unknown:
         setting = intended_setting(name)
@@ -355,7 +355,9 @@ def _check_https_port(config: Config, keys: Mapping[str, FileValue]) -> None:
         )
 
 
-def _report_implied_tls(config: Config, given: Mapping[str, Value], findings: Findings) -> None:
+def _report_implied_tls(
+    config: Config, given: Mapping[str, Value], findings: ConfigNotices
+) -> None:
     """Report where the TLS keys of a Consul file close more than they do in Consul."""
     keys, notices = findings.keys, findings.notices
     certificate = next(filter(None, map(keys.get, SETTINGS["tls_cert_file"].consul_json)), None)
@@ -375,7 +377,7 @@ def _report_implied_tls(config: Config, given: Mapping[str, Value], findings: Fi
         notices.append(Notice("dns_not_served", detail))
 
 
-def _report_down_policy(config: Config, findings: Findings) -> None:
+def _report_down_policy(config: Config, findings: ConfigNotices) -> None:
     """Warn if Consul's ``down_policy`` promises stale reads for the whole of an outage."""
     may_inherit = config.read_replica and "acl_enabled" not in config.given
     if config.acl_unlimited_stale_reads or not (config.acl_enabled or may_inherit):

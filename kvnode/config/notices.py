@@ -36,7 +36,7 @@ class UnknownName(NamedTuple):
     """The warning, if it is safe to ignore the name."""
 
 
-class Findings:
+class ConfigNotices:
     """The warnings, errors and file keys that were found so far."""
 
     def __init__(self) -> None:

@@ -12,7 +12,7 @@ import ipaddress
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
-from kvnode.config.notices import Findings, Notice
+from kvnode.config.notices import ConfigNotices, Notice
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert, is_off
 from kvnode.errors import SettingError
@@ -205,7 +205,7 @@ def has_requirement(key: str) -> bool:
     return key in _REQUIREMENTS
 
 
-def check_protections(config: Config, findings: Findings) -> None:
+def check_protections(config: Config, findings: ConfigNotices) -> None:
     """Check the final settings against the keys of all configuration files.
 
     Args:

@@ -12,7 +12,7 @@ KEYS_MAX: Final = 256
 
 
 @dataclass(slots=True)
-class _Run:
+class _Occurrences:
     """The occurrences of one event since its condition began."""
 
     next_at: float
@@ -24,7 +24,7 @@ class RepeatFilter:
     """Lets an event through immediately, again after a minute, and then at doubling intervals."""
 
     def __init__(self) -> None:
-        self._runs: dict[Hashable, _Run] = {}
+        self._runs: dict[Hashable, _Occurrences] = {}
 
     def admit(self, key: Hashable, now: float) -> dict[str, int] | None:
         """Count an occurrence. Return None to drop it, or else the fields to add to its line.
@@ -35,7 +35,7 @@ class RepeatFilter:
         if run is None:
             if len(self._runs) >= KEYS_MAX:
                 del self._runs[next(iter(self._runs))]
-            self._runs[key] = _Run(now + FIRST_INTERVAL_S)
+            self._runs[key] = _Occurrences(now + FIRST_INTERVAL_S)
             return {}
         run.repeats += 1
         if now < run.next_at:

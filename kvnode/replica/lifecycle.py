@@ -1,6 +1,6 @@
 """The life cycle of a node: four small state machines, and the questions that components ask about them.
 
-Only this module changes a state. A component reports an ``Event``, and the machine that knows the event
+Only this module changes a state. A component reports a ``Trigger``, and the machine that knows the event
 moves along its table. An event that is missing from the current state's row is a bug, and stops the node
 (RC-75). ``DESIGN.md`` has the diagram. There is no I/O here.
 """
@@ -13,7 +13,7 @@ from typing import Final
 from kvnode.errors import InvariantBroken
 
 
-class Process(Enum):
+class RunState(Enum):
     """How far the process is from its end."""
 
     RUNNING = auto()
@@ -60,7 +60,7 @@ class Data(Enum):
     """Both ``DISCARDED`` and ``LOADING``."""
 
 
-class Event(Enum):
+class Trigger(Enum):
     """Something that has happened to the node."""
 
     SHUT_DOWN = auto()
@@ -82,40 +82,45 @@ class Event(Enum):
     INSTALL = auto()
 
 
-_ENDS: Final[dict[Event, Enum]] = {Event.STOP: Process.STOPPED, Event.FAIL: Process.FAILED}
-_LATE: Final = (Event.SHUT_DOWN, Event.DRAIN, Event.STOP)
-"""The steps of a shutdown. They change nothing once the process has gone further."""
-_JOINS: Final[dict[Event, Enum]] = {Event.JOIN: Participation.JOINING}
-_SETTLES: Final[dict[Event, Enum]] = {
-    Event.BECOME_MEMBER: Participation.MEMBER,
-    Event.SUSPEND: Participation.SUSPENDED,
+_ENDS: Final[dict[Trigger, Enum]] = {
+    Trigger.STOP: RunState.STOPPED,
+    Trigger.FAIL: RunState.FAILED,
 }
-_FORMATION: Final = (Event.BOOTSTRAP, Event.JOIN, Event.BECOME_MEMBER)
+_LATE: Final = (Trigger.SHUT_DOWN, Trigger.DRAIN, Trigger.STOP)
+"""The steps of a shutdown. They change nothing once the process has gone further."""
+_JOINS: Final[dict[Trigger, Enum]] = {Trigger.JOIN: Participation.JOINING}
+_SETTLES: Final[dict[Trigger, Enum]] = {
+    Trigger.BECOME_MEMBER: Participation.MEMBER,
+    Trigger.SUSPEND: Participation.SUSPENDED,
+}
+_FORMATION: Final = (Trigger.BOOTSTRAP, Trigger.JOIN, Trigger.BECOME_MEMBER)
 """The steps of joining a cluster. They do not end a suspension."""
 
-TRANSITIONS: Final[dict[Enum, dict[Event, Enum]]] = {
-    Process.RUNNING: {Event.SHUT_DOWN: Process.STOPPING, Event.DRAIN: Process.DRAINING, **_ENDS},
-    Process.STOPPING: {Event.DRAIN: Process.DRAINING, **_ENDS},
-    Process.DRAINING: {**dict.fromkeys(_LATE, Process.DRAINING), **_ENDS},
-    Process.STOPPED: dict.fromkeys(_LATE, Process.STOPPED),
-    Process.FAILED: dict.fromkeys(_LATE, Process.FAILED),
+TRANSITIONS: Final[dict[Enum, dict[Trigger, Enum]]] = {
+    RunState.RUNNING: {Trigger.SHUT_DOWN: RunState.STOPPING, Trigger.DRAIN: RunState.DRAINING, **_ENDS},
+    RunState.STOPPING: {Trigger.DRAIN: RunState.DRAINING, **_ENDS},
+    RunState.DRAINING: {**dict.fromkeys(_LATE, RunState.DRAINING), **_ENDS},
+    RunState.STOPPED: dict.fromkeys(_LATE, RunState.STOPPED),
+    RunState.FAILED: dict.fromkeys(_LATE, RunState.FAILED),
 
-    Participation.STARTING: {Event.BOOTSTRAP: Participation.BOOTSTRAPPING, **_JOINS, **_SETTLES},
+    Participation.STARTING: {Trigger.BOOTSTRAP: Participation.BOOTSTRAPPING, **_JOINS, **_SETTLES},
     Participation.BOOTSTRAPPING: {**_JOINS, **_SETTLES},
     Participation.JOINING: {**_JOINS, **_SETTLES},
     Participation.MEMBER: _SETTLES,
     Participation.SUSPENDED: dict.fromkeys(_FORMATION, Participation.SUSPENDED),
 
-    Removal.NONE: {Event.BEGIN_LEAVE: Removal.LEAVING, Event.REMOVE: Removal.REMOVED},
-    Removal.LEAVING: {Event.END_LEAVE: Removal.LEFT},
+    Removal.NONE: {Trigger.BEGIN_LEAVE: Removal.LEAVING, Trigger.REMOVE: Removal.REMOVED},
+    Removal.LEAVING: {Trigger.END_LEAVE: Removal.LEFT},
     Removal.LEFT: {},
     Removal.REMOVED: {},
 
-    Data.INTACT: {Event.BEGIN_RESTORE: Data.RESTORING, Event.BEGIN_LOAD: Data.LOADING},
-    Data.RESTORING: {Event.END_RESTORE: Data.INTACT},
-    Data.LOADING: {Event.DISCARD: Data.RELOADING, Event.INSTALL: Data.LOADING, Event.END_LOAD: Data.INTACT},
-    Data.DISCARDED: {Event.BEGIN_LOAD: Data.RELOADING},
-    Data.RELOADING: {Event.INSTALL: Data.LOADING, Event.END_LOAD: Data.DISCARDED},
+    Data.INTACT: {Trigger.BEGIN_RESTORE: Data.RESTORING, Trigger.BEGIN_LOAD: Data.LOADING},
+    Data.RESTORING: {Trigger.END_RESTORE: Data.INTACT},
+    Data.LOADING: {
+        Trigger.DISCARD: Data.RELOADING, Trigger.INSTALL: Data.LOADING, Trigger.END_LOAD: Data.INTACT,
+    },
+    Data.DISCARDED: {Trigger.BEGIN_LOAD: Data.RELOADING},
+    Data.RELOADING: {Trigger.INSTALL: Data.LOADING, Trigger.END_LOAD: Data.DISCARDED},
 }  # fmt: skip
 """For each state, the events that are legal in it, and the state to which each one leads."""
 
@@ -127,12 +132,12 @@ class Lifecycle:
 
     def __init__(self, data: Data) -> None:
         """``data`` is the state in which crash recovery has left the store."""
-        first: tuple[Enum, ...] = (Process.RUNNING, Participation.STARTING, Removal.NONE, data)
+        first: tuple[Enum, ...] = (RunState.RUNNING, Participation.STARTING, Removal.NONE, data)
         self._states: dict[type[Enum], Enum] = {type(state): state for state in first}
         self._reasons: dict[type[Enum], str] = {}
         self._derive()
 
-    def handle(self, event: Event, reason: str = "") -> None:
+    def handle(self, event: Trigger, reason: str = "") -> None:
         """Move the machine that knows ``event``. ``reason`` explains the new state to an operator.
 
         Raises:
@@ -151,12 +156,12 @@ class Lifecycle:
     def explain_shutdown(self, reason: str) -> None:
         """Replace the reason of a graceful shutdown, to report what it waits for."""
         if not self.is_stopped:
-            self._reasons[Process] = reason
+            self._reasons[RunState] = reason
 
     def _derive(self) -> None:
         """Store the answers as attributes, because each request reads several of them."""
         process, participation, removal, data = self.states
-        self.is_stopped = process in (Process.STOPPED, Process.FAILED)
+        self.is_stopped = process in (RunState.STOPPED, RunState.FAILED)
         """Whether the node has stopped processing input."""
         self.is_suspended = participation is Participation.SUSPENDED
         self.is_removed = removal is not Removal.NONE
@@ -167,7 +172,7 @@ class Lifecycle:
         self.has_data = data not in (Data.DISCARDED, Data.RELOADING)
         self.may_vote = not self.is_stopped and not self.is_suspended
         """Whether the node may take part in Raft."""
-        self.may_serve = process in (Process.RUNNING, Process.STOPPING)
+        self.may_serve = process in (RunState.RUNNING, RunState.STOPPING)
         """Whether the node accepts new requests."""
         self.may_apply = data is Data.INTACT
         self.may_load = data in (Data.INTACT, Data.DISCARDED)
@@ -198,7 +203,7 @@ class Lifecycle:
         process, participation, removal, _ = self.states
         if removal in (Removal.LEFT, Removal.REMOVED):
             return "removed", Removal
-        if process is not Process.RUNNING:
-            return "failed" if process is Process.FAILED else "stopping", Process
+        if process is not RunState.RUNNING:
+            return "failed" if process is RunState.FAILED else "stopping", RunState
         is_member = participation is Participation.MEMBER
         return "running" if is_member else participation.name.lower(), Participation

@@ -22,9 +22,9 @@ from kvnode.ports import LogBase
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import ZERO, Entry, HardState, Index, Member, Membership, NodeId, Role
 from kvnode.replica.events import NodeEvents
-from kvnode.replica.lifecycle import Event, Lifecycle
+from kvnode.replica.lifecycle import Lifecycle, Trigger
 from kvnode.replica.methods import Handler, PeerMethod, Request, Response
-from kvnode.replica.node_inputs import Environment, Recovery
+from kvnode.replica.node_inputs import NodeEnvironment, Recovery
 from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.unavailable import no_leader_error
@@ -59,7 +59,7 @@ class NodeContext:
     def __init__(
         self,
         settings: ReplicaSettings,
-        environment: Environment,
+        environment: NodeEnvironment,
         recovery: Recovery,
         peers: PeerClient,
     ) -> None:
@@ -194,17 +194,17 @@ class NodeContext:
         """Stop the node after a fatal error: send nothing more, and notify the agent (RC-8, RC-75)."""
         if self.stopped:
             return
-        self.life.handle(Event.FAIL, str(error))
+        self.life.handle(Trigger.FAIL, str(error))
         self._on_fatal(error)
 
     def halt(self) -> None:
         """Stop the node without an error, and fail its pending requests. Idempotent."""
-        self.life.handle(Event.STOP)
+        self.life.handle(Trigger.STOP)
         self.fail_requests()
 
     def suspend(self, reason: str) -> None:
         """Stop taking part in Raft for the rest of this process. Only stale reads succeed afterwards."""
-        self.life.handle(Event.SUSPEND, reason)
+        self.life.handle(Trigger.SUSPEND, reason)
         self.raft.forget_leader()
         self.wake()
 

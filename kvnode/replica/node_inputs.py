@@ -14,7 +14,7 @@ from kvnode.space.volume import Volume
 from kvnode.store.store import Store
 
 
-class Environment(NamedTuple):
+class NodeEnvironment(NamedTuple):
     """The disk, network, clock and log of a node. The agent supplies real ones, and the simulator its own."""
 
     identity: IdentityStore

@@ -37,7 +37,7 @@ from kvnode.replica.member_reports import SETTINGS, USAGE, NodeUsage
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
-from kvnode.replica.node_inputs import Environment
+from kvnode.replica.node_inputs import NodeEnvironment
 from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.replica.state.recovery import recover
@@ -107,7 +107,7 @@ class Replica:
         self.transport = transport
         self.scheduler = scheduler
         recovery = recover(recovered, journal, engines, snapshots)
-        environment = Environment(
+        environment = NodeEnvironment(
             identity, journal, worker, volume, transport, scheduler, rng, on_fatal, trace
         )
         book = AddressBook()

@@ -35,20 +35,20 @@ SHORT_INTERVAL_S: Final = 5.0
 """The interval while space is short."""
 
 
-class Position(NamedTuple):
+class CommittedEntry(NamedTuple):
     """A committed entry of a cluster."""
 
     cluster_id: str
     term: int
     log_index: int
 
-    def covers(self, other: Position) -> bool:
+    def covers(self, other: CommittedEntry) -> bool:
         """Return whether this entry is in the same cluster as ``other``, and is not older."""
         is_recent = self.term >= other.term and self.log_index >= other.log_index
         return self.cluster_id == other.cluster_id and is_recent
 
 
-def write_receipt(volume: Volume, node_id: str, committed: Position) -> None:
+def write_receipt(volume: Volume, node_id: str, committed: CommittedEntry) -> None:
     """Record that the node's own cluster has removed it. This call blocks."""
     directory = f"{volume.path}/{QUARANTINE_PREFIX}{node_id}"
     volume.files.mkdir(directory)
@@ -88,7 +88,7 @@ class QuarantineCleaner:
             f"elsewhere if you need it, then run: find {paths} -mindepth 1 -delete"
         )
 
-    def poll(self, committed: Position | None, *, is_short: bool) -> None:
+    def poll(self, committed: CommittedEntry | None, *, is_short: bool) -> None:
         """Clean up if the interval has passed or the conditions have changed.
 
         Args:
@@ -112,7 +112,7 @@ class QuarantineCleaner:
         if outcome.removed:
             self._trace("old_data_removed", {"paths": outcome.removed})
 
-    def _clean(self, committed: Position | None, expired_until: float) -> _Outcome:
+    def _clean(self, committed: CommittedEntry | None, expired_until: float) -> _Outcome:
         files, path = self._volume.files, self._volume.path
         names = [name for name in files.listdir(path) if name.startswith(QUARANTINE_PREFIX)]
         # A directory's modification time is the time at which the last file was moved into it.
@@ -138,10 +138,10 @@ class QuarantineCleaner:
                 files.remove_tree(directory)
         return outcome
 
-    def _is_redundant(self, directory: str, committed: Position | None) -> bool:
+    def _is_redundant(self, directory: str, committed: CommittedEntry | None) -> bool:
         files, path = self._volume.files, f"{directory}/{RECEIPT_NAME}"
         if committed is not None and files.exists(path):
             with suppress(ValueError, TypeError):  # a corrupt receipt proves nothing
                 receipt = json.loads(read_bounded(files, path, _RECEIPT_BYTES_MAX))
-                return committed.covers(Position(*receipt))
+                return committed.covers(CommittedEntry(*receipt))
         return False

@@ -21,7 +21,7 @@ _FOR_PEER_PAUSE_S: Final = 5.0
 """The minimum pause before a sweep that only another member needs."""
 
 
-class Usage(NamedTuple):
+class StoreUsage(NamedTuple):
     """The measurements of the store that indicate reclaimable space."""
 
     applied_index: int
@@ -38,7 +38,7 @@ class Reclaimer:
         scheduler: Scheduler,
         trace: Trace,
         *,
-        usage: Callable[[], Usage | None],
+        usage: Callable[[], StoreUsage | None],
         step: Callable[[bytes], bytes | None],
     ) -> None:
         """Create an idle reclaimer.
@@ -63,7 +63,7 @@ class Reclaimer:
         self.is_running = False
         """Whether a step is using temporary space. The free space is measured between any two steps."""
         self._not_before = self._began_at = 0.0
-        self._swept = Usage(0, 0, 0)
+        self._swept = StoreUsage(0, 0, 0)
         """The usage at the start of the latest sweep."""
         self._keys_max = self._size_min = 0
         """The extremes since then."""
@@ -97,14 +97,14 @@ class Reclaimer:
             self.is_running = True
             self._worker.submit(partial(self._step, self._position), self._stepped)
 
-    def _deleted_bytes(self, usage: Usage) -> int:
+    def _deleted_bytes(self, usage: StoreUsage) -> int:
         return usage.size_bytes * (self._keys_max - usage.keys) // max(1, self._keys_max)
 
-    def _reclaimable_bytes(self, usage: Usage) -> int:
+    def _reclaimable_bytes(self, usage: StoreUsage) -> int:
         """Estimate what a sweep could free. Growth counts, because it may come from overwriting."""
         return max(self._deleted_bytes(usage), usage.size_bytes - self._size_min)
 
-    def _is_urgent(self, usage: Usage, free: int) -> bool:
+    def _is_urgent(self, usage: StoreUsage, free: int) -> bool:
         limits = self._thresholds
         if free >= limits.give_way:
             return False
@@ -114,7 +114,7 @@ class Reclaimer:
         # Half of the space above the reserve has been used since the latest sweep.
         return self._reclaimable_bytes(usage) > max(headroom, limits.futile_sweep)
 
-    def _is_due(self, usage: Usage, free: int) -> bool:
+    def _is_due(self, usage: StoreUsage, free: int) -> bool:
         limits = self._thresholds
         if free < limits.reserve:
             return usage.applied_index != self._swept.applied_index
@@ -122,7 +122,7 @@ class Reclaimer:
             return self._reclaimable_bytes(usage) >= limits.sweep_growth
         return self._deleted_bytes(usage) >= max(limits.sweep_deleted, usage.size_bytes // 4)
 
-    def _is_due_for_peer(self, usage: Usage, now: float) -> bool:
+    def _is_due_for_peer(self, usage: StoreUsage, now: float) -> bool:
         """The peer may stay short for good, so these sweeps take at most a tenth of the time."""
         pause_s = max(_FOR_PEER_PAUSE_S, _FUTILE_PAUSE_FACTOR * (self._ended_at - self._began_at))
         has_changed = usage.applied_index != self._swept.applied_index

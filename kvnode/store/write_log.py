@@ -23,7 +23,7 @@ from kvnode.store.past import Instant, Past
 _INDEX_BYTES = 8
 
 
-class _Run(NamedTuple):
+class _RowRange(NamedTuple):
     """Rows of the history whose raw keys consist of ``head``, an index and a key."""
 
     head: bytes
@@ -44,9 +44,9 @@ class WriteLog:
         self._past = past
         state = past.retention
         self._end = past.meta.data_index + 1
-        self._window = _Run(CHANGES, max(past.meta.history_base, state.reach) + 1)
+        self._window = _RowRange(CHANGES, max(past.meta.history_base, state.reach) + 1)
         self._retained = {
-            worth: _Run(
+            worth: _RowRange(
                 retained_key(worth, 0)[:-_INDEX_BYTES], max(state.oldest[worth], state.reach + 1)
             )
             for worth in Worth
@@ -58,7 +58,7 @@ class WriteLog:
         """Yield the index and key of each change below an index, in descending order. See also ``has``."""
         return merge(*[self._changes_of(run, before) for run in self._runs], reverse=True)
 
-    def _changes_of(self, run: _Run, before: int) -> Iterator[tuple[int, bytes]]:
+    def _changes_of(self, run: _RowRange, before: int) -> Iterator[tuple[int, bytes]]:
         start, stop = run.raw(run.first), run.raw(min(before, self._end))
         while rows := self._past.last_rows(start, stop):
             yield from [run.split(raw) for raw, _ in rows]
@@ -106,7 +106,7 @@ class WriteLog:
             *[self._keys_in(run, index, first, prefix) for run in runs if index >= run.first]
         )
 
-    def _keys_in(self, run: _Run, index: int, first: bytes, prefix: bytes) -> Iterator[bytes]:
+    def _keys_in(self, run: _RowRange, index: int, first: bytes, prefix: bytes) -> Iterator[bytes]:
         start, stop = run.raw(index, first), successor(run.raw(index, prefix)) or b""
         for raw, _ in scan_in_chunks(self._past.engine.scan, start, stop) if start < stop else ():
             yield run.split(raw)[1]
@@ -147,7 +147,7 @@ class WriteLog:
         # After a clock has jumped back, the bounds can cross. Within the window no change is unknown.
         return Instant(first, first if first >= self._past.floor else max(first, min(lasts)))
 
-    def _around(self, run: _Run, time_us: int) -> tuple[int, bool, int]:
+    def _around(self, run: _RowRange, time_us: int) -> tuple[int, bool, int]:
         """Bisect a run, in which the changes without a stamp are the oldest.
 
         Returns:
@@ -166,7 +166,7 @@ class WriteLog:
                 high, after = middle, index
         return before, is_stamped, after
 
-    def _entry_from(self, run: _Run, index: int) -> tuple[int, Stamp | None] | None:
+    def _entry_from(self, run: _RowRange, index: int) -> tuple[int, Stamp | None] | None:
         past = self._past
         row = past.first_row(run.raw(index), run.raw(self._end))
         if row is None:

@@ -40,7 +40,7 @@ class TlsFiles:
         return tuple(path for path in (self.cert, self.key, self.ca) if path)
 
 
-class Leaf(NamedTuple):
+class LeafCertificate(NamedTuple):
     """Details of the node's own certificate."""
 
     names: tuple[str, ...]
@@ -60,14 +60,14 @@ class Contexts(NamedTuple):
     peer_client: ssl.SSLContext | None
     """For outgoing peer connections. Verifies the host name."""
     http: ssl.SSLContext
-    leaf: Leaf
+    leaf: LeafCertificate
 
 
 def build(files: TlsFiles) -> Contexts:
     """Load and validate the files. Blocks on disk I/O and uses a few milliseconds of CPU time.
 
     A certificate that has expired or is not yet valid is accepted, because refusing to start would not
-    help and a replacement may arrive soon. ``Leaf`` reports the dates.
+    help and a replacement may arrive soon. ``LeafCertificate`` reports the dates.
 
     Raises:
         SettingError: The files are unusable. The message starts with the offending setting.
@@ -168,7 +168,7 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
 # -- trial handshake --------------------------------------------------------------------------------
 
 
-def _trial_handshake(files: TlsFiles) -> Leaf:
+def _trial_handshake(files: TlsFiles) -> LeafCertificate:
     """Perform an in-memory handshake of the node with itself, and return the certificate's details.
 
     Raises:
@@ -184,7 +184,7 @@ def _trial_handshake(files: TlsFiles) -> Leaf:
         ) from error
     except ssl.SSLError as error:
         raise SettingError(f"--tls-cert-file: {files.cert}: {error.reason or error}") from error
-    return Leaf(
+    return LeafCertificate(
         names=certificate_names(certificate),
         not_before=ssl.cert_time_to_seconds(certificate["notBefore"]),
         not_after=ssl.cert_time_to_seconds(certificate["notAfter"]),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Final
 
-from kvnode.tls.contexts import Leaf
+from kvnode.tls.contexts import LeafCertificate
 
 _WARN_FRACTION: Final = 1 / 6
 """Warn when less than this fraction of a certificate's lifetime is left. Certificates are usually
@@ -17,12 +17,12 @@ RENEW: Final = (
 _RENEW_CA: Final = "add a new CA to --tls-ca-file on all nodes, and then reissue the certificates"
 
 
-def warning_period_s(leaf: Leaf) -> float:
+def warning_period_s(leaf: LeafCertificate) -> float:
     """Return how long before an expiry the warnings begin."""
     return (leaf.not_after - leaf.not_before) * _WARN_FRACTION
 
 
-def expiry_warning(leaf: Leaf, now: float) -> str:
+def expiry_warning(leaf: LeafCertificate, now: float) -> str:
     """Describe a certificate or CA that is invalid at a Unix time or expires soon; otherwise return ""."""
     if leaf.not_before > now:
         return f"the certificate is not valid until {format_time(leaf.not_before)}; check the clock"

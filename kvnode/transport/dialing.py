@@ -17,7 +17,7 @@ from kvnode.tls.transport import TlsTransport
 from kvnode.transport.connection import ConnectionOwner, PeerConnection
 from kvnode.transport.handshake import Lane
 from kvnode.transport.peer_tls import PeerTls, describe_dial_error
-from kvnode.transport.resolve import AddressHints, Resolve, Source
+from kvnode.transport.resolve import AddressHints, PeerOrigin, Resolve
 
 IPS_MAX = 4
 """Maximum number of IP addresses tried per name, one after another."""
@@ -40,7 +40,7 @@ class Dialer:
         self.hints = AddressHints()
 
     async def dial(
-        self, candidates: list[Address], lane: Lane, expected: str, source: Source | None = None
+        self, candidates: list[Address], lane: Lane, expected: str, source: PeerOrigin | None = None
     ) -> PeerConnection:
         """Return the first connection that completes the handshake with the expected node.
 

@@ -19,7 +19,7 @@ from kvnode.transport.connection import PeerConnection
 from kvnode.transport.dialing import Dialer
 from kvnode.transport.handshake import Lane
 from kvnode.transport.reports import Reports
-from kvnode.transport.resolve import Source, Sources, parse_candidates
+from kvnode.transport.resolve import PeerOrigin, Sources, parse_candidates
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import SnapshotStreamSender
 
@@ -202,7 +202,7 @@ class Peer:
                 connection.abort("snapshot stream finished")
         done(error)
 
-    def _source_in_use(self) -> Source | None:
+    def _source_in_use(self) -> PeerOrigin | None:
         """Return the peer's source address if the bulk lane is connected to it."""
         source, bulk = self._owner.sources.get(self.node_id), self.bulk.connection
         return source if source and bulk and bulk.host == source.ip else None

@@ -75,7 +75,7 @@ class ThreadResolver:
         return future
 
 
-class Source(NamedTuple):
+class PeerOrigin(NamedTuple):
     """A peer's advertised address, and the IP address that it last connected from."""
 
     advertised: Address
@@ -88,18 +88,18 @@ class Sources:
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
-        self._by_node: dict[str, Source] = {}
+        self._by_node: dict[str, PeerOrigin] = {}
 
     def record(self, node_id: str, advertised: str, ip: str) -> None:
         """Record an accepted handshake, unless the peer advertises an IP address, which needs no DNS."""
         self._by_node.pop(node_id, None)
         for address in parse_candidates((advertised,)):
             if is_ip(ip) and not is_ip(address.host):
-                self._by_node[node_id] = Source(address, ip, self._clock() + SOURCE_TTL_S)
+                self._by_node[node_id] = PeerOrigin(address, ip, self._clock() + SOURCE_TTL_S)
         if len(self._by_node) > SOURCES_MAX:
             del self._by_node[next(iter(self._by_node))]
 
-    def get(self, node_id: str) -> Source | None:
+    def get(self, node_id: str) -> PeerOrigin | None:
         """Return a peer's source, or None if it has not connected recently."""
         source = self._by_node.get(node_id)
         return source if source is not None and self._clock() < source.expires_at else None

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 CREATORS = "/v1/session/creators"
 SESSIONS = 'session_prefix "" { policy = "write" }\n'
@@ -71,7 +71,10 @@ async def test_conditional_destroy_keeps_only_a_session_with_keys(acl_client):
 
 @pytest.mark.parametrize("level", [6, 7])
 async def test_creator_is_recorded_and_restored_from_level_7(level):
-    async with Node(acls=True) as source, Node(ObservedReplica(level=level), acls=True) as target:
+    async with (
+        HttpNode(acls=True) as source,
+        HttpNode(ObservedReplica(level=level), acls=True) as target,
+    ):
         await create(source)
         [creator] = await source.request_json("GET", CREATORS)
         if level < 7:

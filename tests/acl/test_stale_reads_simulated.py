@@ -17,7 +17,7 @@ from kvnode.http.query_options import parse_options
 from kvnode.http.routes.access.acl_crud import rows_of
 from kvnode.store.commands.acl import AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.http.runners import runner_for
 
 AGE_S = 2.0
@@ -52,7 +52,7 @@ class StaleReader:
 class TokenHistory:
     """Tracks since when the token has certainly been deleted."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
         self._cluster = cluster
         self._index = 0
         self.gone_since: float | None = None
@@ -83,7 +83,7 @@ class TokenHistory:
 def play(seed: int) -> tuple[int, int]:
     """Return how many reads were allowed and denied after a deletion."""
     rng = random.Random(seed)
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     leader = cluster.found().led_by(0)
     cluster.submit(leader, RaiseLevel(LEVEL))
     readers = {machine.name: StaleReader(machine) for machine in cluster.machines}
@@ -134,7 +134,7 @@ def test_deleted_token_is_not_accepted_longer_than_documented(
 
 
 def test_every_node_serves_its_first_stale_read_throughout_the_promised_outage() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     leader = cluster.found().led_by(0)
     cluster.submit(leader, RaiseLevel(LEVEL))
     cluster.submit(leader, AclWrite(0, tuple(token_rows(TOKEN))))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
-from tests.support.server import Node, node, start  # noqa: F401
+from tests.support.server import HttpNode, node, start  # noqa: F401
 
 
 def values(counter: CatalogCounter) -> dict[str, float]:
@@ -16,7 +16,7 @@ def values(counter: CatalogCounter) -> dict[str, float]:
     }
 
 
-async def test_counts_follow_the_catalog(node: Node) -> None:  # noqa: F811
+async def test_counts_follow_the_catalog(node: HttpNode) -> None:  # noqa: F811
     """The replica has registered its own node, with the consul service and a check."""
     counter = CatalogCounter(lambda: node.replica.store)
     for name, service, status in (

@@ -19,7 +19,7 @@ from kvnode.errors import DiskFull, NoLeader
 from kvnode.replica.settings import ReplicaSettings
 from kvnode.store.commands.kv import KvSet
 from tests.support import released
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.dns_lookups import look_up
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.ports import free_ports
@@ -58,7 +58,7 @@ def report(server: Machine, mode: str, **fields: Any) -> None:
 
 def join(directory: Path, *modes: str, name: str = "agent", **settings: Any) -> Follower:
     """Start servers with these modes, and join them with an agent."""
-    cluster = Cluster(len(modes)).found()
+    cluster = SimulatedCluster(len(modes)).found()
     cluster.led_by(0)
     for server, mode in zip(cluster.machines, modes, strict=True):
         report(server, mode)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from structlog.testing import capture_logs
 
 from kvnode.agent.tasks.replica_log import ReplicaLog
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 
 def test_outage_is_one_error_and_its_retries_are_summarized() -> None:
@@ -30,7 +30,7 @@ def test_outage_is_one_error_and_its_retries_are_summarized() -> None:
 
 
 def test_slow_bootstrap_reports_its_reason_and_is_not_an_outage() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     first, *others = cluster.machines
     first.start()
     cluster.run(20.0)

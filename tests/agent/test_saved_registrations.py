@@ -184,7 +184,7 @@ async def test_registration_is_in_the_file_when_the_client_gets_its_response(
     replica = ObservedReplica()
     async with (
         running(replica, tmp_path) as saved,
-        server.Node(replica, {"save_registration": saved.record}, node_name=NODE) as node,
+        server.HttpNode(replica, {"save_registration": saved.record}, node_name=NODE) as node,
     ):
         await node.request("PUT", "/v1/agent/service/register", b'{"Name": "billing"}')
         assert b"billing" in (tmp_path / FILE).read_bytes()

@@ -19,7 +19,7 @@ from tests.support.chaos.machines import lacks_strace, tool
 from tests.support.deployment.api_server import certificates
 from tests.support.ports import free_ports
 from tests.support.processes import Node
-from tests.support.server import Node as ServerNode
+from tests.support.server import HttpNode as ServerNode
 from tests.support.waiting import HANG_S, block_until
 
 

@@ -15,7 +15,7 @@ from kvnode.store.commands.kv import KvSet
 from tests.support.acl.client import AclClient, secret_for
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import HANG_S, until
 
 ALL = "deny+key-list+sessions"
@@ -58,7 +58,7 @@ async def endless_log(*_: object) -> AsyncIterator[bytes]:
 
 
 @pytest.fixture(params=[True, False], ids=["fast", "aiohttp"])
-async def agent(start: Start, request: pytest.FixtureRequest) -> Node:
+async def agent(start: Start, request: pytest.FixtureRequest) -> HttpNode:
     """A node whose ACLs are disabled until ``restrict``."""
     replica = ObservedReplica()
     replica.apply(KvSet(b"vault/a", b"secret"))
@@ -67,11 +67,11 @@ async def agent(start: Start, request: pytest.FixtureRequest) -> Node:
     return await start(context, replica, fast_path=request.param, feed_heartbeat_s=0.02)
 
 
-def restrict(agent: Node, mode: str) -> None:
+def restrict(agent: HttpNode, mode: str) -> None:
     agent.server.access.restrict(Restrictions.from_mode(mode))
 
 
-async def test_requests_follow_the_restrictions_in_both_directions(agent: Node) -> None:
+async def test_requests_follow_the_restrictions_in_both_directions(agent: HttpNode) -> None:
     async def observe() -> list[object]:
         read = await agent.request("GET", "/v1/kv/vault/a")
         own = await agent.request("GET", "/v1/agent/self", token=MANAGEMENT)
@@ -97,7 +97,7 @@ async def test_requests_follow_the_restrictions_in_both_directions(agent: Node) 
         assert await observe() == expected[mode], mode
 
 
-async def test_key_list_policy_and_session_protection_take_effect(agent: Node) -> None:
+async def test_key_list_policy_and_session_protection_take_effect(agent: HttpNode) -> None:
     restrict(agent, "deny")
     rules = 'key_prefix "" { policy = "read" } session_prefix "" { policy = "write" }'
     secret = await secret_for(AclClient(agent), rules)
@@ -114,7 +114,7 @@ async def test_key_list_policy_and_session_protection_take_effect(agent: Node) -
 @pytest.mark.parametrize("before", ["off", "allow"])
 @pytest.mark.parametrize("is_changed", [False, True], ids=["idle", "changed"])
 async def test_open_requests_end_when_the_restrictions_deny_them(
-    agent: Node, before: str, is_changed: bool
+    agent: HttpNode, before: str, is_changed: bool
 ) -> None:
     restrict(agent, before)
     blocking = f"/v1/kv/vault/a?raw&wait=10m&index={agent.replica.store.data_index}"
@@ -135,7 +135,7 @@ async def test_open_requests_end_when_the_restrictions_deny_them(
         await monitor.readuntil(b"0\r\n\r\n")
 
 
-async def test_no_data_is_served_before_the_restrictions_are_known(agent: Node) -> None:
+async def test_no_data_is_served_before_the_restrictions_are_known(agent: HttpNode) -> None:
     agent.server.access.is_known = False
     served = set()
     for route in agent.server.router.routes:

@@ -9,8 +9,8 @@ import pytest
 from aiohttp import web
 from yarl import URL
 
-from kvnode.bench.histogram import Histogram
-from kvnode.bench.load import Load
+from kvnode.bench.histogram import LatencyHistogram
+from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.observer import observe
 from kvnode.bench.plan import Operation, RequestOutcome
 from kvnode.bench.summary import RunSummary
@@ -23,7 +23,7 @@ __all__ = ["bench_clock"]
 async def test_all_operations_succeed_and_are_cleaned_up() -> None:
     async with fake_store() as (store, url):
         store.data["other"] = b"not ours"
-        load = Load(plan(url, "put get stale delete list"))
+        load = BenchmarkRun(plan(url, "put get stale delete list"))
         await load.fill()
         assert len(store.data) == 13
         await load.run()
@@ -40,7 +40,7 @@ async def test_all_operations_succeed_and_are_cleaned_up() -> None:
 
 async def test_lost_acknowledged_write_is_detected() -> None:
     async with fake_store() as (store, url):
-        load = Load(plan(url, "put"))
+        load = BenchmarkRun(plan(url, "put"))
         await load.fill()
         await load.run()
         keys = sorted(store.data)
@@ -69,7 +69,7 @@ async def test_only_another_leader_is_a_change() -> None:
         return None
 
     async with fake_store() as (store, url):
-        store.override, load = old_consul, Load(plan(url, "put"))
+        store.override, load = old_consul, BenchmarkRun(plan(url, "put"))
         observer = asyncio.create_task(observe(load.plan, load.results))
         await finished.wait()
         observer.cancel()
@@ -79,7 +79,7 @@ async def test_only_another_leader_is_a_change() -> None:
 
 async def test_nodes_count_only_measured_responses() -> None:
     async with fake_store() as (_, url):
-        load = Load(plan(url, "put"))
+        load = BenchmarkRun(plan(url, "put"))
         await load.fill()
         await load.run()
         await load.clean()
@@ -88,7 +88,7 @@ async def test_nodes_count_only_measured_responses() -> None:
 
 async def test_resurrected_key_is_detected() -> None:
     async with fake_store() as (store, url):
-        load = Load(plan(url, "delete"))
+        load = BenchmarkRun(plan(url, "delete"))
         await load.fill()
         before = dict(store.data)
         await load.run()
@@ -100,7 +100,7 @@ async def test_resurrected_key_is_detected() -> None:
 async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
     """A rejected write must not be stored, but one with an unknown outcome may be."""
     async with fake_store() as (store, url):
-        load = Load(plan(url, "put", connections=1, keys=1))
+        load = BenchmarkRun(plan(url, "put", connections=1, keys=1))
         await load.fill()
         filled = dict(store.data)
         store.override = lambda request, data: web.Response(
@@ -114,7 +114,7 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
         assert await load.verify() == []
 
         store.override = lambda request, data: web.Response(status=500, text="leadership lost")
-        again = Load(plan(url, "put", connections=1, keys=1))
+        again = BenchmarkRun(plan(url, "put", connections=1, keys=1))
         again.keys, first = load.keys, load.keys.puts + 1
         await again.run()
         assert again.results.tallies[Operation.PUT].unanswered[RequestOutcome.UNKNOWN] > 0
@@ -129,7 +129,7 @@ async def test_unknown_and_rejected_outcomes_are_distinguished() -> None:
 @pytest.mark.parametrize(("sent", "kept"), [(150, 150), (5000, 200)])
 async def test_failure_is_reported_whole_unless_it_is_very_long(sent: int, kept: int) -> None:
     async with fake_store() as (store, url):
-        load = Load(plan(url, "put", connections=1, keys=1))
+        load = BenchmarkRun(plan(url, "put", connections=1, keys=1))
         await load.fill()
         store.override = lambda request, data: web.Response(status=500, text="x" * sent)
         await load.run()
@@ -139,7 +139,7 @@ async def test_failure_is_reported_whole_unless_it_is_very_long(sent: int, kept:
 async def test_stall_at_a_fixed_rate_counts_for_all_delayed_requests() -> None:
     """There is no coordinated omission: a blocked connection must not hide the requests behind it."""
     async with fake_store() as (store, url):
-        load = Load(plan(url, "get", connections=1, rate=25.0, duration_s=4.0))
+        load = BenchmarkRun(plan(url, "get", connections=1, rate=25.0, duration_s=4.0))
         await load.fill()
         store.pause = asyncio.Event()
         asyncio.get_running_loop().call_later(2.0, store.pause.set)
@@ -158,7 +158,7 @@ async def test_stall_at_a_fixed_rate_counts_for_all_delayed_requests() -> None:
 
 async def test_missed_rate_is_reported() -> None:
     async with fake_store() as (_, url):
-        load = Load(plan(url, "get", connections=1, rate=1000.0))
+        load = BenchmarkRun(plan(url, "get", connections=1, rate=1000.0))
         await load.fill()
         await load.run()
     assert load.results.answered + load.results.unsent == pytest.approx(300, abs=1)
@@ -168,7 +168,7 @@ async def test_missed_rate_is_reported() -> None:
 
 async def test_stop_ends_a_run_that_waits_for_its_next_request() -> None:
     async with fake_store() as (_, url):
-        load = Load(plan(url, "put", rate=0.01, duration_s=3600.0))
+        load = BenchmarkRun(plan(url, "put", rate=0.01, duration_s=3600.0))
         await load.fill()
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -189,7 +189,7 @@ async def test_lock_that_is_not_acquired_is_not_a_success() -> None:
             if "acquire" in request.query
             else None
         )
-        load = Load(plan(url, "lock"))
+        load = BenchmarkRun(plan(url, "lock"))
         await load.fill()
         await load.run()
         tally = load.results.tallies[Operation.LOCK]
@@ -199,7 +199,7 @@ async def test_lock_that_is_not_acquired_is_not_a_success() -> None:
 
 async def test_request_without_a_response_times_out_and_is_counted() -> None:
     async with fake_store() as (store, url):
-        load = Load(plan(url, "put", timeout_s=0.3))
+        load = BenchmarkRun(plan(url, "put", timeout_s=0.3))
         await load.fill()
         store.pause = asyncio.Event()
         await load.run()
@@ -212,7 +212,7 @@ async def test_request_without_a_response_times_out_and_is_counted() -> None:
 async def test_unreachable_cluster_is_an_error(unused_tcp_port: int) -> None:
     """It must not be reported as a throughput of zero."""
     unreachable = plan(URL(f"http://127.0.0.1:{unused_tcp_port}"), "put")
-    load = Load(unreachable)
+    load = BenchmarkRun(unreachable)
     load.fill_s = 0.2
     with pytest.raises(PeerUnreachable, match="0 of 12 keys"):
         await load.fill()
@@ -228,7 +228,7 @@ def test_invalid_plan_is_rejected(wrong: dict[str, float]) -> None:
 
 
 def test_percentiles_are_accurate_to_two_percent() -> None:
-    histogram = Histogram()
+    histogram = LatencyHistogram()
     assert histogram.percentile(0.99) == 0.0
     values = [0.0001 * 1.01**power for power in range(1000)]
     for value in values:
@@ -263,7 +263,7 @@ async def test_denied_setup_names_an_option_and_leaves_nothing(
             if re.search(requests, request.method + request.path)
             else None
         )
-        load = Load(plan(url, "put health"))
+        load = BenchmarkRun(plan(url, "put health"))
         load.fill_s = 0.5
         with pytest.raises(PeerUnreachable) as raised:
             await load.fill()

@@ -15,7 +15,7 @@ from kvnode.bench.capacity import CapacitySearch
 from kvnode.bench.experiment import Experiment
 from kvnode.bench.keys import KeyTracker
 from kvnode.bench.lateness import generator_limit
-from kvnode.bench.load import Load
+from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.plan import RequestOutcome
 from kvnode.bench.report import render
 from kvnode.bench.summary import RunSummary
@@ -251,7 +251,7 @@ def test_invalid_threshold_is_rejected(text):
 async def test_slow_fill_continues_while_it_makes_progress():
     async with fake_store() as (store, url):
         store.delay_s = lambda: 0.4
-        load = Load(plan(url, "put", connections=1))
+        load = BenchmarkRun(plan(url, "put", connections=1))
         load.fill_s = 1
         progress = []
         at(7, lambda: progress.append(load.progress))
@@ -284,7 +284,7 @@ async def test_stop_does_not_wait_for_a_stalled_server_or_pass_a_verdict():
 async def test_cleanup_spares_a_key_that_changes_just_before_its_deletion():
     real = {"kvnode-bench/00000000": b"real"}
     async with fake_store() as (store, url):
-        load = Load(plan(url, "put", connections=1, keys=1))
+        load = BenchmarkRun(plan(url, "put", connections=1, keys=1))
         await load.fill()
         store.override = lambda request, data: (
             data.update(real) if request.method == "DELETE" else None
@@ -324,7 +324,7 @@ async def test_corrupt_value_is_not_verified(corrupt, state, value_bytes):
 
 async def test_rollback_to_the_values_of_an_earlier_run_is_a_loss():
     async with fake_store() as (store, url):
-        await Load(plan(url, "put")).fill()
+        await BenchmarkRun(plan(url, "put")).fill()
         snapshot = dict(store.data)
         at(0.5, lambda: store.data.update(snapshot))
         run = await finish(experiment(url, duration_s=1))

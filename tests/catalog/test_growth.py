@@ -14,7 +14,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Check, Node, Record, Service
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 FULL = limits.SERVICE_CHECKS.maximum
 LARGE_TAGS = ("t" * 60_000,)
@@ -161,7 +161,7 @@ def test_number_of_examined_checks_is_limited(leader: Leader, monkeypatch) -> No
 
 
 def test_leader_rejects_growth_that_a_follower_forwards() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     follower = next(machine for machine in cluster.machines if machine is not leader)
     node = Node("", "n", "a")

@@ -10,7 +10,7 @@ from kvnode.catalog.definitions import service_registration
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.errors import NoLeader
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 
 class Agent:
@@ -28,7 +28,7 @@ class Agent:
         command = service_registration(body, "kvnode-0", replace_checks=False)
         self.replica.apply(command)
         self.replica.write_error = NoLeader("No cluster leader")
-        self.node = Node(self.replica, {"local_health": self.local})
+        self.node = HttpNode(self.replica, {"local_health": self.local})
 
     async def request(self, method: str, path: str) -> tuple[int, str]:
         response = await self.node.request(method, f"/v1/agent/{path}")

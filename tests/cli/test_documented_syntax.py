@@ -17,7 +17,7 @@ import typer.main
 
 from kvnode.cli.app import app
 from kvnode.config.flags import read_flags
-from kvnode.config.notices import Findings
+from kvnode.config.notices import ConfigNotices
 from kvnode.errors import SettingError
 from tests.support.procedures import BLOCK
 
@@ -106,7 +106,7 @@ def _parse(words: list[str]) -> None:
 
 def _parse_agent_flags(words: list[str]) -> None:
     if words != ["--help"]:
-        findings = Findings()
+        findings = ConfigNotices()
         read_flags([_filled(word) for word in words], findings)
         if findings.errors:
             raise SettingError("\n".join(findings.errors))

@@ -17,7 +17,7 @@ from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, Timeout
 from kvnode.http import HttpSettings
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 from tests.support.waiting import until
 
 TTL_S = 3
@@ -85,7 +85,7 @@ async def nodes(
         for name in (FIRST, SECOND):
             settings = {"node_name": name, "cluster_hosts": ("lb",)}
             context = {"ownership": Ownership(HttpSettings(**settings))}
-            node = await stack.enter_async_context(Node(replica, context, **settings))
+            node = await stack.enter_async_context(HttpNode(replica, context, **settings))
             addresses.append(node.address)
         yield Nodes(addresses, stack)
 

@@ -18,7 +18,7 @@ from kvnode.client.routes import Reply
 from kvnode.errors import BadRequest, Compacted, Conflict, PeerUnreachable, Timeout, ValueTooLarge
 from kvnode.store.commands.kv import KvSet
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 from tests.support.waiting import until
 
 State = dict[str, tuple[bytes, int, str]]
@@ -53,7 +53,7 @@ def intercept(kv: KvnodeClient, patch: pytest.MonkeyPatch, check: Callable[..., 
 async def small(virtual_time: None) -> AsyncIterator[tuple[KvnodeClient, ObservedReplica]]:
     """A node with a short history, whose batches have at most 130 keys."""
     replica = ObservedReplica(history_entries_max=60)
-    async with Node(replica, copy_keys_max=130) as node, KvnodeClient(node.address) as client:
+    async with HttpNode(replica, copy_keys_max=130) as node, KvnodeClient(node.address) as client:
         yield client, replica
 
 

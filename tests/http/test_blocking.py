@@ -23,7 +23,7 @@ from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.store import Store
 from tests.support.http.wire import Wire, read_response
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node as ServerNode
+from tests.support.server import HttpNode as ServerNode
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -18,7 +18,7 @@ from kvnode.http.router import Route
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Response, Wire
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -236,7 +236,7 @@ class Operations:
 class Watcher:
     """A client that always has a blocking query open on one target."""
 
-    def __init__(self, node: Node, path: str, target: str) -> None:
+    def __init__(self, node: HttpNode, path: str, target: str) -> None:
         self._node, self._path, self.target = node, path, target
         self._wire = Wire("127.0.0.1", node.server.port)
         self._seen: Response | None = None
@@ -275,7 +275,7 @@ async def get(wire: Wire, target: str) -> Response:
 class Run:
     """A node with a watcher on each target of each blocking route."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: HttpNode) -> None:
         self._node = node
         node.wire.replica = node.replica
         self._watchers: dict[str, Watcher] = {}
@@ -382,7 +382,7 @@ async def test_indirect_change_has_a_higher_index(start: Start, case: str) -> No
             assert (await run.perform(operation, ids)).status == 200
 
 
-async def test_other_changes_leave_the_index_of_a_service_alone(node: Node) -> None:
+async def test_other_changes_leave_the_index_of_a_service_alone(node: HttpNode) -> None:
     async def indexes_after(*operations: Operation) -> list[int]:
         for method, target, body, _ in operations:
             assert (await node.request(method, target, json.dumps(body))).status == 200

@@ -15,7 +15,7 @@ from kvnode.http.operations import KEYS, WatchCondition
 from kvnode.http.query_options import NO_OPTIONS
 from kvnode.replica.requests.intake import Intake
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 
@@ -23,7 +23,7 @@ class Queries:
     """The blocking queries on the key ``a`` of a follower. A query's result is the key's value."""
 
     def __init__(self, *, recheck: bool = False) -> None:
-        self.cluster = Cluster(3).found()
+        self.cluster = SimulatedCluster(3).found()
         self.leader = self.cluster.led_by(0)
         self.follower: Machine = self.cluster.machines[1]
         self.index = self.write(b"old")

@@ -18,7 +18,7 @@ import pytest
 
 from tests.http.server.raw_http import request, talk
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 TOKEN = "11111111-1111-4111-8111-111111111111"
@@ -59,11 +59,11 @@ def no_cycles() -> Iterator[None]:
 
 
 @pytest.fixture(params=[{}, RULES, {"fast_path": False}], ids=["lean", "rules", "full"])
-async def node(start: Start, request: pytest.FixtureRequest) -> Node:
+async def node(start: Start, request: pytest.FixtureRequest) -> HttpNode:
     return await start(**request.param)
 
 
-async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
+async def test_reads_writes_and_errors_create_no_cycles(node: HttpNode) -> None:
     paths = [*LISTS, "/v1/kv/none", "/v1/health/service/s", "/v1/event/list", "/nothing"]
     paths += ["/v1/agent/services", "/v1/agent/service/s"]
     requests = [("PUT", path, json.dumps(body).encode()) for path, body in BODIES.items()]
@@ -79,7 +79,7 @@ async def test_reads_writes_and_errors_create_no_cycles(node: Node) -> None:
 @pytest.mark.parametrize("waits_for_majority", [True, False])
 @pytest.mark.usefixtures("short_linger")
 async def test_blocking_queries_create_no_cycles(
-    node: Node, path: str, waits_for_majority: bool
+    node: HttpNode, path: str, waits_for_majority: bool
 ) -> None:
     wait = "1ms" if waits_for_majority else "1m"
     target = f"{path}{'&' if '?' in path else '?'}index=1000&wait={wait}"
@@ -101,7 +101,7 @@ async def test_blocking_queries_create_no_cycles(
 
 
 @pytest.mark.usefixtures("short_linger")
-async def test_change_feed_creates_no_cycles(node: Node) -> None:
+async def test_change_feed_creates_no_cycles(node: HttpNode) -> None:
     with no_cycles():
         reader, writer = await node.connect()
         writer.write(request("GET", "/v1/watch/", extra=SHOWN))
@@ -115,7 +115,7 @@ async def test_change_feed_creates_no_cycles(node: Node) -> None:
         )
 
 
-async def test_lock_queue_creates_no_cycles(node: Node) -> None:
+async def test_lock_queue_creates_no_cycles(node: HttpNode) -> None:
     node.token = TOKEN
     sessions = [(await node.request_json("PUT", "/v1/session/create"))["ID"] for _ in range(2)]
     with no_cycles():

@@ -12,7 +12,7 @@ from kvnode import limits
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
 from tests.support.http.wire import Response
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 SERVICE, CHECK = "agent/service/register", "agent/check/register"
 TTL = {"TTL": "24h"}
@@ -20,7 +20,7 @@ UNKNOWN = {f"x{number}": 1 for number in range(30_000)}
 TEMPLATE = {"Type": "name_prefix_match"}
 
 
-async def send(node: Node, path: str, body: Any) -> Response:
+async def send(node: HttpNode, path: str, body: Any) -> Response:
     method = "POST" if path == "query" else "PUT"
     return await node.request(method, f"/v1/{path}", json.dumps(body).encode())
 
@@ -78,7 +78,7 @@ REJECTED = [
     ("path", "body", "reason"), REJECTED, ids=[f"{case[0]}: {case[2]}" for case in REJECTED]
 )
 async def test_request_is_rejected_before_the_log(
-    node: Node, path: str, body: Any, reason: str
+    node: HttpNode, path: str, body: Any, reason: str
 ) -> None:
     response = await send(node, path, body)
     assert response.status in (400, 409, 500)
@@ -86,7 +86,7 @@ async def test_request_is_rejected_before_the_log(
     assert node.replica.commands == []
 
 
-async def test_large_realistic_registration_is_accepted(node: Node) -> None:
+async def test_large_realistic_registration_is_accepted(node: HttpNode) -> None:
     rule = "traefik.http.routers.web{0}.rule=Host(`web{0}.example.com`) && PathPrefix(`/api`)"
     body = {
         "Name": "web",
@@ -108,7 +108,7 @@ async def test_large_realistic_registration_is_accepted(node: Node) -> None:
     ],
 )
 async def test_only_the_total_size_of_a_service_is_limited(
-    node: Node, fields: dict[str, Any]
+    node: HttpNode, fields: dict[str, Any]
 ) -> None:
     assert (await send(node, SERVICE, {"Name": "a", "Check": TTL, **fields})).status == 200
     stored = (await node.request("GET", "/v1/agent/service/a")).json
@@ -117,7 +117,7 @@ async def test_only_the_total_size_of_a_service_is_limited(
 
 @pytest.mark.parametrize(("size", "kept"), [(100_000, 100_000), (140_000, 4096)])
 async def test_output_is_truncated_if_the_check_would_not_fit(
-    node: Node, size: int, kept: int
+    node: HttpNode, size: int, kept: int
 ) -> None:
     check = {"Node": "n", "Name": "a", "Output": "#" * size}
     await send(node, "catalog/register", catalog(Check=check))
@@ -126,13 +126,13 @@ async def test_output_is_truncated_if_the_check_would_not_fit(
     assert [each["Output"].count("#") for each in stored] == [kept, kept]
 
 
-async def test_external_node_may_have_the_reserved_checks(node: Node) -> None:
+async def test_external_node_may_have_the_reserved_checks(node: HttpNode) -> None:
     checks = [{"Name": "serfHealth"}, {"Name": "_service_maintenance:s", "ServiceID": "s"}]
     body = catalog(Service={"Service": "s"}, Checks=checks)
     assert (await send(node, "catalog/register", body)).status == 200
 
 
-async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: Node) -> None:
+async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: HttpNode) -> None:
     name = "s" * (limits.NAME.maximum + 1)
     stored = Service("kvnode-0", name, name, ("t" * limits.CATALOG_RECORD.maximum,))
     node.replica.apply(Register("kvnode-0", service=stored))
@@ -142,14 +142,14 @@ async def test_stored_service_above_the_limits_can_be_read_and_deleted(node: Nod
     assert (await node.request("GET", f"/v1/catalog/service/{name}")).json == []
 
 
-async def test_filter_of_expensive_patterns_is_rejected(node: Node) -> None:
+async def test_filter_of_expensive_patterns_is_rejected(node: HttpNode) -> None:
     expression = " or ".join(rf"Node matches `\pL{{40}}{number}`" for number in range(125))
     response = await node.request("GET", f"/v1/catalog/nodes?filter={quote(expression)}")
     assert response.status == 400
     assert "compiled size" in response.text
 
 
-async def test_filter_stops_at_an_item_that_is_too_expensive(node: Node) -> None:
+async def test_filter_stops_at_an_item_that_is_too_expensive(node: HttpNode) -> None:
     await send(node, CHECK, {"Name": "c", "Notes": "a" * 100_000, **TTL})
     path = "/v1/health/state/any?filter="
     assert len((await node.request("GET", path + quote("Notes matches `^a+$`"))).json) == 1
@@ -158,19 +158,19 @@ async def test_filter_stops_at_an_item_that_is_too_expensive(node: Node) -> None
     assert "cost of matching" in response.text
 
 
-async def test_template_output_is_limited_for_a_long_name(node: Node) -> None:
+async def test_template_output_is_limited_for_a_long_name(node: HttpNode) -> None:
     await send(node, "query", query(TEMPLATE, Service="${name.full}" * 200))
     assert (await node.request("GET", "/v1/query/qq/explain")).status == 200
     response = await node.request("GET", f"/v1/query/{'q' * 10_000}/execute")
     assert "values that a template inserts" in response.text
 
 
-async def test_query_for_mesh_instances_finds_none(node: Node) -> None:
+async def test_query_for_mesh_instances_finds_none(node: HttpNode) -> None:
     await send(node, "query", query(Service="consul", Connect=True))
     assert (await node.request("GET", "/v1/query/q/execute")).json["Nodes"] == []
 
 
-async def test_session_depends_on_both_lists_of_checks(node: Node) -> None:
+async def test_session_depends_on_both_lists_of_checks(node: HttpNode) -> None:
     await send(node, CHECK, {"Name": "c", "Status": "passing", **TTL})
     await send(node, "session/create", {"NodeChecks": ["serfHealth"], "Checks": ["c"]})
     assert len((await node.request("GET", "/v1/session/list")).json) == 1

@@ -10,7 +10,7 @@ from dnslib import RCODE, DNSRecord
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.store.commands.kv import KvSet
 from tests.support.clock import LoopWorld
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.waiting import until
 
 UUID = "11111111-1111-4111-8111-111111111111"
@@ -28,7 +28,7 @@ CONSTANT = {
 @pytest.fixture
 async def cluster(virtual_time):
     """Three servers with a key, and a fourth machine that has started but cannot reach them."""
-    cluster = Cluster(3, world=LoopWorld()).found()
+    cluster = SimulatedCluster(3, world=LoopWorld()).found()
     cluster.submit(cluster.led_by(0), KvSet(b"k", b"old"))
     new = cluster.add("new")
     cluster.isolate(new)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.http.openapi import DOCUMENT, OPERATIONS, check_json, variant_of
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 
 def objects(value: Any) -> Iterator[dict[str, Any]]:
@@ -68,7 +68,7 @@ def test_false_is_offered_only_where_the_server_obeys_it() -> None:
     assert {name for method, name in offered if method != "GET"} == writes
 
 
-async def test_blocking_queries_declare_and_send_their_index(node: Node) -> None:
+async def test_blocking_queries_declare_and_send_their_index(node: HttpNode) -> None:
     await node.request("PUT", "/kv/any", "1")
     checked = set()
     for (method, path), operation in OPERATIONS.items():
@@ -84,7 +84,7 @@ async def test_blocking_queries_declare_and_send_their_index(node: Node) -> None
 
 
 @pytest.mark.slow
-async def test_every_variant_is_described_and_matches_its_own_schema(node: Node) -> None:
+async def test_every_variant_is_described_and_matches_its_own_schema(node: HttpNode) -> None:
     index = (await node.request("PUT", "/kv/a", "1")).kvnode_index
     await node.request_json("POST", "/v1/query", {"Name": "a", "Service": {"Service": "consul"}})
     queries = {

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 IGNORED = "x-kvnode-ignored-parameters"
 ABSENT, PRESENT = {"If-None-Match": "*"}, {"If-Match": "*"}
@@ -101,7 +101,7 @@ async def test_key_write_honours_conditions(start: Start, fast_path: bool, path:
         assert (response.status, (await wire("GET", "/kv/e")).text) == (status, stored), number
 
 
-async def test_every_kind_of_key_write_honours_if_none_match(node: Node) -> None:
+async def test_every_kind_of_key_write_honours_if_none_match(node: HttpNode) -> None:
     wire = node.wire
     session = (await wire("PUT", "/v1/session/create")).json["ID"]
     await wire("PUT", "/kv/a", "1")
@@ -113,7 +113,7 @@ async def test_every_kind_of_key_write_honours_if_none_match(node: Node) -> None
     assert (await wire("PUT", f"/v1/session/destroy/{session}", headers=ABSENT)).status == 400
 
 
-async def test_conditional_header_is_part_of_an_idempotent_request(node: Node) -> None:
+async def test_conditional_header_is_part_of_an_idempotent_request(node: HttpNode) -> None:
     key = {"Idempotency-Key": "k"}
     attempts = (key | ABSENT, key | ABSENT, key | PRESENT, key)
     statuses = [
@@ -129,7 +129,7 @@ async def test_root_key_honours_cas(start: Start) -> None:
     assert (await wire("GET", "/kv/e")).text == "a"
 
 
-async def test_false_flag_does_not_widen_a_write(node: Node) -> None:
+async def test_false_flag_does_not_widen_a_write(node: HttpNode) -> None:
     for key in ("a", "ab"):
         await node.request("PUT", f"/kv/{key}", key)
     assert (await node.request("PUT", "/kv/ab?copy=a&overwrite=false")).status == 409
@@ -142,7 +142,7 @@ async def test_false_flag_does_not_widen_a_write(node: Node) -> None:
     [("get-tree", [200, 200, 200]), ("set", [400, 400, 200]), ("delete-tree", [400, 400, 400])],
 )
 async def test_transaction_rejects_conditions_on_its_writes(
-    node: Node, verb: str, statuses: list[int]
+    node: HttpNode, verb: str, statuses: list[int]
 ) -> None:
     body = json.dumps([{"KV": {"Verb": verb, "Key": "a"}}])
     assert [
@@ -151,11 +151,11 @@ async def test_transaction_rejects_conditions_on_its_writes(
     ] == statuses
 
 
-async def test_default_partition_header_is_accepted(node: Node) -> None:
+async def test_default_partition_header_is_accepted(node: HttpNode) -> None:
     assert (await node.request("PUT", "/v1/kv/a", headers={"X-Consul-Partition": "default"})).json
 
 
-async def test_routine_parameters_are_accepted(node: Node) -> None:
+async def test_routine_parameters_are_accepted(node: HttpNode) -> None:
     await node.request("PUT", "/v1/kv/a", "x")
     for target in (
         "/v1/kv/a?_=1700000000&dc=dc1&near=_agent&filter=&ns=&peer=&cas=3&unknown=a;b",
@@ -170,13 +170,13 @@ async def test_routine_parameters_are_accepted(node: Node) -> None:
 
 
 @pytest.mark.parametrize("header", ["X-Consul-Namespace", "X-Consul-Partition"])
-async def test_enterprise_headers_are_rejected(node: Node, header: str) -> None:
+async def test_enterprise_headers_are_rejected(node: HttpNode, header: str) -> None:
     for method, path in (("PUT", "kv/a"), ("GET", "watch/a"), ("PUT", "session/create")):
         response = await node.request(method, f"/v1/{path}", headers={header: "team"})
         assert (response.status, f'header: "{header}"' in response.text) == (400, True), path
 
 
-async def test_coordinates_of_another_datacenter_are_not_served(node: Node) -> None:
+async def test_coordinates_of_another_datacenter_are_not_served(node: HttpNode) -> None:
     assert (await node.request("GET", "/v1/coordinate/nodes?dc=other")).status == 500
 
 
@@ -213,7 +213,7 @@ async def test_near_lists_that_node_first(start: Start) -> None:
     ],
 )
 async def test_header_and_parameter_both_apply_or_the_write_is_rejected(
-    node: Node, request_line: str, headers: dict[str, str], status: int, value: str | None
+    node: HttpNode, request_line: str, headers: dict[str, str], status: int, value: str | None
 ) -> None:
     await node.request("PUT", "/kv/a", "1")
     await node.request("PUT", "/kv/b", "2")

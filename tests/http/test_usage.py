@@ -15,7 +15,7 @@ from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, signed
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 ACLS = {"acl_enabled": True, "acl_initial_management": MANAGEMENT}
@@ -27,7 +27,7 @@ def as_user(secret: str, method: str, path: str, body: bytes | None = None) -> b
 
 
 async def leak(
-    node: Node, data: bytes, count: int
+    node: HttpNode, data: bytes, count: int
 ) -> list[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     admission, opened = node.server.admission_control, []
     for _ in range(count):
@@ -38,7 +38,7 @@ async def leak(
     return opened
 
 
-async def create_token(node: Node) -> tuple[str, str]:
+async def create_token(node: HttpNode) -> tuple[str, str]:
     body = b'{"Description": "leaky"}'
     token = (await talk(node, as_user(MANAGEMENT, "PUT", "/v1/acl/token", body)))[0].json
     await until(lambda: not node.server.admission_control.connections)

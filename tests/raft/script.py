@@ -49,7 +49,7 @@ from kvnode.raft.messages import (
 )
 from kvnode.raft.rawnode import Ready
 from kvnode.raft.types import Entry, EntryKind, Index, LogId, Membership, Role, SnapshotMeta, Term
-from tests.support.raft.cluster import Cluster, Node, command, member, nid
+from tests.support.raft.cluster import RaftCluster, RaftNode, command, member, nid
 
 KINDS = ("state", "apply", "disk", "messages", "heartbeats")
 
@@ -88,7 +88,7 @@ class Interpreter:
     """Runs script commands against one cluster and records the output."""
 
     def __init__(self) -> None:
-        self.cluster = Cluster(0)
+        self.cluster = RaftCluster(0)
         self.shown: set[str] = set(KINDS) - {"heartbeats"}
         self.lines: list[str] = []
 
@@ -125,7 +125,7 @@ class Interpreter:
         kind = "heartbeats" if heartbeat else "messages"
         self.record(kind, f"{message.sender} ✗ {message.to} {type(message).__name__}")
 
-    def _on_ready(self, node: Node, ready: Ready) -> None:
+    def _on_ready(self, node: RaftNode, ready: Ready) -> None:
         if ready.snapshot is not None:
             self.record("apply", f"{node.id} installs snapshot {ready.snapshot.last}")
         if ready.committed:
@@ -136,7 +136,7 @@ class Interpreter:
         for read in ready.failed_reads:
             self.record("apply", f"{node.id} fails {read}")
 
-    def _written(self, node: Node, ready: Ready) -> None:
+    def _written(self, node: RaftNode, ready: Ready) -> None:
         parts: list[str] = []
         if ready.snapshot is not None:
             parts.append(f"reset to {ready.snapshot.last}")
@@ -147,7 +147,7 @@ class Interpreter:
         if parts:
             self.record("disk", f"{node.id} saved {', '.join(parts)}")
 
-    def _listen(self, node: Node) -> None:
+    def _listen(self, node: RaftNode) -> None:
         node.on_ready = self._on_ready
         node.on_send = lambda _node, message: self._sent(message)
         write = node.disk.write
@@ -168,7 +168,7 @@ class Interpreter:
         settings = {
             k: int(v) for k, v in options.items() if not (_is_of(k, "log") or _is_of(k, "term"))
         }
-        self.cluster = Cluster(
+        self.cluster = RaftCluster(
             int(nodes), _numbers(learners), logs=logs, terms=terms, tracer=self._traced, **settings
         )
         self.cluster.on_drop = self._dropped
@@ -353,7 +353,7 @@ class Interpreter:
             self.lines.append(summarize(node))
 
 
-def summarize(node: Node) -> str:
+def summarize(node: RaftNode) -> str:
     """Summarize a node's state in one line."""
     raw, log = node.raw, node.raw.log
     if not node.up:

@@ -7,10 +7,10 @@ import pytest
 from kvnode.errors import MembershipRefused, NotLeader
 from kvnode.raft.messages import AppendEntries, HeartbeatReply, TimeoutNow
 from kvnode.raft.types import Index, Membership, Role, Term
-from tests.support.raft.cluster import Cluster, Node, member, membership, nid
+from tests.support.raft.cluster import RaftCluster, RaftNode, member, membership, nid
 
 
-def grow(cluster: Cluster, number: int) -> None:
+def grow(cluster: RaftCluster, number: int) -> None:
     """Add a node as a learner, let it catch up and promote it."""
     leader = cluster.leader
     assert leader is not None
@@ -23,12 +23,12 @@ def grow(cluster: Cluster, number: int) -> None:
     cluster.run(1)
 
 
-def remove(node: Node, number: int) -> None:
+def remove(node: RaftNode, number: int) -> None:
     node.raw.propose_membership(node.raw.membership.without(nid(number)))
 
 
 def test_cluster_grows_from_one_to_five_voters_and_back() -> None:
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     cluster.elect(1)
     for number in (2, 3, 4, 5):
         grow(cluster, number)
@@ -44,7 +44,7 @@ def test_cluster_grows_from_one_to_five_voters_and_back() -> None:
 
 def test_change_takes_effect_when_appended() -> None:
     """RC-42: the leader and the promoted learner commit the promotion without the other voter."""
-    cluster = Cluster(2, learners=[3])
+    cluster = RaftCluster(2, learners=[3])
     leader = cluster.elect(1)
     cluster.run(1)
     cluster.isolate(2)
@@ -56,7 +56,7 @@ def test_change_takes_effect_when_appended() -> None:
 
 def test_truncated_change_is_rolled_back() -> None:
     """RC-42."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(1)
     leader.raw.propose_membership(leader.raw.membership.with_learner(member(nid(4))))
@@ -80,7 +80,7 @@ def test_truncated_change_is_rolled_back() -> None:
     ],
 )
 def test_invalid_change_is_rejected(new: Membership, why: str) -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     last = leader.raw.log.last_index
     with pytest.raises(MembershipRefused, match=why):
@@ -89,7 +89,7 @@ def test_invalid_change_is_rejected(new: Membership, why: str) -> None:
 
 
 def test_the_last_voter_cannot_be_removed() -> None:
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     leader = cluster.elect(1)
     with pytest.raises(MembershipRefused, match="last voter"):
         remove(leader, 1)
@@ -97,7 +97,7 @@ def test_the_last_voter_cannot_be_removed() -> None:
 
 def test_one_change_at_a_time() -> None:
     """RC-43, thesis §4.1."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     remove(leader, 3)
     with pytest.raises(MembershipRefused, match="not committed"):
@@ -108,7 +108,7 @@ def test_one_change_at_a_time() -> None:
 
 def test_no_change_before_the_terms_first_commit() -> None:
     """RC-43; see the 2015 membership bug in ``test_paper``."""
-    cluster = Cluster(3, logs={1: [1], 2: [1], 3: [1]})
+    cluster = RaftCluster(3, logs={1: [1], 2: [1], 3: [1]})
     leader = cluster[1]
     leader.raw.campaign()
     cluster.pump(leader)
@@ -122,7 +122,7 @@ def test_no_change_before_the_terms_first_commit() -> None:
 
 def test_removal_that_leaves_no_live_majority_is_rejected() -> None:
     """RC-45: the dead voter must be removed first."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.run(1)
     cluster.isolate(3)
@@ -136,7 +136,7 @@ def test_removal_that_leaves_no_live_majority_is_rejected() -> None:
 
 def test_a_learner_may_be_added_or_removed_while_a_voter_is_down() -> None:
     """A learner counts towards no quorum (RC-44)."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
     cluster.run(11)
@@ -150,7 +150,7 @@ def test_a_learner_may_be_added_or_removed_while_a_voter_is_down() -> None:
 
 def test_removed_node_id_cannot_rejoin() -> None:
     """RC-47."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     remove(leader, 3)
     cluster.settle()
@@ -159,7 +159,7 @@ def test_removed_node_id_cannot_rejoin() -> None:
 
 
 def test_change_is_rejected_on_a_follower_and_during_a_transfer() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     with pytest.raises(NotLeader) as caught:
         remove(cluster[2], 3)
@@ -172,7 +172,7 @@ def test_change_is_rejected_on_a_follower_and_during_a_transfer() -> None:
 
 def test_a_removed_leader_does_not_count_itself_and_steps_down_when_it_is_committed() -> None:
     """RC-46, thesis §4.2.2."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     remove(leader, 1)
     cluster.pump(leader)
@@ -196,7 +196,7 @@ def test_a_removed_leader_does_not_count_itself_and_steps_down_when_it_is_commit
 
 def test_removed_follower_does_not_disrupt_the_cluster() -> None:
     """RC-47: it may never learn of its removal, but pre-vote and check quorum contain it (RC-15, RC-17)."""
-    cluster = Cluster(4)
+    cluster = RaftCluster(4)
     leader = cluster.elect(1)
     cluster.isolate(4)
     cluster.run(11)
@@ -210,7 +210,7 @@ def test_removed_follower_does_not_disrupt_the_cluster() -> None:
 
 
 def test_responses_from_a_removed_node_are_ignored() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     remove(leader, 3)
     cluster.settle()
@@ -222,7 +222,7 @@ def test_responses_from_a_removed_node_are_ignored() -> None:
 
 def test_the_membership_survives_compaction_snapshot_and_restart() -> None:
     """RC-36, RC-42."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     leader = cluster.elect(1)
     grow(cluster, 2)
     cluster.propose(1, "a")
@@ -236,7 +236,7 @@ def test_the_membership_survives_compaction_snapshot_and_restart() -> None:
 
 
 def test_new_learner_is_probed_from_the_end_of_the_log_and_catches_up() -> None:
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     leader = cluster.elect(1)
     for number in range(5):
         cluster.propose(1, str(number))

@@ -21,7 +21,7 @@ from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
 from tests.support.planted import fails_with
 from tests.support.raft.cluster import (
-    Cluster,
+    RaftCluster,
     command,
     lid,
     log_of,
@@ -34,7 +34,7 @@ from tests.support.raft.cluster import (
 
 def test_removing_the_last_other_voter_releases_the_open_read_round() -> None:
     """No other voter is left to respond, so the change itself must confirm the round (RC-30)."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     cluster.isolate(2)
     leader.raw.read_index("r")
@@ -50,7 +50,7 @@ def test_removing_the_last_other_voter_releases_the_open_read_round() -> None:
 
 def test_voter_that_never_responded_does_not_count_for_a_membership_change() -> None:
     """RC-45: a new leader's grace period must not let it remove the only other live voter."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.isolate(3)
     leader = cluster.elect(1)
     assert leader.raw.has_term_commit
@@ -60,7 +60,7 @@ def test_voter_that_never_responded_does_not_count_for_a_membership_change() -> 
 
 def test_learner_that_never_responded_cannot_be_promoted() -> None:
     """RC-45: one of the two voters would be a node that has never responded."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     leader = cluster.elect(1)
     leader.raw.propose_membership(leader.raw.membership.with_learner(member(nid(2))))
     cluster.settle()
@@ -71,7 +71,7 @@ def test_learner_that_never_responded_cannot_be_promoted() -> None:
 @fails_with(RaftLog.reset, "stable_index = Index(0)", "stable_index = base.index")
 def test_snapshot_is_acknowledged_only_after_the_log_reset_is_durable() -> None:
     """RC-3, RC-37: a late duplicate from before the snapshot must not release the response either."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     node.syncs = False
     leader = nid(1)
@@ -97,7 +97,7 @@ def _write_all(node):  # type: ignore[no-untyped-def]
 
 def test_read_rounds_do_not_resend_the_probe_each_time() -> None:
     """A probe, which can carry a megabyte, is repeated once per heartbeat interval rather than per read."""
-    cluster = Cluster(3, heartbeat_ticks=3)
+    cluster = RaftCluster(3, heartbeat_ticks=3)
     leader = cluster.elect(1)
     cluster.settle()
     leader.raw.report_unreachable(nid(3))
@@ -134,7 +134,7 @@ def test_rejection_at_or_below_the_match_index_is_ignored_while_probing() -> Non
 
 def test_hint_below_the_base_triggers_a_snapshot_immediately() -> None:
     """No retained position can match, so further probes are pointless."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.isolate(3)
     leader = cluster.elect(1)
     for number in range(20):
@@ -203,7 +203,7 @@ def test_slice_copies_only_the_entries_that_it_returns() -> None:
 @fails_with(replication._send_empty, "core.send(", "term is not None and core.send(")
 def test_full_window_recovers_after_its_entries_are_lost_and_compacted() -> None:
     """All entries in flight were lost, the window is full, and the leader has compacted past them."""
-    cluster = Cluster(3, inflight_messages_max=2)
+    cluster = RaftCluster(3, inflight_messages_max=2)
     leader = cluster.elect(1)
     cluster.isolate(3)
     for number in range(6):
@@ -218,7 +218,7 @@ def test_full_window_recovers_after_its_entries_are_lost_and_compacted() -> None
 
 def test_a_follower_that_restarts_is_caught_up_again() -> None:
     """The messages sent before the restart are lost, and the loss is not reported (RC-27)."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
     for number in range(5):
@@ -246,7 +246,7 @@ def test_lost_snapshot_is_resent_after_a_heartbeat_response() -> None:
 
 def test_write_of_an_earlier_term_does_not_make_the_own_vote_count() -> None:
     """RC-2: two writes are pending, and only the second contains the vote."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     node.syncs = False
     node.raw.step(Heartbeat(nid(1), nid(2), Term(1), Index(0), 0))
@@ -261,7 +261,7 @@ def test_write_of_an_earlier_term_does_not_make_the_own_vote_count() -> None:
 
 def test_transfer_is_cleared_when_the_leader_steps_down() -> None:
     """A reelected leader must not reject proposals because of an old transfer."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
     leader.raw.transfer_leadership(nid(3))
@@ -287,7 +287,7 @@ def test_write_started_before_a_snapshot_does_not_count_after_it() -> None:
 
 def test_proposals_do_not_start_a_round_while_one_is_open() -> None:
     """Otherwise every proposal on a busy leader would start its own heartbeat round."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     for number in range(5):
         leader.raw.read_index(number)
@@ -298,7 +298,7 @@ def test_proposals_do_not_start_a_round_while_one_is_open() -> None:
 
 def test_candidate_timer_starts_when_its_requests_are_sent() -> None:
     """The candidate's sync and the voters' syncs can together take longer than the election timeout."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     waiting: dict[str, list[int]] = {node: [] for node in cluster.nodes}
     for node in cluster.nodes.values():
         node.syncs = False
@@ -318,7 +318,7 @@ def test_candidate_timer_starts_when_its_requests_are_sent() -> None:
 
 def test_hung_disk_does_not_accumulate_pre_votes() -> None:
     """RC-67: a node that cannot send its pre-votes must not keep queuing new ones."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[1]
     node.syncs = False
     node.raw.step(Heartbeat(nid(2), nid(1), Term(1), Index(0), 0))
@@ -331,7 +331,7 @@ def test_hung_disk_does_not_accumulate_pre_votes() -> None:
 @fails_with(Core.may_campaign, "log.membership_index > log.commit_index", "False")
 def test_leader_of_two_is_reelected_while_its_own_removal_is_uncommitted() -> None:
     """The other node cannot win against the longer log (thesis §4.2.2)."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     cluster.isolate(1)
     leader.raw.propose_membership(cluster.first.without(leader.id))

@@ -22,7 +22,7 @@ from kvnode.raft.messages import (
     VoteReply,
 )
 from kvnode.raft.types import ZERO, HardState, Index, Role, SnapshotMeta, Term
-from tests.support.raft.cluster import Cluster, Disk, lid, log_of, membership, nid
+from tests.support.raft.cluster import Disk, RaftCluster, lid, log_of, membership, nid
 
 
 def sent(node, kind):  # type: ignore[no-untyped-def]
@@ -50,7 +50,7 @@ def every_message(term: int) -> list[Message]:
 def test_higher_term_makes_the_receiver_a_follower(message: Message) -> None:
     """RC-13 and Raft fig. 2, "Rules for Servers", for each message type and role."""
     for role in ("follower", "pre_candidate", "candidate", "leader"):
-        cluster = Cluster(3)
+        cluster = RaftCluster(3)
         node = cluster[2]
         if role == "leader":
             cluster.elect(2)
@@ -71,7 +71,7 @@ def test_higher_term_makes_the_receiver_a_follower(message: Message) -> None:
 @pytest.mark.parametrize("message", every_message(1), ids=lambda m: type(m).__name__)
 def test_message_with_a_lower_term_changes_nothing(message: Message) -> None:
     """RC-13, RC-27. Only a stale leader gets a response, which carries the new term (RC-18)."""
-    cluster = Cluster(3, terms={1: 5, 2: 5, 3: 5})
+    cluster = RaftCluster(3, terms={1: 5, 2: 5, 3: 5})
     node = cluster[2]
     before = node.raw.describe()
     node.raw.step(message)
@@ -85,7 +85,7 @@ def test_message_with_a_lower_term_changes_nothing(message: Message) -> None:
 
 def test_messages_for_other_nodes_are_ignored() -> None:
     """A node can receive messages meant for the previous owner of its address (RC-27)."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     node.raw.step(Heartbeat(nid(1), nid(3), Term(9), Index(0), 0))
     assert node.raw.term == 0
@@ -93,7 +93,7 @@ def test_messages_for_other_nodes_are_ignored() -> None:
 
 def test_pre_vote_changes_no_term() -> None:
     """RC-15: nothing is persisted and no timer is reset."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     one, two = cluster[1], cluster[2]
     two.core.elapsed = 7
     one.raw.campaign()
@@ -111,7 +111,7 @@ def test_pre_vote_changes_no_term() -> None:
 @pytest.mark.parametrize("term", [0, 1, 2])
 def test_response_counts_only_in_its_own_election_phase(kind: type[Message], term: int) -> None:
     """RC-16: the type and term of a response identify its phase; canonical/raft #196."""
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     node = cluster[1]
     node.raw.campaign()
     node.handle()
@@ -130,7 +130,7 @@ def test_response_counts_only_in_its_own_election_phase(kind: type[Message], ter
 
 
 def test_duplicated_vote_counts_once() -> None:
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     node = cluster[1]
     node.raw.campaign()
     node.handle()
@@ -149,7 +149,7 @@ def test_duplicated_vote_counts_once() -> None:
 
 def test_own_vote_counts_only_once_it_is_durable() -> None:
     """RC-2: even a single node is not the leader until its vote is on disk."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     node = cluster[1]
     node.syncs = False
     node.raw.campaign()
@@ -178,7 +178,7 @@ def test_a_vote_needs_a_log_at_least_as_up_to_date(mine, theirs, granted) -> Non
         PreVote(nid(1), nid(2), Term(5), last),
         Vote(nid(1), nid(2), Term(5), last, transfer=False),
     ):
-        cluster = Cluster(3, logs={2: mine})
+        cluster = RaftCluster(3, logs={2: mine})
         cluster[2].raw.step(message)
         (response,) = sent(cluster[2], PreVoteReply | VoteReply)
         assert response.granted is granted
@@ -186,7 +186,7 @@ def test_a_vote_needs_a_log_at_least_as_up_to_date(mine, theirs, granted) -> Non
 
 def test_one_vote_per_term_is_granted_idempotently() -> None:
     """Raft §5.2: first come, first served. A duplicated request gets the same response."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     responses = []
     for sender in (1, 3, 1):
@@ -197,7 +197,7 @@ def test_one_vote_per_term_is_granted_idempotently() -> None:
 
 def test_no_vote_against_a_leader_of_the_same_term() -> None:
     """The term already has a leader, so no other candidate can win it."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     node.raw.step(Heartbeat(nid(1), nid(2), Term(4), Index(0), 0))
     node.raw.step(Vote(nid(3), nid(2), Term(4), ZERO, transfer=False))
@@ -207,7 +207,7 @@ def test_no_vote_against_a_leader_of_the_same_term() -> None:
 
 def test_only_a_granted_vote_or_the_leader_resets_the_election_timer() -> None:
     """RC-14, hashicorp/raft #609."""
-    cluster = Cluster(3, logs={2: [1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1]})
     node = cluster[2]
     node.core.elapsed = 8
     node.raw.step(Vote(nid(1), nid(2), Term(4), ZERO, transfer=False))
@@ -223,7 +223,7 @@ def test_only_a_granted_vote_or_the_leader_resets_the_election_timer() -> None:
 
 def test_election_timeout_is_redrawn_for_each_election() -> None:
     """RC-14: two nodes that collided once must not collide forever."""
-    cluster = Cluster(3, draw=lambda node: random.Random(node))
+    cluster = RaftCluster(3, draw=lambda node: random.Random(node))
     node = cluster[1]
     drawn = set()
     for _ in range(40):
@@ -237,7 +237,7 @@ def test_election_timeout_is_redrawn_for_each_election() -> None:
 @pytest.mark.parametrize("kind", ["pre_vote", "vote"])
 def test_node_with_an_active_leader_ignores_vote_requests(kind: str) -> None:
     """RC-17, thesis §4.2.3: a node that lost contact disrupts neither the followers nor the leader."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     for number in (1, 2):
         node = cluster[number]
@@ -258,7 +258,7 @@ def test_node_with_an_active_leader_ignores_vote_requests(kind: str) -> None:
 
 def test_a_learner_never_campaigns_but_votes() -> None:
     """RC-20, etcd #10998: it may have been promoted without knowing it yet."""
-    cluster = Cluster(2, learners=[3])
+    cluster = RaftCluster(2, learners=[3])
     cluster.tick([3], 100)
     cluster[3].raw.campaign()
     assert cluster.raw(3).role is Role.FOLLOWER
@@ -268,7 +268,7 @@ def test_a_learner_never_campaigns_but_votes() -> None:
 
 def test_node_without_a_membership_never_campaigns() -> None:
     """An empty node stays silent until a leader contacts it."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     empty_node = cluster.boot(nid(7), Disk())
     for _ in range(100):
         empty_node.raw.tick()
@@ -277,7 +277,7 @@ def test_node_without_a_membership_never_campaigns() -> None:
 
 
 def test_pre_candidate_becomes_a_follower_when_it_cannot_win() -> None:
-    cluster = Cluster(3, terms={1: 3, 2: 3, 3: 3}, logs={2: [1], 3: [1]})
+    cluster = RaftCluster(3, terms={1: 3, 2: 3, 3: 3}, logs={2: [1], 3: [1]})
     cluster[1].raw.campaign()
     cluster.settle()
     assert cluster.raw(1).role is Role.FOLLOWER
@@ -286,7 +286,7 @@ def test_pre_candidate_becomes_a_follower_when_it_cannot_win() -> None:
 
 def test_split_vote_is_retried_in_a_new_term() -> None:
     """Raft §5.2."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     for number in (1, 2):
         cluster[number].raw.campaign()
         cluster.pump(cluster[number])
@@ -300,7 +300,7 @@ def test_split_vote_is_retried_in_a_new_term() -> None:
 
 def test_a_leader_steps_down_after_an_election_timeout_without_a_quorum() -> None:
     """RC-17: it steps down after exactly one election timeout."""
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     leader = cluster.elect(1)
     cluster.cut([1, 2])
     cluster.run(9)
@@ -311,7 +311,7 @@ def test_a_leader_steps_down_after_an_election_timeout_without_a_quorum() -> Non
 
 
 def test_leader_with_a_minimal_quorum_stays_leader() -> None:
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     leader = cluster.elect(1)
     cluster.isolate(4, 5)
     cluster.run(60)
@@ -320,7 +320,7 @@ def test_leader_with_a_minimal_quorum_stays_leader() -> None:
 
 def test_broken_connection_to_the_leader_shortens_the_election_timeout() -> None:
     """The follower campaigns sooner, but the pre-vote keeps it from deposing a live leader."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     cluster[2].raw.report_unreachable(nid(3))
     assert cluster[2].core.elapsed < 10, "only the leader's connection matters"
@@ -338,7 +338,7 @@ def test_broken_connection_to_the_leader_shortens_the_election_timeout() -> None
 
 def test_timeout_now_is_obeyed_only_from_the_leader_in_its_term() -> None:
     """RC-19, RC-27."""
-    cluster = Cluster(3, learners=[4])
+    cluster = RaftCluster(3, learners=[4])
     cluster.elect(1)
     for sender, to, term in ((3, 2, 1), (1, 2, 0), (1, 4, 1), (3, 2, 5)):
         cluster[to].raw.step(TimeoutNow(nid(sender), nid(to), Term(term)))
@@ -349,7 +349,7 @@ def test_timeout_now_is_obeyed_only_from_the_leader_in_its_term() -> None:
 
 
 def test_repeated_timeout_now_starts_no_second_election() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     for term in (1, 1, 2):
         cluster[3].raw.step(TimeoutNow(nid(1), nid(3), Term(term)))
@@ -357,7 +357,7 @@ def test_repeated_timeout_now_starts_no_second_election() -> None:
 
 
 def test_transfer_is_aborted_when_its_target_is_removed() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
     leader.raw.transfer_leadership(nid(3))
@@ -373,7 +373,7 @@ def test_transfer_is_aborted_when_its_target_is_removed() -> None:
 
 def test_reads_continue_during_a_transfer() -> None:
     """A read needs no log entry, and its round shows whether this node is still the leader."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
     leader.raw.transfer_leadership(nid(3))
@@ -383,7 +383,7 @@ def test_reads_continue_during_a_transfer() -> None:
 
 
 def test_the_old_leader_grants_its_vote_to_the_target() -> None:
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     leader.raw.transfer_leadership(nid(2))
     cluster.settle()
@@ -393,7 +393,7 @@ def test_the_old_leader_grants_its_vote_to_the_target() -> None:
 
 def test_vote_is_remembered_after_a_restart() -> None:
     """RC-2, thesis §3.8."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster[2].raw.step(Vote(nid(1), nid(2), Term(1), ZERO, transfer=False))
     cluster[2].handle()
     cluster[2].crash()

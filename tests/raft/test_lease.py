@@ -12,29 +12,29 @@ from kvnode.raft.messages import (
     VoteReply,
 )
 from kvnode.raft.types import Role, Term
-from tests.support.raft.cluster import Cluster, Node, nid
+from tests.support.raft.cluster import RaftCluster, RaftNode, nid
 
 PROMISE_MS = 250
 """Five ticks. The election timeout is ten."""
 
 
-def start(voters: int = 3) -> Cluster:
+def start(voters: int = 3) -> RaftCluster:
     """Return a cluster led by n1, whose nodes are allowed to give promises."""
-    cluster = Cluster(voters, promise_ms=PROMISE_MS)
+    cluster = RaftCluster(voters, promise_ms=PROMISE_MS)
     for node in cluster.nodes.values():
         node.core.promised_until = 0  # skip the promise that a node honors at startup
     cluster.elect(1)
     return cluster
 
 
-def request_lease(cluster: Cluster, now_us: int, promise_ms: int = PROMISE_MS) -> None:
+def request_lease(cluster: RaftCluster, now_us: int, promise_ms: int = PROMISE_MS) -> None:
     """Request a lease at the leader's next heartbeat, and leave the messages in flight."""
     cluster.tick([1])
     cluster[1].raw.request_lease(now_us, promise_ms)
     cluster.pump(cluster[1])
 
 
-def denies_votes(node: Node, *, learned: bool = False) -> bool:
+def denies_votes(node: RaftNode, *, learned: bool = False) -> bool:
     """Whether a node denies pre-votes and votes to a candidate with an up-to-date log."""
     if learned:  # first learn the new term from a message that is not a vote request
         node.raw.step(HeartbeatReply(nid(9), node.id, Term(node.raw.term + 1), 0))
@@ -98,7 +98,7 @@ def test_promise_blocks_voting_and_campaigning() -> None:
 def test_promise_outlasts_the_election_timeout() -> None:
     """A leader with a longer election timeout requests longer promises."""
     long_ms = 6 * PROMISE_MS  # thirty ticks
-    cluster = Cluster(3, promise_ms=long_ms)
+    cluster = RaftCluster(3, promise_ms=long_ms)
     for node in cluster.nodes.values():
         node.core.promised_until = 0
     cluster.elect(1)

@@ -21,14 +21,23 @@ from kvnode.raft.messages import (
     VoteReply,
 )
 from kvnode.raft.types import ZERO, Entry, EntryKind, HardState, Index, Role, Term
-from tests.support.raft.cluster import Cluster, Disk, Node, command, lid, log_of, membership, nid
+from tests.support.raft.cluster import (
+    Disk,
+    RaftCluster,
+    RaftNode,
+    command,
+    lid,
+    log_of,
+    membership,
+    nid,
+)
 
 
-def terms(node: Node) -> list[int]:
+def terms(node: RaftNode) -> list[int]:
     return [entry.term for entry in node.raw.log._entries]
 
 
-def become_leader(cluster: Cluster, number: int, *voters: int) -> Node:
+def become_leader(cluster: RaftCluster, number: int, *voters: int) -> RaftNode:
     """Elect a node with the votes of ``voters`` only, and drop its first entries before they arrive."""
     node = cluster[number]
     cluster.cut([number, *voters])
@@ -49,7 +58,7 @@ def test_5_1_a_stale_leader_reverts_to_follower() -> None:
     """If a candidate or leader discovers that its term is out of date, it immediately reverts to
     follower state.
     """
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.raw.step(HeartbeatReply(nid(2), nid(1), Term(9), 0))
     assert (leader.raw.role, leader.raw.term) == (Role.FOLLOWER, 9)
@@ -57,7 +66,7 @@ def test_5_1_a_stale_leader_reverts_to_follower() -> None:
 
 def test_5_1_a_request_with_a_stale_term_is_rejected() -> None:
     """If a server receives a request with a stale term number, it rejects the request."""
-    cluster = Cluster(3, terms={2: 5})
+    cluster = RaftCluster(3, terms={2: 5})
     node = cluster[2]
     node.raw.step(AppendEntries(nid(1), nid(2), Term(4), ZERO, (command(1, 4),), Index(1)))
     assert node.handle() == [HeartbeatReply(nid(2), nid(1), Term(5), 0)]
@@ -68,12 +77,12 @@ def test_5_1_a_request_with_a_stale_term_is_rejected() -> None:
 
 
 def test_5_2_servers_start_as_followers() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     assert all(node.raw.role is Role.FOLLOWER for node in cluster.nodes.values())
 
 
 def test_5_2_a_leader_sends_periodic_heartbeats_to_all() -> None:
-    cluster = Cluster(3, heartbeat_ticks=2)
+    cluster = RaftCluster(3, heartbeat_ticks=2)
     leader = cluster.elect(1)
     leader.raw.tick()
     leader.raw.tick()
@@ -86,7 +95,7 @@ def test_5_2_a_follower_that_hears_nothing_begins_an_election() -> None:
 
     The preceding pre-vote comes from the thesis (§9.6).
     """
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.tick([1], 10)
     pre_votes = [m for m in cluster.network if isinstance(m, PreVote)]
     assert [m.to for m in pre_votes] == [nid(2), nid(3)]
@@ -114,7 +123,7 @@ def test_5_2_a_follower_that_hears_nothing_begins_an_election() -> None:
     ],
 )
 def test_5_2_a_majority_of_the_full_cluster_wins(size: int, granted: int, wins: bool) -> None:
-    cluster = Cluster(size)
+    cluster = RaftCluster(size)
     node = cluster[1]
     node.core.become_pre_candidate()
     election.elect(node.core, transfer=False)
@@ -128,7 +137,7 @@ def test_5_2_a_candidate_that_hears_a_leader_of_its_term_follows() -> None:
     """If the leader's term is at least as large as the candidate's current term, then the candidate
     recognizes the leader as legitimate and returns to follower state.
     """
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     node = cluster[1]
     node.core.become_candidate()
     node.raw.step(Heartbeat(nid(2), nid(1), Term(1), Index(0), 0))
@@ -142,7 +151,7 @@ def test_5_2_a_candidate_that_hears_a_leader_of_its_term_follows() -> None:
 
 
 def test_5_3_an_entry_is_committed_once_a_majority_holds_it_and_then_applied_by_all() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
     at = leader.raw.propose([b"x"])
@@ -159,7 +168,7 @@ def test_5_3_a_commit_covers_all_preceding_entries_of_earlier_leaders() -> None:
     """This also commits all preceding entries in the leader's log, including entries created by
     previous leaders.
     """
-    cluster = Cluster(3, logs={1: [1, 2, 2], 2: [1], 3: [1]})
+    cluster = RaftCluster(3, logs={1: [1, 2, 2], 2: [1], 3: [1]})
     leader = cluster.elect(1)
     assert leader.raw.log.commit_index == 4
 
@@ -168,7 +177,7 @@ def test_5_3_the_leader_retries_indefinitely() -> None:
     """… even after it has responded to the client, until all followers eventually store all log
     entries.
     """
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
     at = cluster.propose(1, "x")
@@ -196,7 +205,7 @@ def test_5_3_figure_7_each_follower_converges_to_the_leaders_log(name: str) -> N
     Each follower needs at most two rejections, because the leader skips a whole term at a time.
     """
     leader_log = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
-    cluster = Cluster(
+    cluster = RaftCluster(
         3, logs={1: leader_log, 2: FIGURE_7[name], 3: leader_log}, terms={1: 7, 2: 7, 3: 7}
     )
     leader = become_leader(cluster, 1, 3)
@@ -212,7 +221,7 @@ def test_5_3_figure_7_each_follower_converges_to_the_leaders_log(name: str) -> N
 
 def test_5_3_a_leader_never_overwrites_or_deletes_its_own_entries() -> None:
     """Leader append-only (figure 3)."""
-    cluster = Cluster(3, logs={1: [1, 2], 2: [1, 1, 1, 1], 3: [1]}, terms={2: 2})
+    cluster = RaftCluster(3, logs={1: [1, 2], 2: [1, 1, 1, 1], 3: [1]}, terms={2: 2})
     leader = cluster.elect(1)
     assert terms(leader) == [1, 2, 3]
 
@@ -222,16 +231,16 @@ def test_5_3_a_leader_never_overwrites_or_deletes_its_own_entries() -> None:
 
 def test_5_4_1_a_candidate_without_all_committed_entries_cannot_win() -> None:
     """Logs are compared by last term and then by length, and a majority has a newer one."""
-    cluster = Cluster(5, logs={1: [1, 1], 2: [1, 1, 1], 3: [1, 1, 1], 4: [1, 1, 1], 5: [1, 1]})
+    cluster = RaftCluster(5, logs={1: [1, 1], 2: [1, 1, 1], 3: [1, 1, 1], 4: [1, 1, 1], 5: [1, 1]})
     cluster[1].raw.campaign()
     cluster.settle()
     assert cluster.raw(1).role is not Role.LEADER
     cluster.elect(2)
 
 
-def figure_8(at: str) -> Cluster:
+def figure_8(at: str) -> RaftCluster:
     """The situation of figure 8 at time (c): S1 leads term 4, and 2@2 is on S1, S2 and S3."""
-    cluster = Cluster(
+    cluster = RaftCluster(
         5,
         logs={1: [1, 2], 2: [1, 2], 3: [1], 4: [1], 5: [1, 3]},
         terms={1: 3, 2: 3, 3: 3, 4: 3, 5: 3},
@@ -283,7 +292,7 @@ def test_5_5_requests_are_idempotent() -> None:
     """If a follower receives an AppendEntries request that includes log entries already present in its
     log, it ignores those entries.
     """
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     request = AppendEntries(nid(1), nid(2), Term(1), ZERO, tuple(log_of(1, 1)), Index(1))
     node.raw.step(request)
@@ -300,14 +309,14 @@ def test_5_5_requests_are_idempotent() -> None:
 
 
 def test_figure_2_next_index_begins_after_the_leaders_log() -> None:
-    cluster = Cluster(3, logs={1: [1, 1]})
+    cluster = RaftCluster(3, logs={1: [1, 1]})
     leader = become_leader(cluster, 1, 2)
     progress = leader.core.progress[nid(3)]
     assert (progress.next_index, progress.match_index) == (3, 0)
 
 
 def test_figure_2_commit_is_the_smaller_of_the_leaders_and_the_last_new_entry() -> None:
-    cluster = Cluster(3, logs={2: [1, 1, 1, 1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1, 1, 1, 1]})
     node = cluster[2]
     entries = tuple(log_of(1, 1, 1)[1:])
     node.raw.step(AppendEntries(nid(1), nid(2), Term(2), lid(1, 1), entries, Index(5)))
@@ -318,7 +327,7 @@ def test_figure_2_commit_is_the_smaller_of_the_leaders_and_the_last_new_entry() 
 
 
 def test_3_8_a_vote_survives_a_restart() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster[3].raw.step(Vote(nid(1), nid(3), Term(2), ZERO, transfer=False))
     cluster[3].handle()
     cluster[3].crash()
@@ -328,7 +337,7 @@ def test_3_8_a_vote_survives_a_restart() -> None:
 
 
 def test_3_10_transfer_catches_the_target_up_before_timeout_now() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
     cluster.propose(1, "x")
@@ -342,7 +351,7 @@ def test_3_10_transfer_catches_the_target_up_before_timeout_now() -> None:
 
 
 def test_3_10_transfer_is_aborted_after_an_election_timeout() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster[3].crash()
     leader.raw.transfer_leadership(nid(3))
@@ -353,7 +362,7 @@ def test_3_10_transfer_is_aborted_after_an_election_timeout() -> None:
 
 def test_4_2_1_a_learner_does_not_delay_commit() -> None:
     """… before the configuration change, the new server joins the cluster as a non-voting member."""
-    cluster = Cluster(3, learners=[4])
+    cluster = RaftCluster(3, learners=[4])
     leader = cluster.elect(1)
     cluster[4].crash()
     cluster[3].crash()
@@ -362,7 +371,7 @@ def test_4_2_1_a_learner_does_not_delay_commit() -> None:
 
 
 def test_4_2_3_a_removed_server_does_not_disrupt() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(3)
     cluster.run(11)
@@ -380,7 +389,7 @@ def test_the_2015_membership_bug_cannot_happen() -> None:
     The resulting memberships of three and five have disjoint majorities, so committed entries could be
     lost.
     """
-    cluster = Cluster(4)
+    cluster = RaftCluster(4)
     for number in (1, 2, 3, 4):
         cluster[number].core.elapsed = 10
     first = cluster.elect(1)
@@ -419,7 +428,7 @@ def _member(number: int):  # type: ignore[no-untyped-def]
 
 
 def test_6_2_a_leader_without_a_quorum_steps_down() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.isolate(1)
     cluster.run(10)
@@ -428,7 +437,7 @@ def test_6_2_a_leader_without_a_quorum_steps_down() -> None:
 
 def test_6_4_the_steps_of_a_read() -> None:
     """The leader commits an entry of its term, records the commit index, confirms a round and applies."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     assert leader.raw.has_term_commit
     leader.raw.read_index("r")
@@ -442,7 +451,7 @@ def test_6_4_the_steps_of_a_read() -> None:
 
 def test_9_6_pre_vote_a_partitioned_server_does_not_depose_the_leader() -> None:
     """A server in the minority … its term does not increase, and it cannot disrupt when it rejoins."""
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     leader = cluster.elect(1)
     cluster.isolate(5)
     cluster.run(100)
@@ -456,7 +465,7 @@ def test_10_2_1_entries_are_sent_in_parallel_with_the_leaders_own_write() -> Non
     """The leader may even commit an entry before it has been written to its own disk, if a majority of
     followers have written it to their disks.
     """
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.syncs = False
     at = cluster.propose(1, "x")
@@ -466,7 +475,7 @@ def test_10_2_1_entries_are_sent_in_parallel_with_the_leaders_own_write() -> Non
 
 def test_10_2_2_requests_are_pipelined() -> None:
     """A leader … updates next_index without waiting for the response."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     for text in ("a", "b", "c"):
         leader.raw.propose([text.encode()])
@@ -477,7 +486,7 @@ def test_10_2_2_requests_are_pipelined() -> None:
 
 def test_a_committed_entry_is_opaque_and_unchanged() -> None:
     """The applied bytes are exactly the proposed bytes."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     data = bytes(range(256))
     at = cluster[1].raw.propose([data])

@@ -8,7 +8,7 @@ from kvnode.errors import InvariantBroken, NotLeader
 from kvnode.raft import RaftConfig, RawNode, election
 from kvnode.raft.messages import AppendEntries, Heartbeat, PreVote, Vote, VoteReply
 from kvnode.raft.types import ZERO, HardState, Index, Role, Term
-from tests.support.raft.cluster import Cluster, FixedDraw, command, lid, membership, nid
+from tests.support.raft.cluster import FixedDraw, RaftCluster, command, lid, membership, nid
 
 
 def load(**over: object) -> RawNode:
@@ -50,7 +50,7 @@ def test_inconsistent_state_from_disk_is_rejected(over: dict[str, object]) -> No
 
 
 def test_idle_node_has_no_ready() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     cluster.run(2)
     for node in cluster.nodes.values():
@@ -58,7 +58,7 @@ def test_idle_node_has_no_ready() -> None:
 
 
 def test_follower_rejects_requests_and_names_the_leader() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     with pytest.raises(NotLeader) as caught:
         cluster.raw(2).propose([b"x"])
@@ -69,14 +69,14 @@ def test_follower_rejects_requests_and_names_the_leader() -> None:
 
 
 def test_propose_returns_the_last_position() -> None:
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     leader = cluster.elect(1)
     assert leader.raw.propose([b"a", b"b", b"c"]) == lid(4, 1)
 
 
 def test_several_readies_can_be_pending_and_complete_in_order() -> None:
     """The driver does not wait for a sync before its next iteration (group commit)."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     leader = cluster.elect(1)
     leader.syncs = False
     for number in range(3):
@@ -97,7 +97,7 @@ def test_several_readies_can_be_pending_and_complete_in_order() -> None:
 
 def test_messages_of_a_term_are_sent_only_after_it_is_durable() -> None:
     """RC-2: no message may carry a term that a crash could lose."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     node.syncs = False
     node.raw.step(Heartbeat(nid(1), nid(2), Term(4), Index(0), 1))
@@ -109,7 +109,7 @@ def test_messages_of_a_term_are_sent_only_after_it_is_durable() -> None:
 
 def test_vote_is_sent_only_after_it_is_durable_and_only_in_its_term() -> None:
     """RC-2."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     node.syncs = False
     node.raw.step(Vote(nid(1), nid(2), Term(1), ZERO, transfer=False))
@@ -122,7 +122,7 @@ def test_vote_is_sent_only_after_it_is_durable_and_only_in_its_term() -> None:
 
 
 def test_vote_requests_are_sent_only_after_the_own_vote_is_durable() -> None:
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     node = cluster[1]
     node.syncs = False
     node.raw.campaign()
@@ -135,7 +135,7 @@ def test_vote_requests_are_sent_only_after_the_own_vote_is_durable() -> None:
 
 def test_leader_sends_entries_before_its_own_sync() -> None:
     """RC-4, thesis §10.2.1."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.syncs = False
     leader.raw.propose([b"x"])
@@ -144,7 +144,7 @@ def test_leader_sends_entries_before_its_own_sync() -> None:
 
 def test_nothing_is_applied_while_the_store_is_being_loaded() -> None:
     """RC-38. The driver's loop must still terminate."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     node = cluster.elect(1)
     node.raw.propose([b"a"])
     spins = 0
@@ -160,7 +160,7 @@ def test_nothing_is_applied_while_the_store_is_being_loaded() -> None:
 
 
 def test_apply_batch_is_limited_but_never_empty() -> None:
-    cluster = Cluster(1, apply_bytes_max=1)
+    cluster = RaftCluster(1, apply_bytes_max=1)
     node = cluster.elect(1)
     batches: list[int] = []
     node.on_ready = lambda _node, ready: batches.append(len(ready.committed))
@@ -171,7 +171,7 @@ def test_apply_batch_is_limited_but_never_empty() -> None:
 
 def test_compaction_keeps_unapplied_entries_and_returns_the_new_base() -> None:
     """RC-39."""
-    cluster = Cluster(1)
+    cluster = RaftCluster(1)
     node = cluster.elect(1)
     cluster.propose(1, "a", "b", "c")
     with pytest.raises(AssertionError):
@@ -184,7 +184,7 @@ def test_compaction_keeps_unapplied_entries_and_returns_the_new_base() -> None:
 
 
 def test_ticks_since_heard_and_reachable_report_silent_members() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.run(1)
     cluster.isolate(3)
@@ -202,7 +202,7 @@ def test_the_same_inputs_give_the_same_outputs() -> None:
 
     def scenario() -> list[object]:
         trace: list[object] = []
-        cluster = Cluster(5, tracer=lambda *what: trace.append(what))
+        cluster = RaftCluster(5, tracer=lambda *what: trace.append(what))
         for node in cluster.nodes.values():
             node.on_send = lambda _node, message: trace.append(message)
         cluster.elect(2)
@@ -217,7 +217,7 @@ def test_the_same_inputs_give_the_same_outputs() -> None:
 
 
 def test_long_log_is_replicated_in_messages_of_limited_size() -> None:
-    cluster = Cluster(2, append_bytes_max=1 << 20)
+    cluster = RaftCluster(2, append_bytes_max=1 << 20)
     leader = cluster.elect(1)
     sizes: list[int] = []
     leader.on_send = lambda _node, m: (

@@ -7,19 +7,19 @@ import pytest
 from kvnode.errors import NotLeader
 from kvnode.raft.messages import Heartbeat, HeartbeatReply
 from kvnode.raft.types import Index, LogId, NodeId, Role, Term
-from tests.support.raft.cluster import Cluster, Node, nid
+from tests.support.raft.cluster import RaftCluster, RaftNode, nid
 
 
-def served(node: Node) -> list[object]:
+def served(node: RaftNode) -> list[object]:
     return [read for state in node.reads for read in state.reads]
 
 
-def confirm(node: Node, sender: int, round_number: int, term: int = 1) -> None:
+def confirm(node: RaftNode, sender: int, round_number: int, term: int = 1) -> None:
     node.raw.step(HeartbeatReply(nid(sender), nid(1), Term(term), round_number))
     node.handle()
 
 
-def start_round(node: Node) -> int:
+def start_round(node: RaftNode) -> int:
     """Let the leader start a round and return its number."""
     rounds = {m.read_round for m in node.handle() if isinstance(m, Heartbeat)}
     return max(rounds, default=0)
@@ -27,7 +27,7 @@ def start_round(node: Node) -> int:
 
 def test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it() -> None:
     """RC-30."""
-    cluster = Cluster(5)
+    cluster = RaftCluster(5)
     leader = cluster.elect(1)
     leader.raw.read_index("a")
     number = start_round(leader)
@@ -42,7 +42,7 @@ def test_a_read_waits_for_a_quorum_of_a_round_that_began_after_it() -> None:
 
 def test_reads_share_rounds_and_one_round_is_open_at_a_time() -> None:
     """Load makes rounds larger rather than more frequent."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.raw.read_index(0)
     first = start_round(leader)
@@ -59,7 +59,7 @@ def test_reads_share_rounds_and_one_round_is_open_at_a_time() -> None:
 
 def test_the_read_index_covers_everything_committed_when_the_read_arrived() -> None:
     """RC-30."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     at = cluster.propose(1, "a")
     leader.raw.read_index("r")
@@ -69,7 +69,7 @@ def test_the_read_index_covers_everything_committed_when_the_read_arrived() -> N
 
 def test_no_read_before_the_terms_first_commit() -> None:
     """RC-22: the new leader does not know yet what its predecessors committed."""
-    cluster = Cluster(3, logs={1: [1], 2: [1], 3: [1]})
+    cluster = RaftCluster(3, logs={1: [1], 2: [1], 3: [1]})
     leader = cluster[1]
     leader.raw.campaign()
     cluster.pump(leader)
@@ -88,7 +88,7 @@ def test_no_read_before_the_terms_first_commit() -> None:
 
 
 def test_a_lost_round_is_repeated_by_the_periodic_heartbeat() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.raw.read_index("r")
     number = start_round(leader)
@@ -99,7 +99,7 @@ def test_a_lost_round_is_repeated_by_the_periodic_heartbeat() -> None:
 
 
 def test_single_voter_confirms_reads_alone() -> None:
-    cluster = Cluster(1, learners=[2])
+    cluster = RaftCluster(1, learners=[2])
     leader = cluster.elect(1)
     cluster.isolate(2)
     leader.raw.read_index("r")
@@ -110,7 +110,7 @@ def test_single_voter_confirms_reads_alone() -> None:
 @pytest.mark.parametrize("sender", [4, 9])
 def test_learners_and_non_members_cannot_confirm_a_read(sender: int) -> None:
     """RC-44."""
-    cluster = Cluster(3, learners=[4])
+    cluster = RaftCluster(3, learners=[4])
     leader = cluster.elect(1)
     leader.raw.read_index("r")
     confirm(leader, sender, start_round(leader))
@@ -119,7 +119,7 @@ def test_learners_and_non_members_cannot_confirm_a_read(sender: int) -> None:
 
 def test_responses_of_another_term_do_not_confirm_a_read() -> None:
     """RC-30: a response with an older term is ignored, and one with a newer term deposes the leader."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(2)
     cluster.settle()
     leader = cluster.elect(1)
@@ -136,7 +136,7 @@ def test_responses_of_another_term_do_not_confirm_a_read() -> None:
 
 def test_waiting_open_and_confirmed_reads_fail_on_step_down() -> None:
     """RC-32: stepping down also fails reads that were confirmed at the same moment; etcd #21375."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.raw.read_index("confirmed")
     number = start_round(leader)
@@ -151,7 +151,7 @@ def test_waiting_open_and_confirmed_reads_fail_on_step_down() -> None:
 
 
 def test_follower_rejects_reads() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     with pytest.raises(NotLeader) as caught:
         cluster.raw(2).read_index("r")
@@ -161,7 +161,7 @@ def test_follower_rejects_reads() -> None:
 
 def test_round_numbers_restart_in_each_term_and_increase_within_it() -> None:
     """RC-31: a response carries its term, so equal round numbers of two terms are never confused."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     numbers = []
     for read in range(3):
@@ -183,7 +183,7 @@ def test_round_numbers_restart_in_each_term_and_increase_within_it() -> None:
 @pytest.mark.parametrize("voters", [3, 5])
 @pytest.mark.parametrize("paused", [False, True], ids=["partitioned", "paused"])
 def test_silent_quorum_delays_a_read_by_at_most_one_heartbeat(voters: int, *, paused: bool) -> None:
-    cluster = Cluster(voters, heartbeat_ticks=3)
+    cluster = RaftCluster(voters, heartbeat_ticks=3)
     leader = cluster.elect(1)
     leader.raw.read_index("before")
     cluster.settle()
@@ -206,7 +206,7 @@ def test_silent_quorum_delays_a_read_by_at_most_one_heartbeat(voters: int, *, pa
 
 def test_all_members_get_heartbeats_while_a_quorum_confirms_reads() -> None:
     """Check quorum, election timers and autopilot rely on the regular heartbeats (RC-17)."""
-    cluster = Cluster(5, learners=[6], heartbeat_ticks=2)
+    cluster = RaftCluster(5, learners=[6], heartbeat_ticks=2)
     leader = cluster.elect(1)
     for _ in range(60):
         for read in range(3):
@@ -221,7 +221,7 @@ def test_all_members_get_heartbeats_while_a_quorum_confirms_reads() -> None:
 
 def test_request_of_a_voter_in_the_same_term_confirms_the_leader() -> None:
     """RC-33."""
-    cluster = Cluster(3, learners=[4])
+    cluster = RaftCluster(3, learners=[4])
     raw = cluster.elect(1).raw
     confirming = [number for number in range(1, 6) if raw.is_confirmed_by(nid(number), raw.term)]
     assert confirming == [2, 3]
@@ -230,7 +230,7 @@ def test_request_of_a_voter_in_the_same_term_confirms_the_leader() -> None:
 
 def test_follower_commits_a_reported_entry_only_if_its_log_has_it() -> None:
     """RC-25."""
-    raw = Cluster(3, logs={1: [1, 1, 1], 2: [1], 3: [1]})[1].raw
+    raw = RaftCluster(3, logs={1: [1, 1, 1], 2: [1], 3: [1]})[1].raw
     for index, term, committed in ((4, 1, 0), (3, 2, 0), (2, 1, 2), (1, 1, 2)):
         raw.report_committed(LogId(Index(index), Term(term)))
         assert raw.log.commit_index == committed

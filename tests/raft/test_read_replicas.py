@@ -7,14 +7,14 @@ from collections import Counter
 import pytest
 
 from kvnode.raft.messages import AppendEntries, Message
-from tests.support.raft.cluster import Cluster, Node, member, nid
+from tests.support.raft.cluster import RaftCluster, RaftNode, member, nid
 
 PACE = 5
 
 
-def start(readers: int) -> tuple[Cluster, Node, list[Node]]:
+def start(readers: int) -> tuple[RaftCluster, RaftNode, list[RaftNode]]:
     """Return three voters led by n1, and read replicas that have caught up."""
-    cluster = Cluster(3, election_ticks=4 * PACE, heartbeat_ticks=2)
+    cluster = RaftCluster(3, election_ticks=4 * PACE, heartbeat_ticks=2)
     leader = cluster.elect(1)
     found = []
     for number in range(4, 4 + readers):

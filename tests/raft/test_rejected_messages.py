@@ -9,11 +9,11 @@ import pytest
 from kvnode.raft.log import entry_bytes
 from kvnode.raft.messages import AppendEntries, InstallSnapshot
 from kvnode.wire_limits import APPEND_ENTRIES_MAX
-from tests.support.raft.cluster import Cluster, nid, without_n3
+from tests.support.raft.cluster import RaftCluster, nid, without_n3
 
 
 def run_rejecting(
-    cluster: Cluster, rejects: Callable[[AppendEntries], bool], ticks: int = 250
+    cluster: RaftCluster, rejects: Callable[[AppendEntries], bool], ticks: int = 250
 ) -> int:
     """Run while n3 disconnects on each message that ``rejects`` selects. Return the number of snapshots."""
     snapshots = 0
@@ -62,7 +62,7 @@ def test_undeliverable_entry_is_skipped_with_a_snapshot() -> None:
 
 def test_message_never_exceeds_the_entry_count_limit() -> None:
     """The limit applies to empty entries too, and a 0.1.0 follower accepts this many."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     for _ in range(3):
         leader.raw.propose([b""] * APPEND_ENTRIES_MAX)

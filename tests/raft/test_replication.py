@@ -16,10 +16,10 @@ from kvnode.raft.messages import (
 )
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
 from tests.support.planted import fails_with
-from tests.support.raft.cluster import Cluster, Node, command, lid, nid, without_n3
+from tests.support.raft.cluster import RaftCluster, RaftNode, command, lid, nid, without_n3
 
 
-def sent_by(node: Node, kind, to: int | None = None):  # type: ignore[no-untyped-def]
+def sent_by(node: RaftNode, kind, to: int | None = None):  # type: ignore[no-untyped-def]
     return [m for m in node.handle() if isinstance(m, kind) and (to is None or m.to == nid(to))]
 
 
@@ -37,7 +37,7 @@ def reject(sender: int, term: int, prev: int, hint: int) -> AppendEntriesReply:
 
 def test_proposals_of_one_iteration_share_one_message() -> None:
     """Batching lets one sync cover many writes."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     for number in range(10):
         leader.raw.propose([b"%d" % number])
@@ -47,7 +47,7 @@ def test_proposals_of_one_iteration_share_one_message() -> None:
 
 def test_messages_are_pipelined_up_to_the_window() -> None:
     """RC-68, thesis §10.2.1."""
-    cluster = Cluster(2, append_bytes_max=1, inflight_messages_max=3)
+    cluster = RaftCluster(2, append_bytes_max=1, inflight_messages_max=3)
     leader = cluster.elect(1)
     leader.raw.propose([b"x"] * 10)
     assert len(sent_by(leader, AppendEntries)) == 3
@@ -59,7 +59,7 @@ def test_messages_are_pipelined_up_to_the_window() -> None:
 
 def test_a_dead_follower_costs_constant_memory() -> None:
     """RC-68: the leader neither waits for it nor buffers messages for it."""
-    cluster = Cluster(3, inflight_messages_max=4)
+    cluster = RaftCluster(3, inflight_messages_max=4)
     leader = cluster.elect(1)
     cluster.isolate(3)
     for number in range(50):
@@ -72,7 +72,7 @@ def test_a_dead_follower_costs_constant_memory() -> None:
 
 def test_uncommitted_bytes_are_limited_on_the_leader() -> None:
     """RC-67: losing the quorum cannot exhaust memory, and a rejected proposal is not appended."""
-    cluster = Cluster(3, uncommitted_bytes_max=3 * (ENTRY_OVERHEAD + 1))
+    cluster = RaftCluster(3, uncommitted_bytes_max=3 * (ENTRY_OVERHEAD + 1))
     leader = cluster.elect(1)
     cluster.isolate(1)
     for _ in range(3):
@@ -89,7 +89,7 @@ def test_uncommitted_bytes_are_limited_on_the_leader() -> None:
 
 
 def test_new_leader_counts_inherited_uncommitted_bytes() -> None:
-    cluster = Cluster(3, logs={1: [1, 1, 1]})
+    cluster = RaftCluster(3, logs={1: [1, 1, 1]})
     cluster.isolate(3)
     cluster[1].raw.campaign()
     cluster.pump(cluster[1])
@@ -108,7 +108,7 @@ def test_new_leader_counts_inherited_uncommitted_bytes() -> None:
 
 def test_a_leader_counts_itself_only_up_to_its_own_disk() -> None:
     """RC-4: with two voters, the follower's disk alone is not a majority."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     leader.syncs = False
     at = cluster.propose(1, "a")
@@ -120,7 +120,7 @@ def test_a_leader_counts_itself_only_up_to_its_own_disk() -> None:
 
 def test_a_leader_may_commit_before_its_own_disk() -> None:
     """RC-4, thesis §10.2.1. It still applies only entries that are on its own disk (RC-10)."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.syncs = False
     at = cluster.propose(1, "a")
@@ -133,7 +133,7 @@ def test_a_leader_may_commit_before_its_own_disk() -> None:
 
 def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
     """RC-21, Raft §5.4.2 and figure 8. They are committed with the first entry of the current term."""
-    cluster = Cluster(3, logs={1: [1, 2], 2: [1]}, terms={1: 3, 2: 3, 3: 3})
+    cluster = RaftCluster(3, logs={1: [1, 2], 2: [1]}, terms={1: 3, 2: 3, 3: 3})
     leader = cluster[1]
     cluster.isolate(3)
     leader.raw.campaign()
@@ -148,7 +148,7 @@ def test_entries_of_earlier_terms_are_not_committed_by_counting() -> None:
 
 
 def test_acknowledgement_beyond_the_leaders_log_is_ignored() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     leader.raw.step(accept(2, 1, 99))
     assert leader.raw.match_index(nid(2)) == 1
@@ -160,7 +160,7 @@ def test_acknowledgement_beyond_the_leaders_log_is_ignored() -> None:
 
 def test_follower_acknowledges_only_what_the_request_proved() -> None:
     """RC-3, RC-25: the rest of its log may differ from the leader's."""
-    cluster = Cluster(3, logs={2: [1, 1, 1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1, 1, 1]})
     node = cluster[2]
     request = AppendEntries(nid(1), nid(2), Term(2), lid(1, 1), (command(2, 1),), Index(4))
     node.raw.step(request)
@@ -171,7 +171,7 @@ def test_follower_acknowledges_only_what_the_request_proved() -> None:
 
 
 def test_empty_request_is_acknowledged_at_its_prev_index() -> None:
-    cluster = Cluster(3, logs={2: [1, 1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1, 1]})
     node = cluster[2]
     node.raw.step(AppendEntries(nid(1), nid(2), Term(2), lid(2, 1), (), Index(3)))
     (response,) = sent_by(node, AppendEntriesReply)
@@ -181,7 +181,7 @@ def test_empty_request_is_acknowledged_at_its_prev_index() -> None:
 
 def test_follower_acknowledges_only_after_its_sync_and_in_the_same_term() -> None:
     """RC-3. An acknowledgement for a deposed leader is dropped."""
-    cluster = Cluster(3, terms={2: 1})
+    cluster = RaftCluster(3, terms={2: 1})
     node = cluster[2]
     node.syncs = False
     node.raw.step(AppendEntries(nid(1), nid(2), Term(1), lid(0, 0), (command(1, 1),), Index(0)))
@@ -193,7 +193,7 @@ def test_follower_acknowledges_only_after_its_sync_and_in_the_same_term() -> Non
 
 def test_heartbeat_response_does_not_wait_for_entries() -> None:
     """RC-69: a slow disk must not look like a dead node, once the term is saved."""
-    cluster = Cluster(3, terms={2: 1})
+    cluster = RaftCluster(3, terms={2: 1})
     node = cluster[2]
     node.syncs = False
     node.raw.step(AppendEntries(nid(1), nid(2), Term(1), lid(0, 0), (command(1, 1),), Index(0)))
@@ -204,14 +204,14 @@ def test_heartbeat_response_does_not_wait_for_entries() -> None:
 
 def test_a_commit_index_beyond_the_log_stops_the_node() -> None:
     """RC-25."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     with pytest.raises(InvariantBroken):
         cluster[2].raw.step(Heartbeat(nid(1), nid(2), Term(1), Index(4), 0))
 
 
 def test_two_leaders_of_one_term_stop_the_node() -> None:
     """Election safety (Raft fig. 3) is violated, and continuing could destroy data (RC-75)."""
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     with pytest.raises(InvariantBroken):
         cluster[1].raw.step(Heartbeat(nid(2), nid(1), Term(1), Index(0), 0))
@@ -229,7 +229,7 @@ def test_heartbeat_commit_index_is_capped_at_the_match_index() -> None:
 
 
 def test_spread_commit_sends_the_commit_index_once() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.run(1)
     cluster.propose(1, "a")
@@ -247,7 +247,7 @@ def test_spread_commit_sends_the_commit_index_once() -> None:
 @pytest.mark.parametrize("lost", ["request", "answer", "both", "all the time"])
 def test_follower_catches_up_after_any_lost_message(lost: str) -> None:
     """The next heartbeats detect any unreported loss (RC-27, RC-68)."""
-    cluster = Cluster(3, inflight_messages_max=2, append_bytes_max=1)
+    cluster = RaftCluster(3, inflight_messages_max=2, append_bytes_max=1)
     leader = cluster.elect(1)
     for number in range(6):
         leader.raw.propose([b"%d" % number])
@@ -270,7 +270,7 @@ def test_follower_catches_up_after_any_lost_message(lost: str) -> None:
 # -- snapshots -----------------------------------------------------------------------------------------
 
 
-def behind_the_base(**config: int) -> Cluster:
+def behind_the_base(**config: int) -> RaftCluster:
     """Return a cluster in which n3 has just reported that it lacks entries that n1 has compacted."""
     cluster = without_n3(6, **config)
     cluster.compact(1, 5)
@@ -368,7 +368,7 @@ def test_a_late_acknowledgement_ends_the_wait_for_a_snapshot() -> None:
 
 
 def test_reports_about_non_members_or_on_followers_are_ignored() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     cluster.elect(1)
     for number in (1, 2):
         cluster[number].raw.report_snapshot(nid(9), Index(1))
@@ -378,7 +378,7 @@ def test_reports_about_non_members_or_on_followers_are_ignored() -> None:
 
 def test_a_snapshot_at_or_below_the_commit_index_is_only_acknowledged() -> None:
     """RC-37: the stream was late or duplicated."""
-    cluster = Cluster(3, logs={2: [1, 1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1, 1]})
     node = cluster[2]
     node.raw.step(AppendEntries(nid(1), nid(2), Term(2), lid(3, 1), (), Index(3)))
     node.handle()
@@ -391,7 +391,7 @@ def test_a_snapshot_at_or_below_the_commit_index_is_only_acknowledged() -> None:
 
 def test_a_snapshot_inside_the_log_keeps_the_suffix() -> None:
     """RC-37; figure 13 of the extended paper."""
-    cluster = Cluster(3, logs={2: [1, 1, 1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1, 1, 1]})
     node = cluster[2]
     node.raw.step(InstallSnapshot(nid(1), nid(2), Term(2), SnapshotMeta(lid(2, 1), cluster.first)))
     node.handle()
@@ -401,7 +401,7 @@ def test_a_snapshot_inside_the_log_keeps_the_suffix() -> None:
 
 def test_conflicting_snapshot_discards_the_whole_log() -> None:
     """RC-37."""
-    cluster = Cluster(3, logs={2: [1, 1, 1, 1]})
+    cluster = RaftCluster(3, logs={2: [1, 1, 1, 1]})
     node = cluster[2]
     meta = SnapshotMeta(lid(2, 2), cluster.first)
     node.raw.step(InstallSnapshot(nid(1), nid(2), Term(2), meta))
@@ -412,7 +412,7 @@ def test_conflicting_snapshot_discards_the_whole_log() -> None:
 
 
 def test_entries_in_the_same_ready_as_a_snapshot_are_saved_after_it() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     node = cluster[2]
     meta = SnapshotMeta(lid(5, 1), cluster.first)
     node.raw.step(InstallSnapshot(nid(1), nid(2), Term(1), meta))

@@ -8,7 +8,7 @@ import pytest
 
 from kvnode.raft.log import entry_bytes
 from kvnode.raft.messages import AppendEntries
-from tests.support.raft.cluster import Cluster, nid, without_n3
+from tests.support.raft.cluster import RaftCluster, nid, without_n3
 
 BYTES_PER_TICK = 20_000
 DELAY_TICKS = 3
@@ -18,7 +18,7 @@ def size_of(message: AppendEntries) -> int:
     return sum(map(entry_bytes, message.entries))
 
 
-def catch_up(cluster: Cluster) -> int:
+def catch_up(cluster: RaftCluster) -> int:
     """Run while entries queue for n3 and heartbeats overtake them. Return the bytes sent to n3."""
     link: deque[tuple[int, AppendEntries]] = deque()
     sent = credit = 0

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, cast
 
-from kvnode.replica.clocks.leader_clock import LeaderClock, Timers
+from kvnode.replica.clocks.leader_clock import LeaderClock, LeaderTimers
 
 
 class FakeLeaderClock(LeaderClock):
@@ -24,7 +24,7 @@ class FakeLeaderClock(LeaderClock):
         )
         super().__init__(cast(Any, self.node))
 
-    def lead(self, *timers: Timers) -> None:
+    def lead(self, *timers: LeaderTimers) -> None:
         """Make the node the leader in a new term."""
         if timers:
             self.drive(*timers)

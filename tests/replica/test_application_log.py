@@ -13,7 +13,7 @@ from kvnode.store.commands.catalog import Deregister, Register, UpdateCheck
 from kvnode.store.commands.sessions import REPORTED_LOCKS_MAX, KvLock, SessionDestroy
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, CheckDefinition, Node, Service
 from tests.replica.clocks.sessions import SECOND, A, B, create
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -22,8 +22,8 @@ CHECK = Check("app", "c", "c", "passing", service_id="pay-1", type="ttl", is_loc
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    cluster = Cluster(3).found()
+def cluster() -> SimulatedCluster:
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     write(cluster, registration(CHECK))
     return cluster
@@ -37,22 +37,22 @@ def update(status: str, check_id: str = "c") -> UpdateCheck:
     return UpdateCheck("app", check_id, "ttl", status, "secret")
 
 
-def write(cluster: Cluster, *commands: Command) -> None:
+def write(cluster: SimulatedCluster, *commands: Command) -> None:
     for command in commands:
         assert cluster.submit(cluster.machines[1], command) is True
     cluster.run(0.5)
 
 
-def logged(cluster: Cluster, event: str, *fields: str) -> list[tuple[Any, ...]]:
+def logged(cluster: SimulatedCluster, event: str, *fields: str) -> list[tuple[Any, ...]]:
     lines = [line for machine in cluster.machines for line in machine.events(event)]
     return [tuple(line[name] for name in fields or line) for line in lines]
 
 
-def lock_with_check(cluster: Cluster) -> None:
+def lock_with_check(cluster: SimulatedCluster) -> None:
     write(cluster, create(A, 0, node="app", node_checks=("c",)), KvLock(b"pay/leader", b"", A))
 
 
-def test_outage_is_logged_once_and_not_again_after_a_restart(cluster: Cluster) -> None:
+def test_outage_is_logged_once_and_not_again_after_a_restart(cluster: SimulatedCluster) -> None:
     timed = CHECK._replace(definition=CheckDefinition(ttl_ns=5 * SECOND, deregister_ns=SECOND))
     write(cluster, registration(timed), update("passing"))
     lock_with_check(cluster)
@@ -76,7 +76,7 @@ def test_outage_is_logged_once_and_not_again_after_a_restart(cluster: Cluster) -
     assert not any(logged(cluster, event) for event in EVENTS)
 
 
-def test_change_that_the_next_leader_commits_is_logged_once(cluster: Cluster) -> None:
+def test_change_that_the_next_leader_commits_is_logged_once(cluster: SimulatedCluster) -> None:
     leader, follower = cluster.machines[:2]
     last = leader.replica.raft.log.last_index
     leader.submit(update("warning"))
@@ -90,14 +90,14 @@ def test_change_that_the_next_leader_commits_is_logged_once(cluster: Cluster) ->
     assert logged(cluster, CHECKS, "status") == [("warning",), ("passing",)]
 
 
-def test_orderly_client_causes_no_line(cluster: Cluster) -> None:
+def test_orderly_client_causes_no_line(cluster: SimulatedCluster) -> None:
     lock_with_check(cluster)
     write(cluster, update("passing"), SessionDestroy(A), Deregister("app", "pay-1"))
     write(cluster, registration(CHECK), Deregister("app"))
     assert not any(logged(cluster, event) for event in EVENTS)
 
 
-def test_commands_without_an_effect_cause_no_line(cluster: Cluster) -> None:
+def test_commands_without_an_effect_cause_no_line(cluster: SimulatedCluster) -> None:
     lock_with_check(cluster)
     invalid = CHECK._replace(check_id="d", service_id="missing")
     cluster.submit(cluster.machines[0], registration(CHECK._replace(status="critical"), invalid))
@@ -105,7 +105,7 @@ def test_commands_without_an_effect_cause_no_line(cluster: Cluster) -> None:
     assert not any(logged(cluster, event) for event in EVENTS)
 
 
-def test_expired_locks_are_logged_without_session_ids_and_urls(cluster: Cluster) -> None:
+def test_expired_locks_are_logged_without_session_ids_and_urls(cluster: SimulatedCluster) -> None:
     order = A.replace("a", "c")
     keys = [f"a/{A}", f"b/{B}", f"c/{order}", "d/https://user:secret@host/", "e" * 500]
     write(cluster, create(A), create(B, 0), *[KvLock(key.encode(), b"", A) for key in keys])
@@ -116,7 +116,7 @@ def test_expired_locks_are_logged_without_session_ids_and_urls(cluster: Cluster)
     assert not cluster.machines[0].replica.timers.sessions.expiring
 
 
-def test_only_the_first_locks_of_a_session_get_a_line(cluster: Cluster) -> None:
+def test_only_the_first_locks_of_a_session_get_a_line(cluster: SimulatedCluster) -> None:
     lock_with_check(cluster)
     locks = [KvLock(b"%d" % number, b"", A) for number in range(REPORTED_LOCKS_MAX)]
     write(cluster, *locks, Deregister("app", check_id="c"))
@@ -124,14 +124,14 @@ def test_only_the_first_locks_of_a_session_get_a_line(cluster: Cluster) -> None:
     assert logged(cluster, LOCKS, "locks", "reason") == [line] * REPORTED_LOCKS_MAX
 
 
-def test_services_of_a_former_member_are_logged(cluster: Cluster) -> None:
+def test_services_of_a_former_member_are_logged(cluster: SimulatedCluster) -> None:
     write(cluster, Deregister("app", keeps_unbound=True))
     assert logged(cluster, SERVICES, "instance", "reason") == [
         ("pay-1", "its node left the cluster")
     ]
 
 
-def test_maintenance_mode_is_logged(cluster: Cluster) -> None:
+def test_maintenance_mode_is_logged(cluster: SimulatedCluster) -> None:
     check = CHECK._replace(check_id="m", type="maintenance", status="critical")
     write(cluster, registration(check), registration(check), Deregister("app", check_id="m"))
     assert logged(cluster, CHECKS, "reason") == [
@@ -140,7 +140,7 @@ def test_maintenance_mode_is_logged(cluster: Cluster) -> None:
     ]
 
 
-def test_flapping_check_is_summarized_with_its_latest_status(cluster: Cluster) -> None:
+def test_flapping_check_is_summarized_with_its_latest_status(cluster: SimulatedCluster) -> None:
     write(cluster, registration(CHECK._replace(check_id="quiet")))
     write(cluster, *[update("critical"), update("passing")] * SUBJECT_LINES_MAX, update("warning"))
     write(cluster, update("critical", "quiet"))
@@ -153,7 +153,7 @@ def test_flapping_check_is_summarized_with_its_latest_status(cluster: Cluster) -
 
 
 def test_mass_failure_hides_no_lost_lock_and_is_counted_when_the_node_stops(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     lock_with_check(cluster)
     checks = [CHECK._replace(check_id=f"c{number}") for number in range(50)]
@@ -166,7 +166,7 @@ def test_mass_failure_hides_no_lost_lock_and_is_counted_when_the_node_stops(
     assert logged(cluster, "log_lines_dropped", "kind", "lines") == [(CHECKS, 1)]
 
 
-def test_short_outage_of_a_member_is_logged(cluster: Cluster) -> None:
+def test_short_outage_of_a_member_is_logged(cluster: SimulatedCluster) -> None:
     """It hides the member's services although no existing check changes its status."""
     cluster.run(5)
     cluster.isolate(cluster.machines[2])
@@ -181,7 +181,9 @@ def test_short_outage_of_a_member_is_logged(cluster: Cluster) -> None:
     ]
 
 
-def test_registration_that_resets_a_status_is_not_logged_as_a_probe(cluster: Cluster) -> None:
+def test_registration_that_resets_a_status_is_not_logged_as_a_probe(
+    cluster: SimulatedCluster,
+) -> None:
     check = CHECK._replace(type="http", status="critical")
     write(cluster, registration(check), update("passing")._replace(type="http"))
     write(cluster, registration(check)._replace(keep_status=True))
@@ -191,7 +193,7 @@ def test_registration_that_resets_a_status_is_not_logged_as_a_probe(cluster: Clu
     ]
 
 
-def test_check_that_only_imitates_maintenance_causes_no_line(cluster: Cluster) -> None:
+def test_check_that_only_imitates_maintenance_causes_no_line(cluster: SimulatedCluster) -> None:
     check = CHECK._replace(check_id="m", type="maintenance", is_local=False)
     write(cluster, registration(check), Deregister("app", check_id="m"))
     assert not logged(cluster, CHECKS)

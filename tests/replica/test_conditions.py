@@ -9,19 +9,19 @@ from kvnode.conditions import Condition, Severity
 from kvnode.diagnosis import Diagnosis, analyze
 from kvnode.http.routes.operations.pods import as_document
 from scripts import condition_docs
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.server import start as start
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    cluster = Cluster(3).found()
+def cluster() -> SimulatedCluster:
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     cluster.run(1)
     return cluster
 
 
-def diagnose(cluster: Cluster) -> Diagnosis:
+def diagnose(cluster: SimulatedCluster) -> Diagnosis:
     cluster.machines[1].replica.pods((), pods := Completion())
     cluster.until(lambda: pods.calls)
     return analyze([as_document(pod) for pod in pods.value])

@@ -10,7 +10,7 @@ from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import RELEASE
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -18,9 +18,9 @@ SECOND = 10**9
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> SimulatedCluster:
     """Three nodes, led by the first."""
-    found = Cluster(3).found()
+    found = SimulatedCluster(3).found()
     found.led_by(0)
     found.run(0.1)
     return found
@@ -30,7 +30,9 @@ def once(key: bytes, command: Any) -> Idempotent:
     return Idempotent(key, bytes(16), 1000, 4096, command)
 
 
-def test_write_is_executed_once_across_leader_changes_and_restarts(cluster: Cluster) -> None:
+def test_write_is_executed_once_across_leader_changes_and_restarts(
+    cluster: SimulatedCluster,
+) -> None:
     assert cluster.submit(cluster.machines[2], once(b"k", KvAdd(b"n", 5))) == 5
     cluster.transfer_leadership_to(1)
     assert cluster.submit(cluster.machines[0], once(b"k", KvAdd(b"n", 5))) == 5
@@ -44,7 +46,7 @@ def test_write_is_executed_once_across_leader_changes_and_restarts(cluster: Clus
 
 
 def test_idempotency_keys_expire_after_their_window() -> None:
-    cluster = Cluster(1, idempotency_window_s=30.0).found()
+    cluster = SimulatedCluster(1, idempotency_window_s=30.0).found()
     node = cluster.led_by(0)
     assert cluster.submit(node, once(b"k", KvAdd(b"n", 5))) == 5
     cluster.run(28)
@@ -54,7 +56,9 @@ def test_idempotency_keys_expire_after_their_window() -> None:
     assert cluster.submit(node, once(b"k", KvAdd(b"n", 5))) == 10
 
 
-def test_repeated_lock_returns_its_original_result_despite_a_lock_delay(cluster: Cluster) -> None:
+def test_repeated_lock_returns_its_original_result_despite_a_lock_delay(
+    cluster: SimulatedCluster,
+) -> None:
     """The leader normally rejects a delayed lock without logging it, but this one may have succeeded
     before.
     """

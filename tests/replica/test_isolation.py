@@ -5,10 +5,10 @@ from __future__ import annotations
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.membership.operation.lag import DISK_HUNG_S
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 
-def stale_view(cluster: Cluster, machine: Machine) -> ReadView:
+def stale_view(cluster: SimulatedCluster, machine: Machine) -> ReadView:
     completion = Completion()
     machine.replica.read(Consistency.STALE, completion)
     cluster.until(lambda: completion.calls)
@@ -22,10 +22,10 @@ def notifications(machine: Machine) -> list[None]:
 
 
 def test_partitioned_read_replica_reports_no_leader_until_it_is_reconnected() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     reader = cluster.add("reader")
-    reader.settings = Cluster(0, read_replica=True).settings
+    reader.settings = SimulatedCluster(0, read_replica=True).settings
     reader.start()
     cluster.until(lambda: reader.replica.members.lag.start_index)
     cluster.run(1.0)
@@ -45,7 +45,7 @@ def test_partitioned_read_replica_reports_no_leader_until_it_is_reconnected() ->
 
 
 def test_ordinary_election_is_not_isolation() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     calls = [notifications(machine) for machine in cluster.machines[1:]]
     leader.kill()
@@ -55,7 +55,7 @@ def test_ordinary_election_is_not_isolation() -> None:
 
 
 def test_follower_with_a_hung_disk_is_isolated_and_then_unready() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader, follower = cluster.led_by(0), cluster.machines[2]
     cluster.run(1.0)
     calls = notifications(follower)

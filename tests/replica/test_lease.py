@@ -6,16 +6,16 @@ from kvnode.errors import DiskFailed
 from kvnode.feature_levels import LEVEL
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
-from kvnode.replica.lifecycle import Event
-from tests.support.cluster import Cluster, Completion, Machine
+from kvnode.replica.lifecycle import Trigger
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 PROMISED_S = 0.5
 """Half of the default election timeout."""
 
 
-def cluster(level: int = LEVEL, **settings: str) -> Cluster:
+def cluster(level: int = LEVEL, **settings: str) -> SimulatedCluster:
     """Start three nodes, and let the first be the leader for a while."""
-    found = Cluster(3, level=level, finalize_after_s=0.5, **settings)
+    found = SimulatedCluster(3, level=level, finalize_after_s=0.5, **settings)
     found.found().led_by(0)
     found.run(3.0)
     return found
@@ -27,7 +27,7 @@ def submit(machine: Machine, consistency: Consistency = Consistency.DEFAULT) -> 
     return completion
 
 
-def is_served_locally(found: Cluster, machine: Machine, consistency: Consistency) -> bool:
+def is_served_locally(found: SimulatedCluster, machine: Machine, consistency: Consistency) -> bool:
     """Whether a read completes too quickly to have involved another node."""
     completion = submit(machine, consistency)
     found.run(0.0)
@@ -59,11 +59,11 @@ def test_leased_read_is_synchronous_once_everything_is_applied() -> None:
     assert leader.read_now(Consistency.CONSISTENT) is None
     assert follower.read_now(Consistency.DEFAULT) is None
     assert follower.read_now(Consistency.STALE).known_leader
-    leader.node.life.handle(Event.BEGIN_LOAD)
+    leader.node.life.handle(Trigger.BEGIN_LOAD)
     found.machines[0].write(b"a")
     found.until(lambda: leader.raft.log.commit_index > leader.store.applied_index)
     assert leader.read_now(Consistency.DEFAULT) is leader.read_now(Consistency.STALE) is None
-    leader.node.life.handle(Event.END_LOAD)
+    leader.node.life.handle(Trigger.END_LOAD)
     found.run(0.1)
     assert leader.read_now(Consistency.DEFAULT) is not None
     found.isolate(found.machines[0])
@@ -113,7 +113,7 @@ def test_lease_ends_before_leadership_is_transferred() -> None:
 
 
 def test_follower_that_cannot_store_its_promise_stops_without_making_it() -> None:
-    found = Cluster(3, read_mode="lease").found()
+    found = SimulatedCluster(3, read_mode="lease").found()
     failure = DiskFailed("I/O error")
     for follower in found.machines[1:]:
         follower.identity.promise = lambda _ms, done: done(failure)

@@ -9,13 +9,13 @@ import pytest
 
 from kvnode.errors import InvariantBroken
 from kvnode.replica import lifecycle
-from kvnode.replica.lifecycle import TRANSITIONS, Data, Event, Lifecycle
+from kvnode.replica.lifecycle import TRANSITIONS, Data, Lifecycle, Trigger
 
 
 def after(*events: str) -> Lifecycle:
     life = Lifecycle(Data.INTACT)
     for event in events:
-        life.handle(Event[event], event.lower())
+        life.handle(Trigger[event], event.lower())
     return life
 
 
@@ -34,7 +34,7 @@ def test_illegal_event_is_rejected_and_changes_nothing(events: str) -> None:
     *legal, illegal = events.split()
     life = after(*legal)
     with pytest.raises(InvariantBroken, match=illegal):
-        life.handle(Event[illegal])
+        life.handle(Trigger[illegal])
     assert life.states == after(*legal).states
 
 

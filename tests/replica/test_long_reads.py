@@ -7,7 +7,7 @@ from random import Random
 from kvnode.disk.long_read import LongRead
 from kvnode.replica.long_reads import LongReads
 from kvnode.store.commands.kv import KvDeleteTree
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.planted import fails_with
 
 RESERVE = 1 << 20
@@ -18,7 +18,7 @@ class Reading:
     """A single node with about a reserve's worth of data, and an open long read."""
 
     def __init__(self, free: int, *, may_cancel: bool = True) -> None:
-        self.cluster = Cluster(1, history_entries_max=0, log_bytes_max=RESERVE // 16)
+        self.cluster = SimulatedCluster(1, history_entries_max=0, log_bytes_max=RESERVE // 16)
         self._random = Random(0)
         (self.machine,) = self.cluster.machines
         self.machine.reserve_bytes = RESERVE

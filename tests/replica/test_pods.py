@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from kvnode.replica.facade import PodStatus
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 
 
-def submit(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:
+def submit(cluster: SimulatedCluster, number: int, *addresses: str) -> list[PodStatus]:
     completion = Completion()
     began = cluster.world.now
     cluster.machines[number].replica.pods(addresses, completion)
@@ -22,8 +22,8 @@ def submit(cluster: Cluster, number: int, *addresses: str) -> list[PodStatus]:
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    found = Cluster(3).found()
+def cluster() -> SimulatedCluster:
+    found = SimulatedCluster(3).found()
     leader = found.led_by(0)
     for number in range(10):
         leader.write(b"%d" % number)
@@ -32,7 +32,9 @@ def cluster() -> Cluster:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_every_pod_is_listed_once_with_the_same_digest(cluster: Cluster, number: int) -> None:
+def test_every_pod_is_listed_once_with_the_same_digest(
+    cluster: SimulatedCluster, number: int
+) -> None:
     rows = submit(cluster, number, "n0:1", "n1:1", "n2:1")
     assert sorted(row.name for row in rows) == ["n0", "n1", "n2"]
     assert {row.keys for row in rows} == {10}
@@ -42,7 +44,7 @@ def test_every_pod_is_listed_once_with_the_same_digest(cluster: Cluster, number:
     assert {row.lag for row in rows} == {0}
 
 
-def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: Cluster) -> None:
+def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: SimulatedCluster) -> None:
     slow = cluster.machines[2]
     slow.journal.hold = True
     cluster.machines[0].write(b"more")
@@ -53,7 +55,7 @@ def test_digests_are_compared_at_the_index_of_the_slowest_pod(cluster: Cluster) 
     assert {row.digest_index for row in rows.values()} == {rows["n2"].applied_index}
 
 
-def test_unreachable_pod_is_listed_with_the_reason(cluster: Cluster) -> None:
+def test_unreachable_pod_is_listed_with_the_reason(cluster: SimulatedCluster) -> None:
     cluster.machines[2].kill()
     rows = {row.address: row for row in submit(cluster, 0, "nobody:1")}
     assert not rows["n2:1"].reachable
@@ -63,7 +65,9 @@ def test_unreachable_pod_is_listed_with_the_reason(cluster: Cluster) -> None:
     assert rows["n0:1"].digest == rows["n1:1"].digest != ""
 
 
-def test_unresponsive_pod_is_listed_as_unreachable_within_the_time_limit(cluster: Cluster) -> None:
+def test_unresponsive_pod_is_listed_as_unreachable_within_the_time_limit(
+    cluster: SimulatedCluster,
+) -> None:
     cluster.machines[1].clock.pause()
     n1: Any = cluster.machines[1].transport
     n1.receive_request = lambda *_: None
@@ -71,7 +75,7 @@ def test_unresponsive_pod_is_listed_as_unreachable_within_the_time_limit(cluster
     assert not rows["n1:1"].reachable
 
 
-def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: Cluster) -> None:
+def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: SimulatedCluster) -> None:
     alone = cluster.add("n9")
     alone.seeds = []
     alone.start()
@@ -85,7 +89,7 @@ def test_pod_outside_the_cluster_is_listed_but_not_compared(cluster: Cluster) ->
     assert sorted(row.address for row in completion.value) == ["n0:1", "n1:1", "n2:1"]
 
 
-def test_malformed_response_marks_the_pod_as_unreachable(cluster: Cluster) -> None:
+def test_malformed_response_marks_the_pod_as_unreachable(cluster: SimulatedCluster) -> None:
     request = cluster.machines[0].transport.request_address
 
     def lying(address: str, method: str, payload: Any, timeout_s: float, done: Any) -> None:
@@ -100,7 +104,7 @@ def test_malformed_response_marks_the_pod_as_unreachable(cluster: Cluster) -> No
 
 
 def test_node_without_a_cluster_lists_itself() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[0].seeds = []
     cluster.machines[0].start()
     rows = submit(cluster, 0)
@@ -109,7 +113,7 @@ def test_node_without_a_cluster_lists_itself() -> None:
 
 def test_each_pod_reports_its_value_of_a_key() -> None:
     """Each pod reads its local copy. A pod that cannot respond is listed with the reason."""
-    cluster = Cluster(4)
+    cluster = SimulatedCluster(4)
     cluster.machines[3].level = 0
     cluster.found()
     leader = cluster.led_by(0)
@@ -129,7 +133,9 @@ def test_each_pod_reports_its_value_of_a_key() -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_raft_view_is_reported_if_only_new_connections_fail(cluster: Cluster, number: int) -> None:
+def test_raft_view_is_reported_if_only_new_connections_fail(
+    cluster: SimulatedCluster, number: int
+) -> None:
     cluster.network.endpoints.clear()
     rows = {row.name: row for row in submit(cluster, number)}
     assert [row.name for row in rows.values() if row.reachable] == [f"n{number}"]
@@ -138,7 +144,7 @@ def test_raft_view_is_reported_if_only_new_connections_fail(cluster: Cluster, nu
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_stopped_member_has_no_contact_and_no_role(cluster: Cluster, number: int) -> None:
+def test_stopped_member_has_no_contact_and_no_role(cluster: SimulatedCluster, number: int) -> None:
     cluster.machines[2].kill()
     cluster.run(3.0)
     (stopped,) = (row for row in submit(cluster, number) if row.name == "n2")

@@ -11,14 +11,14 @@ from kvnode.raft.types import Member, Membership, NodeId
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Service
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
 
-def start(**settings: float) -> tuple[Cluster, Machine, Machine]:
+def start(**settings: float) -> tuple[SimulatedCluster, Machine, Machine]:
     """Start three voters and a read replica that has joined them."""
-    cluster = Cluster(3, **settings).found()
+    cluster = SimulatedCluster(3, **settings).found()
     leader = cluster.led_by(0)
     reader = cluster.add("read-0")
     reader.settings = replace(cluster.settings, bootstrap_expect=0, read_replica=True)
@@ -76,7 +76,7 @@ def test_read_replica_serves_stale_reads_locally_and_forwards_the_rest() -> None
     assert leader.replica.is_leader
 
 
-def stale(cluster: Cluster, machine: Machine) -> tuple[float, int]:
+def stale(cluster: SimulatedCluster, machine: Machine) -> tuple[float, int]:
     """Return the age in seconds that a stale read reports, and the index that it sees."""
     response = Completion()
     machine.replica.read(Consistency.STALE, response)
@@ -210,7 +210,7 @@ def test_grace_period_of_zero_disables_removal() -> None:
 
 
 def test_read_replica_takes_no_part_in_bootstrap() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     reader = cluster.add("a-0")  # sorts before all others
     reader.settings = replace(cluster.settings, bootstrap_expect=0, read_replica=True)
     for machine in cluster.machines:

@@ -22,13 +22,13 @@ from kvnode.raft.messages import AppendEntriesReply, Heartbeat, InstallSnapshot,
 from kvnode.raft.types import Index, LogId, NodeId, Role, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from kvnode.store.commands.kv import KvDelete
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.mistakes import restart, serving
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    found = Cluster(3).found()
+def cluster() -> SimulatedCluster:
+    found = SimulatedCluster(3).found()
     found.led_by(0)
     return found
 
@@ -49,7 +49,7 @@ def sent(machine: Machine) -> list[Any]:
 # -- the Ready contract -----------------------------------------------------------------------------
 
 
-def test_follower_acknowledges_only_durable_entries(cluster: Cluster) -> None:
+def test_follower_acknowledges_only_durable_entries(cluster: SimulatedCluster) -> None:
     """RC-1, RC-3."""
     leader, follower, other = cluster.machines
     cluster.isolate(other)
@@ -67,7 +67,7 @@ def test_follower_acknowledges_only_durable_entries(cluster: Cluster) -> None:
     cluster.until(lambda: completion.calls)
 
 
-def test_vote_is_sent_only_after_it_is_durable(cluster: Cluster) -> None:
+def test_vote_is_sent_only_after_it_is_durable(cluster: SimulatedCluster) -> None:
     """RC-2."""
     voter = cluster.machines[1]
     raft = voter.replica.raft
@@ -86,7 +86,7 @@ def test_vote_is_sent_only_after_it_is_durable(cluster: Cluster) -> None:
     assert voter.stored_log().hard_state == (term, NodeId("n2"))
 
 
-def test_store_is_never_ahead_of_the_local_log(cluster: Cluster) -> None:
+def test_store_is_never_ahead_of_the_local_log(cluster: SimulatedCluster) -> None:
     """An entry that is committed but not yet durable locally must not be applied (RC-10)."""
     leader = cluster.machines[0]
     cluster.run(0.1)
@@ -106,7 +106,7 @@ def test_store_is_never_ahead_of_the_local_log(cluster: Cluster) -> None:
 
 def test_single_node_cluster_responds_after_its_own_sync() -> None:
     """RC-7."""
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     cluster.until(lambda: cluster.leader() and cluster.machines[0].replica.raft.has_term_commit)
     node = cluster.machines[0]
     node.journal.hold = True
@@ -119,7 +119,7 @@ def test_single_node_cluster_responds_after_its_own_sync() -> None:
 
 
 def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     leader = cluster.machines[0]
     messages = sent(leader)
@@ -134,7 +134,7 @@ def test_writes_of_one_cycle_share_a_log_write_and_one_frame_per_follower(
 # -- fatal errors -----------------------------------------------------------------------------------
 
 
-def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
+def test_nothing_is_sent_after_a_failed_sync(cluster: SimulatedCluster) -> None:
     """RC-8: no replies, votes, heartbeats or successful responses."""
     leader, follower, _ = cluster.machines
     follower.disk.fails_syncs = True
@@ -150,7 +150,7 @@ def test_nothing_is_sent_after_a_failed_sync(cluster: Cluster) -> None:
     assert completion.value.value is True, "the other nodes form a quorum"
 
 
-def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: Cluster) -> None:
+def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: SimulatedCluster) -> None:
     leader = cluster.machines[0]
     leader.disk.fails_syncs = True
     completion = leader.write(b"k")
@@ -160,7 +160,7 @@ def test_failed_sync_on_the_leader_acknowledges_nothing(cluster: Cluster) -> Non
     assert cluster.leader() is not leader
 
 
-def test_messages_of_a_failed_cycle_are_not_sent(cluster: Cluster) -> None:
+def test_messages_of_a_failed_cycle_are_not_sent(cluster: SimulatedCluster) -> None:
     """An invariant violation is detected while messages are already in the outbox."""
     leader = cluster.machines[0]
     messages = sent(leader)
@@ -180,7 +180,7 @@ def test_messages_of_a_failed_cycle_are_not_sent(cluster: Cluster) -> None:
     assert len(messages) == count
 
 
-def test_messages_posted_after_a_fatal_error_are_not_sent(cluster: Cluster) -> None:
+def test_messages_posted_after_a_fatal_error_are_not_sent(cluster: SimulatedCluster) -> None:
     """A component that handles an outgoing message may find that the node must stop."""
     leader = cluster.machines[0]
     replica, raft = leader.replica, leader.replica.raft
@@ -199,7 +199,9 @@ def test_input_that_changes_nothing_triggers_no_cycle(monkeypatch: pytest.Monkey
 
     A follower's disk completion takes none, and neither does the second follower's reply.
     """
-    cluster = Cluster(3, tick_ms=1000, heartbeat_ms=2000, election_timeout_ms=20_000).found()
+    cluster = SimulatedCluster(
+        3, tick_ms=1000, heartbeat_ms=2000, election_timeout_ms=20_000
+    ).found()
     leader = cluster.led_by(0)
     cluster.run(2.0)
     iterations: Counter[str] = Counter()
@@ -218,7 +220,7 @@ def test_input_that_changes_nothing_triggers_no_cycle(monkeypatch: pytest.Monkey
 
 
 def test_exception_in_a_cycle_stops_the_node(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The rest of the cycle's saves, messages and entries would be lost."""
     leader = cluster.machines[0]
@@ -231,7 +233,7 @@ def test_exception_in_a_cycle_stops_the_node(
         leader.replica.consensus.driver.run_cycle()
 
 
-def test_node_stops_when_it_sees_two_leaders_in_one_term(cluster: Cluster) -> None:
+def test_node_stops_when_it_sees_two_leaders_in_one_term(cluster: SimulatedCluster) -> None:
     """RC-75."""
     leader, other, _ = cluster.machines
     beat = Heartbeat(NodeId("n1"), NodeId("n0"), leader.replica.raft.term, Index(0), 0)
@@ -243,7 +245,7 @@ def test_node_stops_when_it_sees_two_leaders_in_one_term(cluster: Cluster) -> No
 # -- losing leadership --------------------------------------------------------------------------------
 
 
-def test_reads_of_a_deposed_leader_are_served_by_its_successor(cluster: Cluster) -> None:
+def test_reads_of_a_deposed_leader_are_served_by_its_successor(cluster: SimulatedCluster) -> None:
     """RC-32. Reads that a peer forwarded are returned to that peer (RC-59)."""
     n0 = cluster.machines[0]
     cluster.isolate(n0)
@@ -257,7 +259,7 @@ def test_reads_of_a_deposed_leader_are_served_by_its_successor(cluster: Cluster)
     assert own.error is None
 
 
-def test_write_replaced_by_another_leader_has_no_effect(cluster: Cluster) -> None:
+def test_write_replaced_by_another_leader_has_no_effect(cluster: SimulatedCluster) -> None:
     n0 = cluster.machines[0]
     cluster.isolate(n0)
     lost = n0.write(b"lost")
@@ -271,7 +273,7 @@ def test_write_replaced_by_another_leader_has_no_effect(cluster: Cluster) -> Non
     assert n0.replica.store.get(b"lost") is None
 
 
-def test_the_commit_index_reaches_followers_without_traffic(cluster: Cluster) -> None:
+def test_the_commit_index_reaches_followers_without_traffic(cluster: SimulatedCluster) -> None:
     leader, follower, _ = cluster.machines
     completion = leader.write(b"k")
     cluster.until(lambda: completion.calls)
@@ -282,7 +284,7 @@ def test_the_commit_index_reaches_followers_without_traffic(cluster: Cluster) ->
     assert follower.replica.store.get(b"k") is not None
 
 
-def test_stale_reads_need_no_other_node(cluster: Cluster) -> None:
+def test_stale_reads_need_no_other_node(cluster: SimulatedCluster) -> None:
     n0 = cluster.machines[0]
     cluster.until(lambda: not n0.replica.is_new)
     cluster.isolate(n0)
@@ -295,7 +297,7 @@ def test_stale_reads_need_no_other_node(cluster: Cluster) -> None:
     assert completion.value.last_contact_ms > 2000
 
 
-def test_appended_write_gets_a_new_deadline(cluster: Cluster) -> None:
+def test_appended_write_gets_a_new_deadline(cluster: SimulatedCluster) -> None:
     """The timeout for finding a leader no longer applies once the write is in the log."""
     leader, *others = cluster.machines
     for machine in others:
@@ -311,7 +313,7 @@ def test_appended_write_gets_a_new_deadline(cluster: Cluster) -> None:
 
 
 def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
-    cluster = Cluster(3, leader_wait_s=60, request_timeout_s=2).found()
+    cluster = SimulatedCluster(3, leader_wait_s=60, request_timeout_s=2).found()
     leader = cluster.led_by(0)
     cluster.run(1.0)
     for machine in cluster.machines[1:]:
@@ -324,7 +326,7 @@ def test_appended_write_times_out_regardless_of_the_leader_wait() -> None:
 
 @pytest.mark.slow
 def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
-    cluster = Cluster(3, leader_wait_s=0).found()
+    cluster = SimulatedCluster(3, leader_wait_s=0).found()
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for _ in range(100):
         for machine in (leader, follower):
@@ -337,7 +339,7 @@ def test_zero_leader_wait_still_allows_a_known_leader_to_respond() -> None:
     assert handed_over.error is None
 
 
-def test_catch_up_index_is_learned_from_the_leader_after_a_start(cluster: Cluster) -> None:
+def test_catch_up_index_is_learned_from_the_leader_after_a_start(cluster: SimulatedCluster) -> None:
     cluster.until(lambda: all(m.replica.members.lag.start_index for m in cluster.machines))
     n2 = cluster.machines[2]
     n2.kill()
@@ -359,7 +361,7 @@ def stop(machine: Machine) -> list[bool]:
 
 
 def test_stopping_leader_transfers_leadership_and_completes_pending_requests(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     """RC-57."""
     leader = cluster.machines[0]
@@ -374,7 +376,7 @@ def test_stopping_leader_transfers_leadership_and_completes_pending_requests(
 
 
 @pytest.mark.slow
-def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
+def test_continuous_requests_do_not_delay_shutdown(cluster: SimulatedCluster) -> None:
     leader = cluster.machines[0]
     completions: list[Completion] = []
 
@@ -397,7 +399,7 @@ def test_continuous_requests_do_not_delay_shutdown(cluster: Cluster) -> None:
 
 
 def test_node_without_a_leader_stops_in_time_and_fails_its_requests(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     n0 = cluster.machines[0]
     cluster.isolate(n0)
@@ -412,7 +414,7 @@ def test_node_without_a_leader_stops_in_time_and_fails_its_requests(
     assert isinstance(late.error, NoLeader)
 
 
-def test_read_in_the_core_fails_at_shutdown(cluster: Cluster) -> None:
+def test_read_in_the_core_fails_at_shutdown(cluster: SimulatedCluster) -> None:
     """It is in none of the queues of ``PendingRequests``."""
     n0 = cluster.machines[0]
     cluster.isolate(n0)
@@ -424,7 +426,7 @@ def test_read_in_the_core_fails_at_shutdown(cluster: Cluster) -> None:
     assert isinstance(read.error, NoLeader)
 
 
-def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: Cluster) -> None:
+def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: SimulatedCluster) -> None:
     leader, n1, _ = cluster.machines
     leader.clock.pause()
     cluster.run(0.01)
@@ -435,7 +437,7 @@ def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: Cluster) ->
 
 
 def test_single_node_and_empty_node_stop_immediately() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     node = cluster.machines[0]
     cluster.until(lambda: node.replica.raft.role is Role.LEADER)
     empty = cluster.add("n7")
@@ -448,7 +450,7 @@ def test_single_node_and_empty_node_stop_immediately() -> None:
     assert cluster.world.now - began < 0.2
 
 
-def test_stopped_node_ignores_messages_and_serves_nothing(cluster: Cluster) -> None:
+def test_stopped_node_ignores_messages_and_serves_nothing(cluster: SimulatedCluster) -> None:
     n1 = cluster.machines[1]
     done = stop(n1)
     cluster.until(lambda: done)
@@ -465,7 +467,9 @@ def test_stopped_node_ignores_messages_and_serves_nothing(cluster: Cluster) -> N
 # -- removal ------------------------------------------------------------------------------------------
 
 
-def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster: Cluster) -> None:
+def test_removed_node_persists_its_removal_fails_its_requests_and_stops(
+    cluster: SimulatedCluster,
+) -> None:
     """RC-47."""
     leader, _, n2 = cluster.machines
     cluster.until(lambda: n2.replica.members.lag.start_index)
@@ -482,7 +486,7 @@ def test_removed_node_persists_its_removal_fails_its_requests_and_stops(cluster:
     assert n2.replica.requests.pending.count == 0
 
 
-def test_removal_that_is_never_committed_stops_no_node(cluster: Cluster) -> None:
+def test_removal_that_is_never_committed_stops_no_node(cluster: SimulatedCluster) -> None:
     """RC-47: the next leader truncates it."""
     n0, n1, n2 = cluster.machines
     cluster.run(0.5)
@@ -497,7 +501,7 @@ def test_removal_that_is_never_committed_stops_no_node(cluster: Cluster) -> None
     assert not n2.stored_identity.set_aside
 
 
-def test_request_from_a_callback_during_shutdown_is_rejected(cluster: Cluster) -> None:
+def test_request_from_a_callback_during_shutdown_is_rejected(cluster: SimulatedCluster) -> None:
     n2 = cluster.machines[2]
     again: list[Completion] = []
 
@@ -514,7 +518,7 @@ def test_request_from_a_callback_during_shutdown_is_rejected(cluster: Cluster) -
     assert [type(found.error) for found in again] == [NoLeader, NoLeader]
 
 
-def test_event_loop_stall_is_logged(cluster: Cluster) -> None:
+def test_event_loop_stall_is_logged(cluster: SimulatedCluster) -> None:
     """RC-69: the log must show operators why an election happened."""
     leader = cluster.machines[0]
     leader.clock.pause()
@@ -526,7 +530,7 @@ def test_event_loop_stall_is_logged(cluster: Cluster) -> None:
 
 
 @pytest.mark.slow
-def test_leader_outage_is_logged_once_with_the_missing_members(cluster: Cluster) -> None:
+def test_leader_outage_is_logged_once_with_the_missing_members(cluster: SimulatedCluster) -> None:
     last = cluster.machines[0]
     for other in cluster.machines[1:]:
         other.kill()
@@ -542,7 +546,7 @@ def test_leader_outage_is_logged_once_with_the_missing_members(cluster: Cluster)
     assert [55 < fields["seconds"] < 70 for fields in last.events("outage_ended")] == [True]
 
 
-def test_leader_with_a_hung_disk_transfers_leadership(cluster: Cluster) -> None:
+def test_leader_with_a_hung_disk_transfers_leadership(cluster: SimulatedCluster) -> None:
     """RC-69: otherwise it would keep sending heartbeats and committing, but never respond to clients."""
     leader = cluster.machines[0]
     leader.journal.hold = True

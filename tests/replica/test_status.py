@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvnode.replica.last_contact import LeaderContact
 from tests.support.clock import NodeClock, World
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 
 def test_contact_age_counts_from_startup_until_a_leader_is_heard() -> None:
@@ -32,7 +32,7 @@ def test_losing_and_finding_a_leader() -> None:
 
 
 def test_status_of_each_role() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.until(lambda: all(m.replica.members.lag.start_index for m in cluster.machines))
     cluster.run(0.5)
@@ -50,7 +50,7 @@ def test_status_of_each_role() -> None:
 
 def test_restarted_leader_reports_its_new_address() -> None:
     """Every pod may have a new address, but the membership retains the ones they joined with."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     leader.transport._hello = leader.transport.hello._replace(address="elsewhere:1")
     status = leader.replica.status()
@@ -58,14 +58,14 @@ def test_restarted_leader_reports_its_new_address() -> None:
 
 
 def test_waiting_node_reports_what_it_waits_for() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[0].start()
     cluster.run(3.0)
     status = cluster.machines[0].replica.status()
     assert status.state == "bootstrapping"
     assert status.reason == "found 1 of 3 expected nodes"
     joining = cluster.add("n3")
-    joining.settings = Cluster(0).settings
+    joining.settings = SimulatedCluster(0).settings
     joining.start()
     cluster.run(3.0)
     assert joining.replica.status().state == "joining"
@@ -73,7 +73,7 @@ def test_waiting_node_reports_what_it_waits_for() -> None:
 
 
 def test_isolated_node_reports_no_leader_and_no_connections() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     n2 = cluster.machines[2]
     cluster.isolate(n2)

@@ -38,8 +38,8 @@ from kvnode.transport.framing import HEADER_BYTES, pack_frame, pack_messages, un
 from kvnode.transport.settings import TransportSettings
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster as Replicas
-from tests.support.raft.cluster import Cluster, nid
+from tests.support.cluster import SimulatedCluster as Replicas
+from tests.support.raft.cluster import RaftCluster, nid
 
 pytestmark = pytest.mark.slow
 
@@ -72,7 +72,7 @@ def appended(entries: tuple[Entry, ...]) -> AppendEntries:
 )
 def test_every_append_that_a_leader_sends_is_accepted(runs: list[tuple[int, int]]) -> None:
     """Runs of equally sized entries exercise both the count limit and the size limit."""
-    cluster = Cluster(2)
+    cluster = RaftCluster(2)
     leader = cluster.elect(1)
     budget = 16 << 20
     for count, size in runs:
@@ -189,7 +189,7 @@ def forwarding_batch() -> int:
 
 
 def test_membership_too_large_for_other_nodes_is_rejected() -> None:
-    cluster = Cluster(3)
+    cluster = RaftCluster(3)
     leader = cluster.elect(1)
     cluster.run(2)
     new = leader.raw.membership

@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.errors import DiskFailed, KvnodeError
 from kvnode.space.monitor import SETTLE_S, DiskSpaceMonitor
-from kvnode.space.reclaimer import PAUSE_S, Reclaimer, Usage
+from kvnode.space.reclaimer import PAUSE_S, Reclaimer, StoreUsage
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from tests.space.manual_loop import Loop
@@ -174,18 +174,18 @@ def test_writes_resume_if_little_more_than_the_reserve_stays_free(
 @pytest.mark.parametrize(
     ("free", "usage", "is_swept"),
     [
-        pytest.param(99, Usage(1, 100, 600), False, id="nearly full and unchanged"),
-        pytest.param(99, Usage(2, 100, 600), True, id="nearly full and overwritten"),
-        pytest.param(150, Usage(2, 100, 605), False, id="low and grown a little"),
-        pytest.param(150, Usage(2, 100, 620), True, id="low and grown"),
-        pytest.param(150, Usage(2, 95, 600), True, id="low and some keys deleted"),
-        pytest.param(900, Usage(2, 95, 900), False, id="plenty and some keys deleted"),
-        pytest.param(900, Usage(2, 50, 600), True, id="plenty and many keys deleted"),
+        pytest.param(99, StoreUsage(1, 100, 600), False, id="nearly full and unchanged"),
+        pytest.param(99, StoreUsage(2, 100, 600), True, id="nearly full and overwritten"),
+        pytest.param(150, StoreUsage(2, 100, 605), False, id="low and grown a little"),
+        pytest.param(150, StoreUsage(2, 100, 620), True, id="low and grown"),
+        pytest.param(150, StoreUsage(2, 95, 600), True, id="low and some keys deleted"),
+        pytest.param(900, StoreUsage(2, 95, 900), False, id="plenty and some keys deleted"),
+        pytest.param(900, StoreUsage(2, 50, 600), True, id="plenty and many keys deleted"),
         pytest.param(99, None, False, id="snapshot in progress"),
     ],
 )
 def test_space_is_reclaimed_when_that_may_help(
-    free: int, usage: Usage | None, is_swept: bool
+    free: int, usage: StoreUsage | None, is_swept: bool
 ) -> None:
     reclaimer, loop, usages, steps = swept_once()
     usages.append(usage)
@@ -195,8 +195,8 @@ def test_space_is_reclaimed_when_that_may_help(
     assert len(steps) == 1 + is_swept
 
 
-def swept_once() -> tuple[Reclaimer, Loop, list[Usage | None], list[bytes]]:
-    disk, usages, steps = Disk(0), list[Usage | None]([Usage(1, 100, 600)]), list[bytes]()
+def swept_once() -> tuple[Reclaimer, Loop, list[StoreUsage | None], list[bytes]]:
+    disk, usages, steps = Disk(0), list[StoreUsage | None]([StoreUsage(1, 100, 600)]), list[bytes]()
     reclaimer = Reclaimer(
         disk.volume, disk.loop, disk.trace, usage=lambda: usages[-1], step=steps.append
     )
@@ -207,16 +207,16 @@ def swept_once() -> tuple[Reclaimer, Loop, list[Usage | None], list[bytes]]:
 @pytest.mark.parametrize(
     ("free", "usage", "is_urgent"),
     [
-        pytest.param(125, Usage(2, 100, 900), False, id="enough space"),
-        pytest.param(124, Usage(2, 100, 900), True, id="short and grown"),
-        pytest.param(110, Usage(2, 100, 610), False, id="half of the headroom is left"),
-        pytest.param(109, Usage(2, 100, 611), True, id="less is left"),
-        pytest.param(99, Usage(2, 100, 600), False, id="nearly full with nothing to free"),
-        pytest.param(99, Usage(2, 99, 600), True, id="nearly full after a delete"),
+        pytest.param(125, StoreUsage(2, 100, 900), False, id="enough space"),
+        pytest.param(124, StoreUsage(2, 100, 900), True, id="short and grown"),
+        pytest.param(110, StoreUsage(2, 100, 610), False, id="half of the headroom is left"),
+        pytest.param(109, StoreUsage(2, 100, 611), True, id="less is left"),
+        pytest.param(99, StoreUsage(2, 100, 600), False, id="nearly full with nothing to free"),
+        pytest.param(99, StoreUsage(2, 99, 600), True, id="nearly full after a delete"),
     ],
 )
 def test_sweep_is_urgent_only_if_writes_depend_on_it(
-    free: int, usage: Usage, is_urgent: bool
+    free: int, usage: StoreUsage, is_urgent: bool
 ) -> None:
     reclaimer, loop, usages, steps = swept_once()
     usages.append(usage)
@@ -229,7 +229,7 @@ def test_sweep_that_lacks_space_is_not_urgent() -> None:
     """Otherwise the data could never be copied to a node with a larger volume."""
     disk = Disk(0)
     reclaimer = Reclaimer(
-        disk.volume, disk.loop, disk.trace, usage=lambda: Usage(1, 100, 600), step=bytes
+        disk.volume, disk.loop, disk.trace, usage=lambda: StoreUsage(1, 100, 600), step=bytes
     )
     for _ in range(2):
         reclaimer.poll(50, may_sweep=True)

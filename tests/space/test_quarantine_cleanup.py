@@ -13,7 +13,7 @@ from kvnode.disk.files import OsFileSystem
 from kvnode.space.quarantine_cleanup import (
     INTERVAL_S,
     RECEIPT_NAME,
-    Position,
+    CommittedEntry,
     QuarantineCleaner,
     write_receipt,
 )
@@ -21,7 +21,7 @@ from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from tests.space.manual_loop import Loop
 
-REMOVED_AT = Position("ours", 3, 50)
+REMOVED_AT = CommittedEntry("ours", 3, 50)
 
 
 class Directory:
@@ -48,7 +48,9 @@ class Directory:
         os.utime(copy, (at, at))
         return copy
 
-    def clean(self, committed: Position | None = REMOVED_AT, *, is_short: bool = False) -> None:
+    def clean(
+        self, committed: CommittedEntry | None = REMOVED_AT, *, is_short: bool = False
+    ) -> None:
         self.loop.now += INTERVAL_S
         self.cleaner.poll(committed, is_short=is_short)
 
@@ -74,11 +76,16 @@ def test_only_the_newest_copy_is_kept_until_it_expires(data: Directory) -> None:
 
 @pytest.mark.parametrize(
     "committed",
-    [None, Position("ours+1", 9, 99), Position("ours", 2, 99), Position("ours", 9, 49)],
+    [
+        None,
+        CommittedEntry("ours+1", 9, 99),
+        CommittedEntry("ours", 2, 99),
+        CommittedEntry("ours", 9, 49),
+    ],
     ids=["unknown", "recovered", "earlier term", "earlier index"],
 )
 def test_copy_is_kept_unless_its_cluster_has_reached_its_last_entry(
-    data: Directory, committed: Position | None
+    data: Directory, committed: CommittedEntry | None
 ) -> None:
     copy = data.quarantine("a")
     data.clean(committed, is_short=True)

@@ -13,7 +13,7 @@ from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.lists.reading import list_version, read_list
-from kvnode.store.lists.sources import Instances, Keys
+from kvnode.store.lists.sources import Instances, PrefixKeys
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
 from tests.support.store.applying import apply
@@ -25,7 +25,7 @@ class Folder:
     def __init__(self) -> None:
         self.store = Store(MemoryEngine())
         self.encoded = 0
-        self.source = Keys(b"a/", self.encode)
+        self.source = PrefixKeys(b"a/", self.encode)
         apply(self.store, *[KvSet(b"a/%03d" % number, b"") for number in range(100)])
 
     def encode(self, raw: bytes, _record: bytes) -> bytes:
@@ -112,7 +112,7 @@ def test_changed_node_invalidates_the_lists_of_all_its_services(services: int) -
 def test_list_that_outgrows_the_cache_is_read_completely() -> None:
     folder = Folder()
     item = bytes(PART_BYTES_MAX // 110)
-    folder.source = Keys(b"a/", lambda _raw, _record: item)
+    folder.source = PrefixKeys(b"a/", lambda _raw, _record: item)
     assert folder.read()[0] == 100
     apply(folder.store, *[KvSet(b"a/new%d" % number, b"") for number in range(20)])
     assert [folder.read()[0], folder.read()[0]] == [120, 120]

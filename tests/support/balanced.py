@@ -18,7 +18,7 @@ from kvnode.http import HttpSettings
 from kvnode.replica.futures import wait_for
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 from tests.support.waiting import until
 
 MANAGEMENT = "11111111-2222-4333-8444-555555555555"
@@ -124,7 +124,7 @@ class Balanced:
         runner.start()
         stack.push_async_callback(runner.close)
         context = {"ownership": ownership, "local_health": runner.local}
-        node = await stack.enter_async_context(Node(replica, context, **settings))
+        node = await stack.enter_async_context(HttpNode(replica, context, **settings))
         self._wires[number] = node.wire
         handover = Handover(replica, machine.name, ownership, lambda: self.configured)
         await stack.enter_async_context(background(handover.run(), "handover"))

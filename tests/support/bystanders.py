@@ -7,13 +7,13 @@ from typing import Any
 
 from kvnode.replica.settings import ReplicaSettings
 from tests.support import mistakes
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 
 class Bystander(Machine):
     """A machine on the host ``host``. Its node may have the name of a member, as in a second Helm release."""
 
-    def __init__(self, cluster: Cluster, host: str, name: str, **settings: Any) -> None:
+    def __init__(self, cluster: SimulatedCluster, host: str, name: str, **settings: Any) -> None:
         self.host = host
         super().__init__(cluster, name)
         self.address = f"{host}:1"
@@ -46,7 +46,7 @@ class Bystander(Machine):
 
 
 def unrelated(
-    cluster: Cluster, names: list[str], *, writes: int, agent: str = ""
+    cluster: SimulatedCluster, names: list[str], *, writes: int, agent: str = ""
 ) -> list[Bystander]:
     """Bootstrap another cluster, in which a client writes ``writes`` times. The agent is the last machine."""
     servers = [

@@ -13,10 +13,10 @@ from tests.support.clock import World, derive
 from tests.support.machine import CLUSTER, Completion, Machine
 from tests.support.network import Network, NetworkConditions
 
-__all__ = ["CLUSTER", "Cluster", "Completion", "Machine"]
+__all__ = ["CLUSTER", "Completion", "Machine", "SimulatedCluster"]
 
 
-class Cluster:
+class SimulatedCluster:
     """Machines ``n0``, ``n1`` … on one network."""
 
     def __init__(
@@ -57,7 +57,7 @@ class Cluster:
         self.machines[-1].level = self.level
         return self.machines[-1]
 
-    def found(self, level: int = LEVEL) -> Cluster:
+    def found(self, level: int = LEVEL) -> SimulatedCluster:
         """Start all machines as initial members, as if a bootstrap had set at most this feature level."""
         members = tuple(machine.member() for machine in self.machines)
         for machine in self.machines:

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from kvnode.raft.types import SnapshotMeta
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.checks import check
 
 
-def assert_identical(cluster: Cluster) -> None:
+def assert_identical(cluster: SimulatedCluster) -> None:
     indexes = lambda: {m.replica.store.applied_index for m in cluster.machines}  # noqa: E731
     cluster.until(lambda: len(indexes()) == 1)
     assert len({m.replica.store.digest for m in cluster.machines}) == 1
@@ -18,11 +18,11 @@ def assert_identical(cluster: Cluster) -> None:
         assert machine.fatal is None
 
 
-def behind(count: int = 3, **settings: Any) -> tuple[Cluster, Machine, Machine]:
+def behind(count: int = 3, **settings: Any) -> tuple[SimulatedCluster, Machine, Machine]:
     """Return a cluster, its leader, and a partitioned follower that is behind the leader's compacted
     log.
     """
-    cluster = Cluster(count, log_entries_max=10, **settings).found()
+    cluster = SimulatedCluster(count, log_entries_max=10, **settings).found()
     leader, late = cluster.led_by(0), cluster.machines[-1]
     cluster.until(lambda: late.record.level == cluster.level)
     cluster.isolate(late)

@@ -6,12 +6,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 
 def join_graph(
     lists: Mapping[str, Iterable[str]], *, expect: int = 3, seed: int = 0, **roles: Iterable[str]
-) -> Cluster:
+) -> SimulatedCluster:
     """Return machines that have not started yet.
 
     Args:
@@ -27,7 +27,7 @@ def join_graph(
         "bootstrap": {"bootstrap_expect": 1},
         "stand_ins": {"pledges_without_expect": True},
     }
-    cluster = Cluster(0, seed=seed, bootstrap_expect=expect)
+    cluster = SimulatedCluster(0, seed=seed, bootstrap_expect=expect)
     for name, listed in lists.items():
         machine = cluster.add(name)
         machine.seeds = [f"{other}:1" for other in listed]
@@ -39,7 +39,7 @@ def join_graph(
     return cluster
 
 
-def is_complete(cluster: Cluster) -> bool:
+def is_complete(cluster: SimulatedCluster) -> bool:
     """Whether all machines are in one cluster with a leader, and its voters are exactly the servers."""
     leader = cluster.leader()
     if leader is None or not all(machine.is_up for machine in cluster.machines):
@@ -51,7 +51,7 @@ def is_complete(cluster: Cluster) -> bool:
     )
 
 
-def founders(cluster: Cluster) -> list[Machine]:
+def founders(cluster: SimulatedCluster) -> list[Machine]:
     """Return the machines whose latest process has bootstrapped a cluster."""
     return [machine for machine in cluster.machines if machine.events("cluster_founded")]
 

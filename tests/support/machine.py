@@ -37,7 +37,7 @@ from tests.support.network import SimTransport
 from tests.support.threads import SimJournal, SimWorker
 
 if TYPE_CHECKING:
-    from tests.support.cluster import Cluster
+    from tests.support.cluster import SimulatedCluster
 
 CLUSTER = "the-cluster"
 EPOCH = 1_800_000_000.0
@@ -54,7 +54,7 @@ class Machine:
     is_disk_hung = False
     """Whether no journal write and no job completes."""
 
-    def __init__(self, cluster: Cluster, name: str) -> None:
+    def __init__(self, cluster: SimulatedCluster, name: str) -> None:
         self.cluster = cluster
         self.name = name
         self.address = f"{name}:1"

@@ -10,13 +10,13 @@ from kvnode.agent.failure import disaster_recovery
 from kvnode.disk.journal import open_journal
 from kvnode.replica.state.recovery import recover as recover_from_crash
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import DATA
 
 
-def established(servers: int = 3, *, has_agent: bool = False, **settings: Any) -> Cluster:
+def established(servers: int = 3, *, has_agent: bool = False, **settings: Any) -> SimulatedCluster:
     """Return a cluster that ``n0`` leads and that holds the key ``old``. The agent is the last machine."""
-    cluster = Cluster(servers, **settings).found()
+    cluster = SimulatedCluster(servers, **settings).found()
     cluster.submit(cluster.led_by(0), KvSet(b"old", b"v"))
     if has_agent:
         agent = cluster.add("agent")
@@ -101,7 +101,7 @@ def restart(*machines: Machine) -> None:
         machine.start()
 
 
-def serving(cluster: Cluster, after_s: float = 5.0) -> list[Machine]:
+def serving(cluster: SimulatedCluster, after_s: float = 5.0) -> list[Machine]:
     """Let virtual time pass, and return the machines that then complete a consistent read."""
     cluster.run(after_s)
     reads = {machine: machine.read() for machine in cluster.up()}

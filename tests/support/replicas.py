@@ -14,7 +14,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.facade import Consistency, ReadView, Status
 from kvnode.store.commands.base import Command
 from tests.support.clock import LoopWorld
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 ME, OTHER, THIRD = IDS = [
     NodeId("11111111-1111-4111-8111-111111111111".replace("1", n)) for n in "123"
@@ -119,8 +119,10 @@ class ObservedReplica:
             request(done)
 
 
-def _start_cluster(ids: list[str], leader: int, level: int, settings: dict[str, Any]) -> Cluster:
-    cluster = Cluster(
+def _start_cluster(
+    ids: list[str], leader: int, level: int, settings: dict[str, Any]
+) -> SimulatedCluster:
+    cluster = SimulatedCluster(
         0, world=LoopWorld(), bootstrap_expect=len(ids), **{"finalize_after_s": 0, **settings}
     )
     for number, node_id in enumerate(ids):

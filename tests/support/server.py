@@ -23,7 +23,7 @@ from tests.support.waiting import HANG_S
 _ACLS = {"acl_enabled": True, "acl_default_policy": "deny", "acl_initial_management": MANAGEMENT}
 
 
-class Node(Endpoint):
+class HttpNode(Endpoint):
     """An HTTP server and its replica. Use it with ``async with``, or through the ``start`` fixture.
 
     Without TLS, requests share the connection ``wire``, so a concurrent one needs a ``Wire`` of its own.
@@ -99,7 +99,7 @@ class Node(Endpoint):
         await self.server.close()
 
 
-Start = Callable[..., Awaitable[Node]]
+Start = Callable[..., Awaitable[HttpNode]]
 
 
 @pytest.fixture
@@ -111,17 +111,17 @@ def short_linger(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def start(request: pytest.FixtureRequest, virtual_time: None) -> AsyncIterator[Start]:
-    """Return a function that starts a node. It takes the options of ``Node``."""
-    nodes: list[Node] = []
+    """Return a function that starts a node. It takes the options of ``HttpNode``."""
+    nodes: list[HttpNode] = []
     marker = request.node.get_closest_marker("feature_level")
 
     async def make(
         context: dict[str, Any] | None = None,
         replica: ObservedReplica | None = None,
         **settings: Any,
-    ) -> Node:
+    ) -> HttpNode:
         replica = replica or ObservedReplica(level=marker.args[0] if marker else LEVEL)
-        nodes.append(await Node(replica, context, **{"shutdown_s": 2.0, **settings}).start())
+        nodes.append(await HttpNode(replica, context, **{"shutdown_s": 2.0, **settings}).start())
         return nodes[-1]
 
     yield make
@@ -130,13 +130,13 @@ async def start(request: pytest.FixtureRequest, virtual_time: None) -> AsyncIter
 
 
 @pytest.fixture
-async def node(start: Start) -> Node:
+async def node(start: Start) -> HttpNode:
     return await start()
 
 
-async def serve() -> Node:
+async def serve() -> HttpNode:
     """Start a node for tests of clients, which need sessions with a short TTL."""
-    return await Node(session_ttl_min_s=0.1).start()
+    return await HttpNode(session_ttl_min_s=0.1).start()
 
 
 @pytest.fixture(scope="session")

@@ -26,7 +26,7 @@ class AsyncWorld(World):
     def __init__(self) -> None:
         super().__init__()
         self.loops: dict[NodeClock | None, SimulatedLoop] = {}
-        self.listeners: dict[tuple[str, int], Listener] = {}
+        self.listeners: dict[tuple[str, int], SimulatedListener] = {}
 
     def plan(
         self,
@@ -136,7 +136,7 @@ class SimulatedLoop(asyncio.BaseEventLoop):
         return near, near.protocol
 
 
-class Listener:
+class SimulatedListener:
     """A listening port."""
 
     def __init__(self, loop: SimulatedLoop, port: int, make_protocol: Any) -> None:

@@ -10,7 +10,7 @@ import pytest
 from tests.support.certificates import Files, files
 from tests.support.http.endpoint import Endpoint
 from tests.support.processes import LONG_TIMEOUTS, running_cluster
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 __all__ = ["files"]
 
@@ -21,7 +21,7 @@ async def node(
 ) -> AsyncIterator[Endpoint]:
     options = {"tls": files, "acls": True} if is_secure else {}
     if request.param == "in-process":
-        async with Node(**options) as started:
+        async with HttpNode(**options) as started:
             yield started
     else:
         async with running_cluster(tmp_path, 1, flags=LONG_TIMEOUTS, **options) as cluster:

@@ -22,7 +22,7 @@ PATIENT = TransportSettings(ping_s=HANG_S, greet_timeout_s=HANG_S, backoff_min_s
 """For tests on real time, in which a busy machine must not expire a timeout."""
 
 
-class Recorder:
+class RecordingDriver:
     """A driver that records its callbacks and sets ``changed`` on each one."""
 
     def __init__(self) -> None:
@@ -109,10 +109,10 @@ class Recorder:
         self.changed.set()
 
 
-class Node:
+class TransportNode:
     """A transport and its recorder. It is a wrapper because compiled classes cannot be subclassed."""
 
-    def __init__(self, transport: TcpTransport, recorder: Recorder) -> None:
+    def __init__(self, transport: TcpTransport, recorder: RecordingDriver) -> None:
         vars(self).update(transport=transport, recorder=recorder)
 
     def __getattr__(self, name: str) -> Any:
@@ -175,27 +175,27 @@ class Net:
     request_address = staticmethod(request_address)
 
     def __init__(self) -> None:
-        self.nodes: list[Node] = []
+        self.nodes: list[TransportNode] = []
 
     async def start(
         self, node_id: str = "a", cluster_id: str = "c", *, settings: Any = QUICK, **kwargs: Any
-    ) -> Node:
+    ) -> TransportNode:
         hello = kwargs.pop("hello", None) or make_hello(node_id, cluster_id)
-        recorder = Recorder()
+        recorder = RecordingDriver()
         transport = TcpTransport(hello, settings=settings, rng=random.Random(1), **kwargs)
         transport.attach(recorder)
-        node = Node(transport, recorder)
+        node = TransportNode(transport, recorder)
         self.nodes.append(node)
         await node.start()
         return node
 
-    async def pair(self, **kwargs: Any) -> tuple[Node, Node]:
+    async def pair(self, **kwargs: Any) -> tuple[TransportNode, TransportNode]:
         """Start the nodes a and b, and connect them in both directions."""
         a, b = await self.start("a", **kwargs), await self.start("b", **kwargs)
         self.connect(a, b)
         await until(lambda: a.connected() == {"b": True} and b.connected() == {"a": True})
         return a, b
 
-    def connect(self, *nodes: Node) -> None:
+    def connect(self, *nodes: TransportNode) -> None:
         for node in nodes:
             node.set_peers({n.node_id: (n.address,) for n in nodes})

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.tls.contexts import Leaf
+from kvnode.tls.contexts import LeafCertificate
 from kvnode.tls.expiry import expiry_warning
 
 
@@ -23,6 +23,6 @@ from kvnode.tls.expiry import expiry_warning
 def test_warning_begins_in_the_last_sixth_of_the_lifetime(
     now: int, ca_end: int, start: str
 ) -> None:
-    warning = expiry_warning(Leaf((), 0, 600, ca_end, ""), now)
+    warning = expiry_warning(LeafCertificate((), 0, 600, ca_end, ""), now)
     assert warning.startswith(start)
     assert bool(warning) == bool(start)

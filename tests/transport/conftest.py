@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.transports import PATIENT, Net, Recorder, make_hello, request_peer
+from tests.support.transports import PATIENT, Net, RecordingDriver, make_hello, request_peer
 from tests.support.waiting import HANG_S, until
 
 
@@ -28,5 +28,5 @@ def net_tools() -> Any:
         until=until,
         request=partial(request_peer, timeout_s=HANG_S),
         settings=PATIENT,
-        Recorder=Recorder,
+        Recorder=RecordingDriver,
     )

@@ -41,7 +41,7 @@ def parse_target(target: str) -> Address:
     return parse_address(f"localhost{target}" if is_local else target)
 
 
-class Dialer:
+class ProbeDialer:
     """Opens the connections of all probes. Failures are raised as ``OSError``."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote_to_bytes, urljoin, urlsplit
 
 import httptools
 
-from kvnode.agent.checks.dialer import Dialer
+from kvnode.agent.checks.dialer import ProbeDialer
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.definitions import OUTPUT_MAX
 from kvnode.net.addresses import Address, parse_address
@@ -66,7 +66,7 @@ class HttpProbe:
         self._request = _Request(method, definition.http, headers, definition.body.encode())
         self._encoded = self._request.encode()
 
-    async def run(self, dialer: Dialer, deadline: asyncio.Timeout) -> ProbeResult:
+    async def run(self, dialer: ProbeDialer, deadline: asyncio.Timeout) -> ProbeResult:
         """Send the request. The status code decides the result, even if the body is incomplete.
 
         Args:

@@ -16,7 +16,7 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import H2Error
 
-from kvnode.agent.checks.dialer import Dialer, Streams, parse_target
+from kvnode.agent.checks.dialer import ProbeDialer, Streams, parse_target
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.store.encoding.catalog import CRITICAL, PASSING, CheckDefinition
 
@@ -92,7 +92,7 @@ class _Client:
 
 @asynccontextmanager
 async def _connect(
-    dialer: Dialer, target: str, definition: CheckDefinition, *, use_tls: bool
+    dialer: ProbeDialer, target: str, definition: CheckDefinition, *, use_tls: bool
 ) -> AsyncIterator[_Client]:
     address = parse_target(target)
     async with dialer.connect(address, definition, use_tls=use_tls, protocol="h2") as streams:
@@ -104,7 +104,7 @@ async def _connect(
             raise ValueError(f"HTTP/2 protocol error: {error}") from error
 
 
-async def ping(dialer: Dialer, definition: CheckDefinition) -> ProbeResult:
+async def ping(dialer: ProbeDialer, definition: CheckDefinition) -> ProbeResult:
     """Send a PING frame and wait for its acknowledgment.
 
     Raises:
@@ -120,7 +120,7 @@ async def ping(dialer: Dialer, definition: CheckDefinition) -> ProbeResult:
     return ProbeResult(PASSING, "HTTP2 ping was successful")
 
 
-async def check_grpc(dialer: Dialer, definition: CheckDefinition) -> ProbeResult:
+async def check_grpc(dialer: ProbeDialer, definition: CheckDefinition) -> ProbeResult:
     """Call ``grpc.health.v1.Health/Check`` for ``host:port`` or ``host:port/service``.
 
     Raises:

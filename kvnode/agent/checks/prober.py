@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from kvnode.agent.checks import http
-from kvnode.agent.checks.dialer import Dialer, parse_target, pending_target, timeout_s
+from kvnode.agent.checks.dialer import ProbeDialer, parse_target, pending_target, timeout_s
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.agent.checks.scripts import Scripts
 from kvnode.catalog.definitions import OUTPUT_MAX
@@ -74,7 +74,7 @@ class Prober:
 
     def __init__(self) -> None:
         self.scripts = Scripts()
-        self._dialer = Dialer()
+        self._dialer = ProbeDialer()
         self._http_probes: dict[str, http.HttpProbe] = {}
         self._has_http2 = False
         self._is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ

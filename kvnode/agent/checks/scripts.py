@@ -48,7 +48,7 @@ class Scripts:
 
     def __init__(self) -> None:
         self._commands: dict[bytes, Sequence[str]] = {}
-        self._runs: dict[bytes, _Run] = {}
+        self._runs: dict[bytes, _Execution] = {}
         """The latest run of each check."""
 
     def parse(self, definition: Definition, build: placeholders.Build) -> Register:
@@ -91,7 +91,7 @@ class Scripts:
         previous = self._runs.get(fold(check.check_id))
         if previous is not None and not await previous.ends_within(timeout_s):
             return ProbeResult(CRITICAL, f"{message}\n\n{_STILL_RUNNING}")
-        run = _Run(command)
+        run = _Execution(command)
         self._runs[fold(check.check_id)] = run
         try:
             if await run.ends_within(timeout_s):
@@ -114,7 +114,7 @@ def _problem(arguments: Any, fields: dict[str, Any]) -> str:
     return f"a check cannot have both args and {others[0]}" if others else ""
 
 
-class _Run:
+class _Execution:
     """One execution of a command, in a thread of its own.
 
     The thread may block forever: a process can hang on a dead network volume, or belong to another user after

@@ -10,7 +10,7 @@ from kvnode.agent.settings import peer_address
 from kvnode.agent.tasks.configured_services import registration_of
 from kvnode.agent.tasks.security import read_secrets, tls_files
 from kvnode.config import Config, LoadedConfig
-from kvnode.config.notices import Findings
+from kvnode.config.notices import ConfigNotices
 from kvnode.discovery.retry_join import parse_retry_join
 from kvnode.errors import BadRequest, SettingError
 from kvnode.tls.contexts import build
@@ -19,7 +19,7 @@ from kvnode.tls.expiry import expiry_warning
 
 def value_problems(loaded: LoadedConfig) -> list[str]:
     """Return an error for each invalid address, peer secret, service and check."""
-    config, findings = loaded.config, Findings()
+    config, findings = loaded.config, ConfigNotices()
     if config.advertise:
         with findings.collecting():
             peer_address(config)
@@ -47,7 +47,7 @@ def value_problems(loaded: LoadedConfig) -> list[str]:
 
 def file_problems(config: Config) -> list[str]:
     """Return a message for each certificate or secret file that is unusable on this host."""
-    findings = Findings()
+    findings = ConfigNotices()
     if config.tls_cert_file and config.tls_key_file:
         with findings.collecting():
             build(tls_files(config))

@@ -45,7 +45,7 @@ from kvnode.acl.templates import TEMPLATES, is_built_in
 from kvnode.backup.archive import state as records
 from kvnode.backup.archive import templates
 from kvnode.backup.archive.omissions import Omission, Omissions
-from kvnode.backup.archive.scratch import Scratch, Table
+from kvnode.backup.archive.scratch import ScratchRows, Table
 from kvnode.backup.archive.state import (
     Fields,
     exact_json,
@@ -273,7 +273,7 @@ class ArchivedAcls(NamedTuple):
 class AclReader:
     """Collects the ACLs of an archive."""
 
-    def __init__(self, scratch: Scratch) -> None:
+    def __init__(self, scratch: ScratchRows) -> None:
         self._omissions = Omissions()
         self._warnings: list[str] = []
         self._records: Table[AclRecord] = Table(scratch)

@@ -18,7 +18,7 @@ from itertools import starmap
 from typing import Any, Final, NamedTuple
 
 from kvnode.backup.archive.omissions import Omissions
-from kvnode.backup.archive.scratch import Scratch, Table
+from kvnode.backup.archive.scratch import ScratchRows, Table
 from kvnode.backup.archive.state import (
     EXTRA,
     REGISTER,
@@ -215,7 +215,7 @@ class ArchivedNode(NamedTuple):
 class ArchivedCatalog:
     """The nodes of an archive. Iteration yields them in the order of their folded names."""
 
-    def __init__(self, scratch: Scratch) -> None:
+    def __init__(self, scratch: ScratchRows) -> None:
         self.nodes: Table[tuple[Node, bool]] = Table(scratch)
         """Each node, and whether it is a member, by folded name."""
         self.has_members = False
@@ -245,7 +245,7 @@ class ArchivedCatalog:
 class CatalogRecordReader:
     """Collects the catalog of an archive."""
 
-    def __init__(self, omissions: Omissions, scratch: Scratch) -> None:
+    def __init__(self, omissions: Omissions, scratch: ScratchRows) -> None:
         """Report the records that cannot be restored to ``omissions``."""
         self._omissions = omissions
         self._catalog = ArchivedCatalog(scratch)

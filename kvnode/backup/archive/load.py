@@ -27,7 +27,7 @@ from kvnode.backup.archive.client_limits import archived_client_limits
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.queries import QueryReader
 from kvnode.backup.archive.quotas import archived_quotas
-from kvnode.backup.archive.scratch import Scratch, Table
+from kvnode.backup.archive.scratch import ScratchRows, Table
 from kvnode.backup.archive.state import (
     ArchiveRecord,
     Fields,
@@ -108,7 +108,7 @@ class LoadedArchive(NamedTuple):
     client_limits: tuple[ClientLimit, ...] = ()
 
 
-def load(state: IO[bytes], index: int = 0, scratch: Scratch | None = None) -> LoadedArchive:
+def load(state: IO[bytes], index: int = 0, scratch: ScratchRows | None = None) -> LoadedArchive:
     """Validate ``state.bin`` and prepare its restore.
 
     Args:
@@ -120,12 +120,12 @@ def load(state: IO[bytes], index: int = 0, scratch: Scratch | None = None) -> Lo
         BadArchive: It is corrupt, contradicts itself or exceeds a limit.
     """
     try:
-        return _load(state, index, scratch or Scratch())
+        return _load(state, index, scratch or ScratchRows())
     except LimitError as error:
         raise BadArchive(f"the archive cannot be restored: {error}") from error
 
 
-def _load(state: IO[bytes], index: int, scratch: Scratch) -> LoadedArchive:
+def _load(state: IO[bytes], index: int, scratch: ScratchRows) -> LoadedArchive:
     first_pass = _FirstPass(scratch)
     reader = Reader(state, _WANTED)
     first_pass.header(reader.header)
@@ -168,7 +168,7 @@ def _name(kind: int) -> str:
 class _FirstPass:
     """Validates the records in the first pass, and collects everything except the keys."""
 
-    def __init__(self, scratch: Scratch) -> None:
+    def __init__(self, scratch: ScratchRows) -> None:
         self.sessions: Table[Session] = Table(scratch)
         self.session_count = 0
         self.delays: dict[bytes, int] = {}

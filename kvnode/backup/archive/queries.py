@@ -10,7 +10,7 @@ import re
 from typing import Any, Final
 
 from kvnode.backup.archive.omissions import Omissions
-from kvnode.backup.archive.scratch import Scratch, Table
+from kvnode.backup.archive.scratch import ScratchRows, Table
 from kvnode.backup.archive.state import Fields, exact_json, read_indexes, text
 from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE, PreparedQuery
 from kvnode.errors import BadArchive
@@ -43,7 +43,7 @@ _is_uuid: Final = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12
 class QueryReader:
     """Collects the prepared queries of an archive."""
 
-    def __init__(self, omissions: Omissions, scratch: Scratch) -> None:
+    def __init__(self, omissions: Omissions, scratch: ScratchRows) -> None:
         """Report the queries that cannot be restored to ``omissions``."""
         self._omissions = omissions
         self.queries: Table[PreparedQuery] = Table(scratch)

@@ -19,7 +19,7 @@ def _unusable(error: OSError) -> DiskNearlyFull:
     return DiskNearlyFull(f"cannot store the records of the archive: {error}")
 
 
-class Scratch:
+class ScratchRows:
     """The rows of all tables, which are freed with the last table. One thread may use it at a time.
 
     Every method raises ``DiskNearlyFull`` if the temporary file cannot be used.
@@ -69,7 +69,7 @@ class Scratch:
 class Table(Generic[V]):
     """Records under UTF-8 keys. Iteration yields copies of the records in key order."""
 
-    def __init__(self, scratch: Scratch, prefix: bytes = b"") -> None:
+    def __init__(self, scratch: ScratchRows, prefix: bytes = b"") -> None:
         self.scratch = scratch
         self._prefix = prefix or scratch.new_prefix()
 

@@ -123,7 +123,7 @@ def indexes(value: Any) -> Fields:
     return {b"CreateIndex": value.create_index, b"ModifyIndex": value.modify_index}
 
 
-class _Window:
+class _RereadableFile:
     """A file that retains the bytes of the current record, so that they can be read again."""
 
     def __init__(self, state: IO[bytes]) -> None:
@@ -168,7 +168,7 @@ class Reader:
         """
         self._wanted = wanted
         self._position = 0
-        self._window = _Window(state)
+        self._window = _RereadableFile(state)
         self._unpacker = _unpacker(self._window)
         self._unpacker_at = 0
         try:
@@ -235,7 +235,7 @@ class Reader:
         return msgpack.unpackb(data, raw=True, strict_map_key=False)
 
 
-def _unpacker(window: _Window) -> Any:
+def _unpacker(window: _RereadableFile) -> Any:
     return msgpack.Unpacker(
         window,
         read_size=_READ_BYTES,

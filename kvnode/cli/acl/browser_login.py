@@ -22,7 +22,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Final
 from urllib.parse import parse_qsl, urlsplit
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail, print_message
 from kvnode.client.results import parse_object
 from kvnode.errors import PermissionDenied, Reason
@@ -35,7 +35,7 @@ _STDIN: Final = 0
 
 
 def sign_in(
-    cluster: Cluster, method: str, meta: Mapping[str, str], address: str, *, no_browser: bool
+    cluster: ClusterAccess, method: str, meta: Mapping[str, str], address: str, *, no_browser: bool
 ) -> dict[str, Any]:
     """Return the token of a person. ``address`` is the host and port of the redirect."""
     is_remote = no_browser or not _has_browser()
@@ -84,7 +84,7 @@ def _host_and_port(address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def _post(cluster: Cluster, route: str, fields: Mapping[str, object]) -> dict[str, Any]:
+def _post(cluster: ClusterAccess, route: str, fields: Mapping[str, object]) -> dict[str, Any]:
     body = json.dumps(fields).encode()
     try:
         reply = cluster.call(

@@ -60,7 +60,7 @@ Variables = Annotated[Values, repeatable("--var", "KEY:VALUE", "Variable of the 
 
 
 @dataclass(frozen=True)
-class Grants:
+class GrantOptions:
     """The options that link policies, roles and identities."""
 
     policy_names: PolicyNames = None
@@ -83,7 +83,7 @@ class Grants:
 
 
 @dataclass(frozen=True)
-class AddedGrants(Grants):
+class AddedGrants(GrantOptions):
     """The options that add links to a token."""
 
     policy_names: Annotated[Values, repeatable("--append-policy-name", "NAME", "Policy to add")] = (

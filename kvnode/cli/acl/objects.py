@@ -11,7 +11,7 @@ import typer
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.cli.acl.text import Item, folded, format_list, format_object
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import emit, emit_json, emit_text, fail, print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
@@ -120,7 +120,7 @@ async def find(kv: KvnodeClient, kind: AclKind, object_id: str = "", name: str =
     return found
 
 
-def show_list(cluster: Cluster, kind: AclKind, display: Display, **filters: str) -> None:
+def show_list(cluster: ClusterAccess, kind: AclKind, display: Display, **filters: str) -> None:
     """Print all objects of a kind."""
     items = cluster.call(lambda kv: kv.acl_list(kind, **filters))
     if display.output is Format.json:
@@ -130,7 +130,7 @@ def show_list(cluster: Cluster, kind: AclKind, display: Display, **filters: str)
 
 
 def update(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     kind: AclKind,
     object_id: str,
     name: str,
@@ -148,7 +148,9 @@ def update(
     return cluster.call(run)
 
 
-def delete(cluster: Cluster, kind: AclKind, object_id: str, name: str, output: Format) -> None:
+def delete(
+    cluster: ClusterAccess, kind: AclKind, object_id: str, name: str, output: Format
+) -> None:
     """Delete an object and report it. Exits with 1 if it does not exist."""
 
     async def run(kv: KvnodeClient) -> str:

@@ -20,7 +20,7 @@ from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
 from kvnode.cli.acl.objects import id_of, replacing, warn_about_rules
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
-from kvnode.cli.connection import Cluster, expect_requests
+from kvnode.cli.connection import ClusterAccess, expect_requests
 from kvnode.cli.output import print_message
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
@@ -40,7 +40,7 @@ _TEXT_FIELDS: Final = {
 """The fields that this module reads, by their lower-case names: the API ignores their case."""
 
 
-class Change(NamedTuple):
+class ObjectChange(NamedTuple):
     """The result for one object."""
 
     kind: str
@@ -62,10 +62,12 @@ class _Step(NamedTuple):
 class Reconciler:
     """Applies one document. An empty ``owner`` leaves the objects unmarked."""
 
-    def __init__(self, cluster: Cluster, kv: KvnodeClient, owner: str) -> None:
+    def __init__(self, cluster: ClusterAccess, kv: KvnodeClient, owner: str) -> None:
         self._cluster, self._kv, self._owner = cluster, kv, owner
 
-    async def apply(self, file: AclFile, *, prune: bool, dry_run: bool) -> AsyncIterator[Change]:
+    async def apply(
+        self, file: AclFile, *, prune: bool, dry_run: bool
+    ) -> AsyncIterator[ObjectChange]:
         """Write the file's objects, then delete obsolete ones. A failed write prevents all deletions.
 
         A dry run yields the same changes, but sends only reads.
@@ -113,7 +115,7 @@ class Reconciler:
         for kind, item in obsolete:
             if not dry_run:
                 await self._kv.acl_delete(kind, id_of(kind, item))
-            yield Change(kind.replace("-", " "), _name(kind, item), "deleted")
+            yield ObjectChange(kind.replace("-", " "), _name(kind, item), "deleted")
         self._warn_about_wider_rules(steps, obsolete, listed.get("binding-rule", ()))
         await self._warn_about_logins(steps)
 
@@ -153,7 +155,7 @@ class Reconciler:
 
     async def _apply_quotas(
         self, wanted: Mapping[str, Limits], *, dry_run: bool
-    ) -> AsyncIterator[Change]:
+    ) -> AsyncIterator[ObjectChange]:
         """Set the quotas. They come first, so that they limit the permissions that the file grants."""
         existing = limits_by_prefix(await list_quotas(self._kv)) if wanted else {}
         for prefix, limits in wanted.items():
@@ -164,13 +166,13 @@ class Reconciler:
             if fields and not dry_run:
                 await write_quota(self._kv, prefix, limits)
             action = "created" if not former else "updated" if fields else "unchanged"
-            yield Change(
+            yield ObjectChange(
                 "quota", prefix or '""', action, fields=tuple(fields) if dry_run and former else ()
             )
 
     async def _predict(
         self, steps: list[_Step], listed: Mapping[AclKind, tuple[Item, ...]]
-    ) -> AsyncIterator[Change]:
+    ) -> AsyncIterator[ObjectChange]:
         """Yield the change that ``_write`` would make for each step."""
         from kvnode.cli.acl.dry_run import DryRun  # imports the server's validation, which is slow
 
@@ -191,7 +193,7 @@ class Reconciler:
             except ValueError as error:
                 raise BadRequest(f"{word} {name} would be rejected: {error}") from error
             action = "created" if existing is None else "updated" if fields else "unchanged"
-            yield Change(word, name, action, fields=fields)
+            yield ObjectChange(word, name, action, fields=fields)
 
     def _index(self, listed: Mapping[AclKind, tuple[Item, ...]]) -> dict[tuple[str, ...], Item]:
         """Index the objects by each key that ``_find`` uses. The newest token with a description wins."""
@@ -272,20 +274,20 @@ class Reconciler:
                 if (is_replaced or is_owned) and (kind, id_of(kind, item)) not in retained:
                     yield kind, item
 
-    async def _write(self, step: _Step) -> Change:
+    async def _write(self, step: _Step) -> ObjectChange:
         kind, wanted, existing = step
         fields, word, name = self._marked(step), kind.replace("-", " "), _name(kind, wanted)
         if existing is None:
             created = await self._kv.acl_create(kind, fields)
             is_generated = kind == "token" and not wanted.get("SecretID")
-            return Change(word, name, "created", created["SecretID"] if is_generated else "")
+            return ObjectChange(word, name, "created", created["SecretID"] if is_generated else "")
         if kind == "auth-method":  # the list omits the configuration
             existing = await self._kv.acl_get(kind, existing["Name"]) or existing
         updated = await self._kv.acl_update(
             kind, id_of(kind, existing), replacing(existing, fields)
         )
         is_same = _content(updated) == _content(existing)
-        return Change(word, name, "unchanged" if is_same else "updated")
+        return ObjectChange(word, name, "unchanged" if is_same else "updated")
 
     def _marked(self, step: _Step) -> Item:
         """Return the fields to write, with the owner in the description."""

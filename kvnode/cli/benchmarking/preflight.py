@@ -6,7 +6,7 @@ from dataclasses import replace
 from ssl import SSLEOFError, SSLSyscallError, SSLZeroReturnError
 from typing import Final
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail, print_message
 from kvnode.client import KvnodeClient
 from kvnode.errors import KvnodeError, Reason
@@ -18,7 +18,7 @@ _TLS_MISTAKES: Final = frozenset({
 })  # fmt: skip
 
 
-def check_tls_options(cluster: Cluster) -> None:
+def check_tls_options(cluster: ClusterAccess) -> None:
     """Exit with 1 if the TLS options fit no address.
 
     Other failures are left to the load generator, which waits for a cluster that is still starting.
@@ -35,7 +35,7 @@ def check_tls_options(cluster: Cluster) -> None:
         print_message(f"kvnode: warning: {mistake}")
 
 
-def _tls_mistake(cluster: Cluster) -> str:
+def _tls_mistake(cluster: ClusterAccess) -> str:
     async def probe(kv: KvnodeClient) -> None:
         await kv.requester.request("GET", "/v1/status/leader", [("stale", "")], retry=False)
 

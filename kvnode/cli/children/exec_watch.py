@@ -7,7 +7,7 @@ import signal
 from collections.abc import Callable, Mapping, Sequence
 
 from kvnode.cli.children.user_command import Program
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import fail, print_message
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
 from kvnode.formats import Item
@@ -26,7 +26,7 @@ def parse_signal(name: str) -> signal.Signals:
 
 
 def run_watched(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefixes: Sequence[str],
     command: Sequence[str],
     base: Mapping[bytes, bytes],

@@ -9,12 +9,12 @@ from kvnode.cli.cluster.clients import (
     missing_members,
     token_table,
 )
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import ask, fail, print_message
 from kvnode.errors import NotNow, PermissionDenied
 
 
-def confirm_address(cluster: Cluster, address: str, question: str, *, yes: bool) -> None:
+def confirm_address(cluster: ClusterAccess, address: str, question: str, *, yes: bool) -> None:
     """Print the recent users of an IP address on stderr, and exit with 1 unless the operator agrees.
 
     ``question`` is a sentence such as ``Limit 10.0.0.7?``. ``yes`` is the command's ``--yes``: the users are
@@ -25,13 +25,13 @@ def confirm_address(cluster: Cluster, address: str, question: str, *, yes: bool)
         fail("nothing was changed; pass --yes to proceed without confirmation")
 
 
-def show_users(cluster: Cluster, address: str) -> None:
+def show_users(cluster: ClusterAccess, address: str) -> None:
     """Print the recent users of an IP address on stderr, with a warning if there are several."""
     for line in _describe_users(cluster, address):
         print_message(line)
 
 
-def _describe_users(cluster: Cluster, address: str) -> list[str]:
+def _describe_users(cluster: ClusterAccess, address: str) -> list[str]:
     unknown = f"Warning: the users of {address} are unknown"
     try:
         usage = fetch(cluster, "/usage/cluster", address=address)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import table
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, Reason
@@ -24,7 +24,7 @@ _LOAD: Final = {
 }
 
 
-def fetch(cluster: Cluster, path: str, **parameters: object) -> Any:
+def fetch(cluster: ClusterAccess, path: str, **parameters: object) -> Any:
     """Return a route's JSON document, or None if the server's version lacks the route."""
 
     async def get(kv: KvnodeClient) -> Any:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvnode.cli.cluster.limits import limits_if_available
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.client.routes import base_url
 from kvnode.diagnosis import Diagnosis, Problem, analyze
 from kvnode.errors import ConnectionRefused, KvnodeError, PermissionDenied, Reason
@@ -26,7 +26,7 @@ _TLS_REASONS: Final = (
 """The reasons which mean that a server responded, but not with the expected TLS setup."""
 
 
-async def diagnose(cluster: Cluster) -> Diagnosis:
+async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     """Query all addresses concurrently, so that a node that hangs does not delay the others.
 
     The first view that includes a leader is used, and otherwise the one that reaches the most nodes.
@@ -55,7 +55,7 @@ def widest_view(views: list[Diagnosis]) -> Diagnosis:
     return widest
 
 
-async def _view(cluster: Cluster) -> Diagnosis:
+async def _view(cluster: ClusterAccess) -> Diagnosis:
     """Return the cluster as one node sees it. Without access to ``/pods``, use its readiness probe."""
     address = str(base_url(cluster.addresses[0]).origin())
     async with cluster.client(patient=False) as kv:
@@ -79,7 +79,7 @@ async def _view(cluster: Cluster) -> Diagnosis:
     return Diagnosis(problems=list(problems_from_probe(address, report, pods)))
 
 
-async def _with_limits(cluster: Cluster, diagnosis: Diagnosis) -> Diagnosis:
+async def _with_limits(cluster: ClusterAccess, diagnosis: Diagnosis) -> Diagnosis:
     """Add the client limits, except during an outage, when reading them would only delay the report."""
     if any(problem.is_outage for problem in diagnosis.problems):
         return diagnosis

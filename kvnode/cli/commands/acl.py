@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.acl.objects import Display, Format, FormatOption
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import Output, OutputOption, confirm, fail, print_message
 from kvnode.client.routes import path_segment
@@ -19,7 +19,7 @@ app = typer.Typer(help="Manage ACL policies, roles, tokens and auth methods.", n
 
 @app.command("bootstrap")
 def bootstrap(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     file: Annotated[
         str, typer.Argument(help="File with a UUID to use as the secret, or - for stdin.")
     ] = "",
@@ -47,7 +47,7 @@ def bootstrap(
 
 @app.command("set-agent-token")
 def set_agent_token(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     kind: Annotated[str, typer.Argument(help="default or dns.")],
     secret: Annotated[str, typer.Argument(help="Secret; - reads stdin and @FILE reads a file.")],
     output: OutputOption = Output.text,

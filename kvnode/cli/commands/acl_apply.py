@@ -7,8 +7,8 @@ from typing import Annotated, Final
 import typer
 
 from kvnode.cli.acl.file import read_acl_file
-from kvnode.cli.acl.reconciler import Change, Reconciler, is_owner_name
-from kvnode.cli.connection import Cluster
+from kvnode.cli.acl.reconciler import ObjectChange, Reconciler, is_owner_name
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 from kvnode.client import KvnodeClient
 
@@ -17,7 +17,7 @@ _OUTCOMES: Final = {"created": "made", "updated": "kept", "unchanged": "kept", "
 
 
 def apply(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     file: Annotated[str, typer.Argument(help="JSON or YAML file, or - for stdin.")],
     owner: Annotated[
         str,
@@ -53,7 +53,7 @@ def apply(
     if owner and not is_owner_name(owner):
         fail("--owner must be 1 to 128 letters, digits and the characters . _ - / :", code=2)
     document = read_acl_file(file)
-    changes: list[Change] = []
+    changes: list[ObjectChange] = []
 
     async def apply_all(kv: KvnodeClient) -> None:
         async for change in Reconciler(cluster, kv, owner).apply(
@@ -75,7 +75,7 @@ def apply(
             emit_json(report | ({"dry_run": True} if dry_run else {}))
 
 
-def _as_text(change: Change, *, dry_run: bool) -> str:
+def _as_text(change: ObjectChange, *, dry_run: bool) -> str:
     action = (
         f"would be {change.action}" if dry_run and change.action != "unchanged" else change.action
     )
@@ -83,6 +83,6 @@ def _as_text(change: Change, *, dry_run: bool) -> str:
     return f"{change.kind} {change.name}: {action}{fields}"
 
 
-def _as_json(change: Change) -> dict[str, object]:
+def _as_json(change: ObjectChange) -> dict[str, object]:
     fields = {name: value for name, value in change._asdict().items() if value or name == "name"}
     return fields | {"outcome": _OUTCOMES[change.action]}

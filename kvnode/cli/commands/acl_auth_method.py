@@ -12,7 +12,7 @@ from kvnode.cli.acl import objects
 from kvnode.cli.acl.login_advice import warn_about_provider, warn_about_reference
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Name, NoMerge
 from kvnode.cli.acl.text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import argument_text
 from kvnode.cli.output import fail
@@ -96,7 +96,7 @@ class _Options:
 
 @app.command("create")
 def create(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     name: Name,
     kind: Annotated[str, typer.Option("--type", help="jwt, kubernetes or oidc.")],
     options: _Options,
@@ -112,14 +112,19 @@ def create(
 
 
 @app.command("read")
-def read(cluster: Cluster, name: Name, display: Display) -> None:
+def read(cluster: ClusterAccess, name: Name, display: Display) -> None:
     """Print an auth method with its configuration."""
     display.show("auth-method", cluster.call(lambda kv: objects.find(kv, "auth-method", name=name)))
 
 
 @app.command("update")
 def update(
-    cluster: Cluster, *, name: Name, options: _Options, no_merge: NoMerge = False, display: Display
+    cluster: ClusterAccess,
+    *,
+    name: Name,
+    options: _Options,
+    no_merge: NoMerge = False,
+    display: Display,
 ) -> None:
     """Change an auth method. --config replaces the whole configuration."""
 
@@ -133,12 +138,12 @@ def update(
 
 
 @app.command("delete")
-def delete(cluster: Cluster, name: Name, output: FormatOption = Format.text) -> None:
+def delete(cluster: ClusterAccess, name: Name, output: FormatOption = Format.text) -> None:
     """Delete an auth method, its binding rules and the tokens from its logins."""
     objects.delete(cluster, "auth-method", "", name, output)
 
 
 @app.command("list")
-def list_(cluster: Cluster, display: Display) -> None:
+def list_(cluster: ClusterAccess, display: Display) -> None:
     """List the auth methods."""
     objects.show_list(cluster, "auth-method", display)

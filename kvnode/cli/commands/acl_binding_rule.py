@@ -13,7 +13,7 @@ from kvnode.cli.acl.login_advice import warn_about_binding
 from kvnode.cli.acl.login_text import format_explanation
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, NoMerge
 from kvnode.cli.acl.text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import argument_text, key_values
 from kvnode.cli.output import emit_json, emit_text, fail
 from kvnode.client import KvnodeClient
@@ -49,7 +49,7 @@ Selector = Annotated[
 
 @app.command("create")
 def create(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     method: Method,
     bind_name: BindName,
@@ -77,14 +77,14 @@ def create(
 
 
 @app.command("read")
-def read(cluster: Cluster, rule_id: Id, display: Display) -> None:
+def read(cluster: ClusterAccess, rule_id: Id, display: Display) -> None:
     """Print a binding rule."""
     display.show("binding-rule", cluster.call(lambda kv: objects.find(kv, "binding-rule", rule_id)))
 
 
 @app.command("update")
 def update(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     rule_id: Id,
     bind_name: BindName = "",
@@ -113,13 +113,13 @@ def update(
 
 
 @app.command("delete")
-def delete(cluster: Cluster, rule_id: Id, output: FormatOption = Format.text) -> None:
+def delete(cluster: ClusterAccess, rule_id: Id, output: FormatOption = Format.text) -> None:
     """Delete a binding rule. Tokens from earlier logins keep their permissions."""
     objects.delete(cluster, "binding-rule", rule_id, "", output)
 
 
 @app.command("list")
-def list_(cluster: Cluster, *, method: Method = "", display: Display) -> None:
+def list_(cluster: ClusterAccess, *, method: Method = "", display: Display) -> None:
     """List the binding rules, optionally of one auth method."""
     filters = {"authmethod": method} if method else {}
     objects.show_list(cluster, "binding-rule", display, **filters)
@@ -127,7 +127,7 @@ def list_(cluster: Cluster, *, method: Method = "", display: Display) -> None:
 
 @app.command("explain")
 def explain(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     method: Method = "",
     claims: Annotated[

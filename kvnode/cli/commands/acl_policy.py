@@ -11,7 +11,7 @@ from kvnode.cli.acl import objects
 from kvnode.cli.acl.grants import repeatable
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
 from kvnode.cli.acl.text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import argument_text
 
 app = typer.Typer(help="Manage policies, which contain rules.", no_args_is_help=True)
@@ -42,7 +42,7 @@ class _Options:
 
 
 @app.command("create")
-def create(cluster: Cluster, name: Name, options: _Options, display: Display) -> None:
+def create(cluster: ClusterAccess, name: Name, options: _Options, display: Display) -> None:
     """Create a policy.
 
     Examples: kvnode acl policy create --name shop --rules 'key_prefix "shop/" { policy = "write" }' ·
@@ -55,14 +55,14 @@ def create(cluster: Cluster, name: Name, options: _Options, display: Display) ->
 
 
 @app.command("read")
-def read(cluster: Cluster, *, policy_id: Id = "", name: Name = "", display: Display) -> None:
+def read(cluster: ClusterAccess, *, policy_id: Id = "", name: Name = "", display: Display) -> None:
     """Print a policy with its rules."""
     display.show("policy", cluster.call(lambda kv: objects.find(kv, "policy", policy_id, name)))
 
 
 @app.command("update")
 def update(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     policy_id: Id = "",
     name: Name = "",
@@ -81,13 +81,13 @@ def update(
 
 @app.command("delete")
 def delete(
-    cluster: Cluster, policy_id: Id = "", name: Name = "", output: FormatOption = Format.text
+    cluster: ClusterAccess, policy_id: Id = "", name: Name = "", output: FormatOption = Format.text
 ) -> None:
     """Delete a policy. Tokens and roles that link it lose its rules."""
     objects.delete(cluster, "policy", policy_id, name, output)
 
 
 @app.command("list")
-def list_(cluster: Cluster, display: Display) -> None:
+def list_(cluster: ClusterAccess, display: Display) -> None:
     """List the policies, without their rules."""
     objects.show_list(cluster, "policy", display)

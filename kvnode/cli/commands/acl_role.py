@@ -7,7 +7,7 @@ import typer
 from kvnode.cli.acl import grants, objects
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Id, Name, NoMerge
 from kvnode.cli.acl.text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.client import KvnodeClient
 
 app = typer.Typer(help="Manage roles, which are named sets of policies.", no_args_is_help=True)
@@ -15,7 +15,7 @@ app = typer.Typer(help="Manage roles, which are named sets of policies.", no_arg
 
 @app.command("create")
 def create(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     name: Name,
     description: Description = None,
@@ -34,7 +34,7 @@ def create(
     """
     grants.require_template(variables, template)
     templates = grants.templates(template, template_file, variables)
-    links = grants.Grants(policy_names, policy_ids, services=services, nodes=nodes)
+    links = grants.GrantOptions(policy_names, policy_ids, services=services, nodes=nodes)
 
     async def run(kv: KvnodeClient) -> Item:
         fields = objects.given(Name=name, Description=description)
@@ -44,14 +44,14 @@ def create(
 
 
 @app.command("read")
-def read(cluster: Cluster, *, role_id: Id = "", name: Name = "", display: Display) -> None:
+def read(cluster: ClusterAccess, *, role_id: Id = "", name: Name = "", display: Display) -> None:
     """Print a role."""
     display.show("role", cluster.call(lambda kv: objects.find(kv, "role", role_id, name)))
 
 
 @app.command("update")
 def update(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     role_id: Id = "",
     name: Name = "",
@@ -75,7 +75,7 @@ def update(
     grants.require_template(variables, template, append_template)
     replacing = grants.templates(template, template_file, variables)
     adding = grants.templates(append_template, append_template_file, variables)
-    links = grants.Grants(policy_names, policy_ids, services=services, nodes=nodes)
+    links = grants.GrantOptions(policy_names, policy_ids, services=services, nodes=nodes)
     fields = objects.given(
         Name=name or None, Description=description, TemplatedPolicies=replacing or None
     )
@@ -88,13 +88,13 @@ def update(
 
 @app.command("delete")
 def delete(
-    cluster: Cluster, role_id: Id = "", name: Name = "", output: FormatOption = Format.text
+    cluster: ClusterAccess, role_id: Id = "", name: Name = "", output: FormatOption = Format.text
 ) -> None:
     """Delete a role. Tokens that link it lose its permissions."""
     objects.delete(cluster, "role", role_id, name, output)
 
 
 @app.command("list")
-def list_(cluster: Cluster, display: Display) -> None:
+def list_(cluster: ClusterAccess, display: Display) -> None:
     """List the roles."""
     objects.show_list(cluster, "role", display)

@@ -10,7 +10,7 @@ from kvnode.cli.acl import objects
 from kvnode.cli.acl.grants import Variables, templates
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption, Name
 from kvnode.cli.acl.text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import argument_text
 from kvnode.client import KvnodeClient
 from kvnode.client.routes import path_segment
@@ -29,7 +29,7 @@ _RULES: Final = typer.Option(
 
 @app.command("create")
 def create(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     name: Name,
     rules: Annotated[str, _RULES],
@@ -57,13 +57,15 @@ def create(
 
 
 @app.command("read")
-def read(cluster: Cluster, name: Name, display: Display) -> None:
+def read(cluster: ClusterAccess, name: Name, display: Display) -> None:
     """Print a template with its rules."""
     display.show(_KIND, cluster.call(lambda kv: objects.find(kv, _KIND, name=name)))
 
 
 @app.command("preview")
-def preview(cluster: Cluster, *, name: Name, variables: Variables = None, display: Display) -> None:
+def preview(
+    cluster: ClusterAccess, *, name: Name, variables: Variables = None, display: Display
+) -> None:
     """Print the policy that a template gives for a name.
 
     Examples: kvnode acl templated-policy preview --name team --var name:shop
@@ -75,7 +77,7 @@ def preview(cluster: Cluster, *, name: Name, variables: Variables = None, displa
 
 @app.command("update")
 def update(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     name: Name,
     rules: Annotated[str | None, _RULES] = None,
@@ -90,12 +92,12 @@ def update(
 
 
 @app.command("delete")
-def delete(cluster: Cluster, name: Name, output: FormatOption = Format.text) -> None:
+def delete(cluster: ClusterAccess, name: Name, output: FormatOption = Format.text) -> None:
     """Delete a template. Tokens that link it are denied until it exists again."""
     objects.delete(cluster, _KIND, "", name, output)
 
 
 @app.command("list")
-def list_(cluster: Cluster, display: Display) -> None:
+def list_(cluster: ClusterAccess, display: Display) -> None:
     """List the names of the templates, including the built-in ones."""
     objects.show_list(cluster, _KIND, display)

@@ -9,7 +9,7 @@ import typer
 from kvnode.cli.acl import grants, objects
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption
 from kvnode.cli.acl.text import Item
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
@@ -29,10 +29,10 @@ Accessor = Annotated[
 
 @app.command("create")
 def create(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     description: Description = None,
-    links: grants.Grants,
+    links: grants.GrantOptions,
     template: grants.Template = "",
     variables: grants.Variables = None,
     template_file: grants.TemplateFile = "",
@@ -78,7 +78,7 @@ def create(
 
 @app.command("read")
 def read(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     accessor: Accessor = "",
     own: Annotated[bool, typer.Option("--self", help="Read the token of this command.")] = False,
@@ -110,11 +110,11 @@ def read(
 
 @app.command("update")
 def update(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     *,
     accessor: Accessor = "",
     description: Description = None,
-    replacing: grants.Grants,
+    replacing: grants.GrantOptions,
     template: grants.Template = "",
     variables: grants.Variables = None,
     template_file: grants.TemplateFile = "",
@@ -156,7 +156,11 @@ def update(
 
 @app.command("clone")
 def clone(
-    cluster: Cluster, *, accessor: Accessor = "", description: Description = None, display: Display
+    cluster: ClusterAccess,
+    *,
+    accessor: Accessor = "",
+    description: Description = None,
+    display: Display,
 ) -> None:
     """Create a token with the permissions of another one."""
 
@@ -168,12 +172,14 @@ def clone(
 
 
 @app.command("delete")
-def delete(cluster: Cluster, accessor: Accessor = "", output: FormatOption = Format.text) -> None:
+def delete(
+    cluster: ClusterAccess, accessor: Accessor = "", output: FormatOption = Format.text
+) -> None:
     """Delete a token, which revokes it immediately."""
     objects.delete(cluster, "token", accessor, "", output)
 
 
 @app.command("list")
-def list_(cluster: Cluster, display: Display) -> None:
+def list_(cluster: ClusterAccess, display: Display) -> None:
     """List the tokens, without their secrets."""
     objects.show_list(cluster, "token", display)

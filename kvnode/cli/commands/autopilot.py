@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, request_object
+from kvnode.cli.connection import ClusterAccess, request_object
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.output import (
     Output,
@@ -31,7 +31,7 @@ _CONFIGURATION = "/v1/operator/autopilot/configuration"
 
 @app.command("get-config")
 def get_config(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     output: OutputOption = Output.text,
 ) -> None:
     """Print the autopilot configuration.
@@ -48,7 +48,7 @@ def get_config(
 
 @app.command("set-config")
 def set_config(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     cleanup_dead_servers: Annotated[
         bool | None,
         typer.Option(
@@ -119,7 +119,7 @@ def _comparable(value: object) -> object:
 
 @app.command("health")
 def health(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     output: OutputOption = Output.text,
 ) -> None:
     """Print the health of the members as the leader sees it. Exits with 1 if one is unhealthy.

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.bench.capacity import CapacitySearch, Step
+from kvnode.bench.capacity import CapacitySearch, RateStep
 from kvnode.bench.experiment import Experiment
 from kvnode.bench.plan import BenchPlan, Operation
 from kvnode.bench.thresholds import Threshold
@@ -19,7 +19,7 @@ from kvnode.cli.benchmarking.preflight import check_tls_options
 from kvnode.cli.benchmarking.printing import HtmlOption, print_run
 from kvnode.cli.benchmarking.progress import showing_progress
 from kvnode.cli.benchmarking.signals import stop_on_signals
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.output import Output, OutputOption, fail, print_message
 from kvnode.client.routes import base_url
@@ -31,7 +31,7 @@ _PRODUCTION_MIX = "get=45,recurse=15,health=15,renew=10,put=10,register=5"
 
 
 def bench(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     mix: Annotated[
         str,
         typer.Option(
@@ -216,7 +216,7 @@ async def _run(
     load = experiment.load
     remedy = shlex.join(["kvnode", "bench-clean", load.keys.run_id, f"--prefix={load.plan.prefix}"])
 
-    def print_step(step: Step) -> None:
+    def print_step(step: RateStep) -> None:
         if not quiet:
             print_message(f"rate {step.rate:,g} {step.result}")
 

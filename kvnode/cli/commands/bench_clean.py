@@ -15,7 +15,7 @@ import typer
 
 from kvnode.bench.fixtures import NAME_PREFIX
 from kvnode.bench.keys import writer_of
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, fail, print_message
 from kvnode.client import KvnodeClient
 
@@ -35,7 +35,7 @@ class _RunData:
 
 
 def bench_clean(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     run_id: Annotated[
         str | None, typer.Argument(help="The ID that the run printed when it started.")
     ] = None,

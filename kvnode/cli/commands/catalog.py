@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.connection import Cluster, Stale
+from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.inputs import key_values
 from kvnode.cli.output import (
     Output,
@@ -30,7 +30,7 @@ Filter = Annotated[str, typer.Option("--filter", help="Filter expression.")]
 
 @app.command("services")
 def services(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     tags: Annotated[bool, typer.Option("--tags", help="Also print each service's tags.")] = False,
     node: Annotated[str, typer.Option(metavar="NAME", help="Only services on this node.")] = "",
     node_meta: NodeMeta = None,
@@ -63,7 +63,7 @@ def services(
 
 @app.command("nodes")
 def nodes(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     detailed: Annotated[
         bool, typer.Option("--detailed", help="Also print tagged addresses and metadata.")
     ] = False,
@@ -101,7 +101,7 @@ def nodes(
 
 
 @app.command("datacenters")
-def datacenters(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def datacenters(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Print the name of the datacenter."""
     found = _get(cluster, "datacenters", None, stale=False)
     if output is Output.json:
@@ -111,7 +111,12 @@ def datacenters(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 
 def _get(
-    cluster: Cluster, route: str, node_meta: Sequence[str] | None, *, stale: bool, **options: str
+    cluster: ClusterAccess,
+    route: str,
+    node_meta: Sequence[str] | None,
+    *,
+    stale: bool,
+    **options: str,
 ) -> Any:
     query = make_query("stale" if stale else "default")
     query += [(name, value) for name, value in options.items() if value]

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.cli.commands.kv import Key
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import document
 from kvnode.cli.output import (
@@ -32,7 +32,7 @@ _REPORTS_MAX = 20
 
 
 def history(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Key,
     limit: Annotated[
         int, typer.Option("--limit", "-n", min=1, max=1000, help="Maximum number of revisions.")
@@ -85,7 +85,7 @@ def _time(time: datetime | None) -> str | None:
 
 
 def purge(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Annotated[str, typer.Argument(help="The key, or with --recurse a prefix.")],
     recurse: Annotated[
         bool, typer.Option("--recurse", help="Purge all keys under the prefix.")
@@ -112,7 +112,7 @@ def purge(
 
 
 def changes(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     since: Annotated[
         str,

@@ -24,7 +24,7 @@ from kvnode import __version__
 from kvnode.cli.cluster.diagnosis import diagnose
 from kvnode.cli.cluster.log_stream import follow_log
 from kvnode.cli.commands.status import as_json, as_text
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
 from kvnode.cli.output import Output, OutputOption, fail, finish, print_message
@@ -50,7 +50,7 @@ _CREDENTIALS: Final = re.compile(
 
 
 def debug(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     file: Annotated[
         str, typer.Argument(help="Archive to create. Default: kvnode-debug-TIME.tar.gz.")
     ] = "",
@@ -104,7 +104,9 @@ def redact(text: str, secrets: Iterable[str]) -> str:
     return _CREDENTIALS.sub(_REDACTED, text)
 
 
-async def _collect(cluster: Cluster, duration_s: float) -> tuple[dict[str, str], dict[str, str]]:
+async def _collect(
+    cluster: ClusterAccess, duration_s: float
+) -> tuple[dict[str, str], dict[str, str]]:
     """Return the content of each file, and the error of each file that is missing."""
     found = await diagnose(cluster)
     files = {
@@ -151,7 +153,7 @@ async def _collect(cluster: Cluster, duration_s: float) -> tuple[dict[str, str],
     return files, errors
 
 
-async def _first_responding(cluster: Cluster) -> Cluster:
+async def _first_responding(cluster: ClusterAccess) -> ClusterAccess:
     """Return a connection to one node, so that failover does not mix the files of several."""
     for address in cluster.addresses:
         node = replace(cluster, addresses=[address])

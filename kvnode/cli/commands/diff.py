@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.archives.age_keys import IdentityFiles, IdentityOption
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import counted_keys, document
 from kvnode.cli.keys.moments import call_on_history, moment
 from kvnode.cli.keys.plans import diff_lines, print_changes, print_omissions
@@ -20,7 +20,7 @@ from kvnode.errors import KvnodeError
 
 
 def diff(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Annotated[str, typer.Argument(help="The key, or with --recurse the first source.")],
     old: Annotated[
         str | None,
@@ -78,7 +78,9 @@ def diff(
     raise typer.Exit(1 if plan.changes else 2 if plan.skipped or plan.incomplete_prefixes else 0)
 
 
-def _diff_key(cluster: Cluster, key: str, old: str | None, new: str | None, output: Output) -> None:
+def _diff_key(
+    cluster: ClusterAccess, key: str, old: str | None, new: str | None, output: Output
+) -> None:
     first, last = moment(old), moment(new)
     if first is None:
         revisions = cluster.call(lambda kv: kv.history(key, limit=1)).revisions

@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, confirm
 from kvnode.client.routes import path_segment
 
 
 def event(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     name: Annotated[str, typer.Option(metavar="NAME", help="Name of the event.")],
     payload: Annotated[str, typer.Argument(help="Payload of the event.")] = "",
     node: Annotated[str, typer.Option(metavar="REGEX", help="Only nodes with this name.")] = "",

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_lines, fail, print_message
 from kvnode.client import KeyMatch, KvnodeClient
 
@@ -17,7 +17,7 @@ _PAGE_KEYS = 1000
 
 
 def grep(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     pattern: Annotated[str, typer.Argument(help="A regular expression in RE2's syntax.")],
     prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     ignore_case: Annotated[

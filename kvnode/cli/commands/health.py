@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.connection import Cluster, Stale, expect_requests
+from kvnode.cli.connection import ClusterAccess, Stale, expect_requests
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -32,7 +32,7 @@ _OUTPUT_CHARACTERS: Final = 200
 
 
 def health(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     service: Annotated[str, typer.Argument(help="Service whose instances to show.")] = "",
     watch: Annotated[
         bool, typer.Option("--watch", help="Print the instances after each change, until Ctrl-C.")

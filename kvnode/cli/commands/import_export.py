@@ -12,7 +12,7 @@ import typer
 
 from kvnode.cli.archives.age_keys import IdentityFiles, IdentityOption
 from kvnode.cli.commands.kv import consistency
-from kvnode.cli.connection import Cluster, Stale
+from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.formatting import counted_keys
 from kvnode.cli.hints import collecting_hints, warn
 from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
@@ -72,7 +72,7 @@ Prune = Annotated[
 
 
 def export(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     form: Annotated[
         FileFormat,
@@ -208,7 +208,7 @@ def _export_pairs(prefix: str, pairs: Iterable[KVPair]) -> None:
 
 
 def import_(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     data: Annotated[
         list[str] | None,
         typer.Argument(
@@ -356,7 +356,7 @@ def _as_origin(given: str) -> str:
 
 
 def store(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     items: Sequence[Item],
     prefix: str,
     output: Output,
@@ -413,12 +413,12 @@ def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:
         fail(problem, code=2)
 
 
-def _warn_of_hidden_keys(cluster: Cluster, prefix: str) -> None:
+def _warn_of_hidden_keys(cluster: ClusterAccess, prefix: str) -> None:
     if not cluster.call(lambda kv: sees_all(kv.requester, prefix)):
         print_message("ACLs may hide keys from the token, and --prune does not delete those")
 
 
-def _check_ttls(cluster: Cluster, plan: Plan) -> None:
+def _check_ttls(cluster: ClusterAccess, plan: Plan) -> None:
     """Exit with 2 if the plan has keys with a TTL, and the target is Consul."""
     expiring = [key for key, _, new in plan.changes if new and new.ttl]
     if not expiring:
@@ -463,7 +463,7 @@ def _advice_on_pruning(origin: str, folder: str) -> str:
     return f"to make {folder} equal to the export, run: {command}"
 
 
-def _apply(cluster: Cluster, plan: Plan, prefix: str, output: Output) -> Applied:
+def _apply(cluster: ClusterAccess, plan: Plan, prefix: str, output: Output) -> Applied:
     removed = sum(change.new is None for change in plan.changes)
     if removed and output is Output.text:
         print_message(f"removing {removed} keys under {prefix or 'the root'}")

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, CommandTimeout, ReadmitAfter
+from kvnode.cli.connection import ClusterAccess, CommandTimeout, ReadmitAfter
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
 from kvnode.config import SETTINGS, Config
 from kvnode.kubernetes import ApiServer
@@ -136,7 +136,7 @@ def ensure_secrets(
 
 @app.command("scale-down")
 def scale_down_command(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     statefulset: Annotated[str, typer.Option("--statefulset", help="Name of the StatefulSet.")],
     to: Annotated[int, typer.Option("--to", min=1, help="Number of pods after the scale-down.")],
     readmit_after: ReadmitAfter = 300.0,

@@ -8,8 +8,8 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.arguments import Command
-from kvnode.cli.connection import Cluster, Stale
+from kvnode.cli.arguments import CliCommand
+from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.durations import duration_option
 from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import (
@@ -66,7 +66,7 @@ Cas = Annotated[
 
 @app.command("get")
 def get(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Key = "",
     raw: Annotated[
         bool, typer.Option("--raw", help="Print only the value's bytes (the default).")
@@ -128,7 +128,7 @@ def _print_tree(prefix: str, pairs: Sequence[KVPair], output: Output) -> None:
         fail(f"no key begins with {prefix}")
 
 
-class _Put(Command):
+class _Put(CliCommand):
     """The ``put`` command, whose value may look like an option."""
 
     any_text = True
@@ -137,7 +137,7 @@ class _Put(Command):
 
 @app.command("put", cls=_Put)
 def put(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Key,
     value: Annotated[
         str | None,
@@ -183,7 +183,7 @@ def put(
 
 @app.command("delete")
 def delete(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Key,
     recurse: Annotated[
         bool, typer.Option("--recurse", help="Delete all keys with the prefix KEY.")
@@ -229,7 +229,7 @@ def delete(
 
 @app.command("list")
 def list_(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")] = "",
     separator: Annotated[
         str,
@@ -315,7 +315,7 @@ Overwrite = Annotated[
 
 @app.command("cp")
 def copy(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     source: Source,
     target: Target,
     recurse: Recurse = False,
@@ -334,7 +334,7 @@ def copy(
 
 @app.command("mv")
 def move(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     source: Source,
     target: Target,
     recurse: Recurse = False,
@@ -352,7 +352,7 @@ def move(
 
 
 def _transfer(
-    cluster: Cluster, transfer: Transfer, output: Output, *, dry_run: bool, show_values: bool
+    cluster: ClusterAccess, transfer: Transfer, output: Output, *, dry_run: bool, show_values: bool
 ) -> None:
     require_dry_run(dry_run=dry_run, show_values=show_values)
     if transfer.recurse:

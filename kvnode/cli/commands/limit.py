@@ -16,7 +16,7 @@ from kvnode.cli.cluster.limits import (
     list_limits,
     set_limit,
 )
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -50,7 +50,7 @@ def _parse_rate(text: str) -> float:
 
 @app.command("set")
 def set_(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     client: _Client,
     rate: Annotated[
         float,
@@ -93,7 +93,7 @@ def set_(
 
 
 @app.command("list")
-def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def list_(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """List the limits in force. Rates are per node.
 
     Examples: kvnode limit list · kvnode limit list -o json
@@ -110,7 +110,7 @@ def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 
 @app.command("delete")
-def delete(cluster: Cluster, client: _Client, output: OutputOption = Output.text) -> None:
+def delete(cluster: ClusterAccess, client: _Client, output: OutputOption = Output.text) -> None:
     """Lift the limit of a token or an address. Its waiting requests are served.
 
     Exits with 1 if the client is neither an address, an existing token nor in kvnode limit list.
@@ -122,7 +122,7 @@ def delete(cluster: Cluster, client: _Client, output: OutputOption = Output.text
     finish_effect(output, has_changed, done, reason, client=client)
 
 
-def _seen_token(cluster: Cluster, accessor: str) -> dict[str, Any] | None:
+def _seen_token(cluster: ClusterAccess, accessor: str) -> dict[str, Any] | None:
     """Return a token's recent usage, or None. This distinguishes a deleted token from a mistyped ID."""
     try:
         usage = fetch(cluster, "/usage/cluster")

@@ -7,12 +7,12 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.children.run_locked import LockedRun
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 
 
 def lock(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     name: Annotated[str, typer.Argument(help="Prefix of the lock's keys, such as locks/backup.")],
     command: Annotated[
         list[str],

@@ -14,7 +14,7 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.acl.login_text import format_prefixes
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import file_bytes, key_values, path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 from kvnode.errors import PermissionDenied, Reason
@@ -24,7 +24,7 @@ _POD_TOKEN: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"  # a p
 
 
 def login(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     method: Annotated[str, typer.Option(metavar="NAME", help="Name of the auth method.")],
     token_sink_file: Annotated[
         Path, typer.Option(help="File to write the secret to.", dir_okay=False, callback=path)
@@ -116,7 +116,7 @@ def _read_bearer(file: str) -> str:
         fail(f"--bearer-token-file {source}: {reason}{advice}", code=2)
 
 
-def logout(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def logout(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Revoke the token of this command. It must be from a login.
 
     Examples: kvnode logout --token-file token

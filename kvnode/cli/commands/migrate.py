@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, NoReturn, TypeVar
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.keys.sources import OtherCredentials
 from kvnode.cli.migration.comparison import (
     OTHER_PHASE,
@@ -42,7 +42,7 @@ _SHOWN_MAX: Final = 10
 
 @app.command("check")
 def check(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     address: Annotated[str, typer.Argument(help="Address of a Consul server or agent.")],
     ignore: Annotated[
         list[Subject] | None,
@@ -104,7 +104,7 @@ def check(
 
 
 def _read_both(
-    source: Cluster, target: Cluster, output: Output, *, with_keys: bool
+    source: ClusterAccess, target: ClusterAccess, output: Output, *, with_keys: bool
 ) -> tuple[ConsulInventory, KvnodeInventory]:
     """Read Consul last, so that the comparison includes as many late writes as possible."""
     first_index = _read("Consul", source, read_first_index, output)
@@ -119,7 +119,7 @@ def _read_both(
 
 def _read(
     name: str,
-    cluster: Cluster,
+    cluster: ClusterAccess,
     read: Callable[[KvnodeClient], Coroutine[Any, Any, T]],
     output: Output,
 ) -> T:
@@ -185,7 +185,7 @@ def _verdict(consul: ConsulInventory, phase: Phase, *, is_safe: bool) -> Iterato
 
 
 @app.command("finish")
-def finish(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def finish(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Let the sessions from Consul expire. Run it when all clients have switched.
 
     After kvnode snapshot restore --migrate, a session does not expire until it has been renewed in this

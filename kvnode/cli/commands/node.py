@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.cluster.log_stream import follow_log
-from kvnode.cli.connection import Cluster, request_object
+from kvnode.cli.connection import ClusterAccess, request_object
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -26,7 +26,7 @@ from kvnode.client.routes import path_segment
 from kvnode.errors import KvnodeError
 
 
-def info(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def info(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Print one node's Raft and runtime statistics."""
     stats = cluster.call(lambda kv: request_object(kv, "/v1/agent/self"))["Stats"]
     if output is Output.json:
@@ -37,7 +37,7 @@ def info(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 
 def monitor(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     log_level: Annotated[
         str, typer.Option(metavar="LEVEL", help="trace, debug, info, warn or error.")
     ] = "info",
@@ -54,7 +54,7 @@ def monitor(
     fail("the node closed the log stream")
 
 
-def reload(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def reload(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Reload one node's certificates, secrets, log level and service definitions, like SIGHUP."""
     cluster.require_one_address()
     cluster.call(lambda kv: kv.request("PUT", "/v1/agent/reload"))
@@ -62,7 +62,7 @@ def reload(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 
 def join(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     addresses: Annotated[list[str], typer.Argument(help="Peer addresses, as host or host:port.")],
     output: OutputOption = Output.text,
 ) -> None:
@@ -85,7 +85,7 @@ def join(
     confirm(output, f"Successfully joined cluster by contacting {count} nodes.", contacted=count)
 
 
-def leave(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def leave(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Remove one node from the cluster and shut it down.
 
     If the remaining voters would have no quorum, the command fails and the node keeps running.
@@ -96,7 +96,7 @@ def leave(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 
 def force_leave(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     name: Annotated[str, typer.Argument(help="Name of the member.")],
     prune: Annotated[bool, typer.Option("--prune", hidden=True)] = False,
     output: OutputOption = Output.text,

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from kvnode.cli.connection import Cluster, CommandTimeout, ReadmitAfter, Stale
+from kvnode.cli.connection import ClusterAccess, CommandTimeout, ReadmitAfter, Stale
 from kvnode.cli.formatting import format_members
 from kvnode.cli.output import (
     Output,
@@ -33,7 +33,7 @@ _ID_PART_MIN = 7
 
 
 def members(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     output: OutputOption = Output.text,
 ) -> None:
     """List the members of the cluster and show the leader.
@@ -50,7 +50,7 @@ async def _members(kv: KvnodeClient) -> tuple[tuple[Member, ...], str]:
 
 @raft.command("list-peers")
 def list_peers(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     stale: Stale = False,
     output: OutputOption = Output.text,
 ) -> None:
@@ -78,7 +78,7 @@ def list_peers(
 
 @raft.command("transfer-leader")
 def transfer_leader(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     to: Annotated[
         str, typer.Option("--to", "--id", help="Name or ID of the voter that becomes leader.")
     ] = "",
@@ -109,7 +109,7 @@ def transfer_leader(
 
 @raft.command("remove-peer")
 def remove_peer(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     name: Annotated[str, typer.Option("--name", help="Name of the member.")] = "",
     node_id: Annotated[str, typer.Option("--id", help="ID of the member.")] = "",
     address: Annotated[
@@ -140,7 +140,7 @@ def remove_peer(
 
 @app.command("scale")
 def scale(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     to: Annotated[int, typer.Option("--to", min=1, help="Number of pods after the scale-down.")],
     statefulset: Annotated[
         str,

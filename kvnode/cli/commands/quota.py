@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.cluster.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -31,7 +31,7 @@ _Prefix = Annotated[
 
 @app.command("set")
 def set_(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: _Prefix,
     keys: Annotated[int | None, typer.Option(min=0, help="The maximum number of keys.")] = None,
     size: Annotated[
@@ -60,7 +60,7 @@ def set_(
 
 
 @app.command("list")
-def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def list_(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """List the quotas with their usage.
 
     Examples: kvnode quota list · kvnode quota list -o json
@@ -80,7 +80,7 @@ def list_(cluster: Cluster, output: OutputOption = Output.text) -> None:
 
 
 @app.command("delete")
-def delete(cluster: Cluster, prefix: _Prefix, output: OutputOption = Output.text) -> None:
+def delete(cluster: ClusterAccess, prefix: _Prefix, output: OutputOption = Output.text) -> None:
     """Remove the quota of a prefix. Its keys stay.
 
     Examples: kvnode quota delete app/

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 import typer
 
 from kvnode.cli.children.reload_command import ReloadCommand
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.output import emit, fail, print_message
 from kvnode.cli.watching.key_watcher import KeyWatcher, exit_on_sigterm
@@ -24,7 +24,7 @@ _NOT_REPLACEABLE: Final = frozenset({errno.EBUSY, errno.EROFS, errno.EACCES})
 
 
 def render(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     template: Annotated[str, typer.Argument(help="Path of the Jinja2 template.")],
     output: Annotated[str, typer.Argument(help="File to write. Default: stdout.")] = "",
     watch: Annotated[
@@ -58,7 +58,7 @@ def render(
 
 
 async def _render(
-    cluster: Cluster, template: Path, output: str, *, watch: bool, command: str
+    cluster: ClusterAccess, template: Path, output: str, *, watch: bool, command: str
 ) -> None:
     from kvnode.cli.watching.templates import render_template  # imports Jinja2
 

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
-from kvnode.cli.connection import Cluster, request_object
+from kvnode.cli.connection import ClusterAccess, request_object
 from kvnode.cli.durations import duration_option, go_duration
 from kvnode.cli.inputs import key_values, path
 from kvnode.cli.output import (
@@ -49,7 +49,7 @@ class _Definition(NamedTuple):
 
 @app.command("register")
 def register(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     files: Files = None,
     name: Annotated[str, typer.Option(metavar="NAME", help="Name of the service.")] = "",
     service_id: ServiceId = "",
@@ -115,7 +115,7 @@ def register(
 
 @app.command("deregister")
 def deregister(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     files: Files = None,
     service_id: ServiceId = "",
     output: OutputOption = Output.text,
@@ -163,7 +163,7 @@ async def _ids_of_cluster(kv: KvnodeClient, kind: str) -> set[str]:
 
 
 def maint(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     enable: Annotated[bool, typer.Option("--enable", help="Enable maintenance mode.")] = False,
     disable: Annotated[bool, typer.Option("--disable", help="Disable maintenance mode.")] = False,
     service: Annotated[

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from kvnode.cli.cluster.address_users import confirm_address, show_users
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import table
 from kvnode.cli.hidden_sessions import may_hide_sessions
 from kvnode.cli.lock_holders import holders_of, keys_by_session
@@ -54,7 +54,7 @@ _Via = Annotated[
 
 @app.command("list")
 def list_(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     node: Annotated[str, typer.Option(metavar="NAME", help="Only sessions of this node.")] = "",
     key: Annotated[
         str | None,
@@ -105,7 +105,7 @@ def list_(
         emit_text(_creator_table(selected))
 
 
-def _select(cluster: Cluster, selection: CreatorFilter) -> list[CreatedSession]:
+def _select(cluster: ClusterAccess, selection: CreatorFilter) -> list[CreatedSession]:
     sessions = read_creators(cluster)
     if unknown := sum(not each.creator.via for each in sessions):
         print_message(
@@ -121,7 +121,7 @@ def _creator_table(sessions: Sequence[CreatedSession]) -> str:
 
 
 def _emit_sessions(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     sessions: Sequence[SessionInfo],
     creators: dict[str, Creator] | None,
     holders: dict[str, str],
@@ -186,7 +186,7 @@ def _counted(session_ids: Sequence[str]) -> str:
 
 
 def _destroy_selected(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     selection: CreatorFilter,
     output: Output,
     *,
@@ -226,7 +226,7 @@ def _destroy_selected(
 
 @app.command("destroy")
 def destroy(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     session: Annotated[
         str, typer.Argument(help="ID, or a unique prefix of at least 4 characters.")
     ] = "",

@@ -32,7 +32,7 @@ from kvnode.cli.archives.archive_input import (
     remote_archives,
     require_temporary_directory,
 )
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.inputs import path
 from kvnode.cli.output import (
@@ -110,7 +110,7 @@ def summarize_archive(file: IO[bytes], directory: str | None = None) -> ArchiveS
 
 @app.command("save")
 def save(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     file: Annotated[
         str, typer.Argument(help="Destination: a file, - for stdout, or s3://bucket/….")
     ],
@@ -202,7 +202,7 @@ def save(
         print_message(f"Encrypted to {len(recipients)} public key{'s' * (len(recipients) > 1)}")
 
 
-def _download(cluster: Cluster, file: IO[bytes], *, stale: bool, timeout: float) -> None:
+def _download(cluster: ClusterAccess, file: IO[bytes], *, stale: bool, timeout: float) -> None:
     """Write the cluster's archive to a file, and rewind the file."""
     with progress("saving", None, in_bytes=True) as advance:
 
@@ -217,7 +217,7 @@ def _download(cluster: Cluster, file: IO[bytes], *, stale: bool, timeout: float)
     file.seek(0)
 
 
-def _confirm(cluster: Cluster) -> None:
+def _confirm(cluster: ClusterAccess) -> None:
     """Report the stored backup to the cluster. A failure is only a warning, because the backup exists."""
     try:
         replace(cluster, timeout_s=_CONFIRM_S).call(lambda kv: kv.confirm_snapshot())
@@ -301,7 +301,7 @@ def _try_restore(archive: IO[bytes], timeout: float) -> None:
 
 @app.command("restore")
 def restore(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     file: Annotated[
         str, typer.Argument(help="kvnode or Consul archive: a file, - for stdin, or s3://bucket/….")
     ],

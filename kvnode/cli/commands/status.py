@@ -12,7 +12,7 @@ import typer
 
 from kvnode.cli.cluster.diagnosis import diagnose
 from kvnode.cli.cluster.limits import Limit, describe_client, describe_rate
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
@@ -29,7 +29,7 @@ Traffic = dict[str, dict[str, float | None]]
 
 
 def status(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     watch: Annotated[
         bool, typer.Option("--watch", help="Refresh until Ctrl-C, with request rates and latency.")
     ] = False,
@@ -57,7 +57,7 @@ def status(
     raise typer.Exit(1 if found.problems else 0)
 
 
-async def _watch(cluster: Cluster, interval_s: float, output: Output) -> None:
+async def _watch(cluster: ClusterAccess, interval_s: float, output: Output) -> None:
     before, before_at = Diagnosis(), 0.0
     while True:
         now = time.monotonic()

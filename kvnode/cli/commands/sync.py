@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.commands.import_export import Prune, store
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import path, reason
 from kvnode.cli.keys.effects import DryRun, ShowValues
 from kvnode.cli.keys.file_items import folder_items
@@ -19,7 +19,7 @@ from kvnode.formats.folders import file_names, write_folder
 
 
 def sync(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     source: Annotated[str, typer.Argument(help="Key prefix; with --push, the directory.")],
     target: Annotated[str, typer.Argument(help="Directory; with --push, the key prefix.")],
     once: Annotated[
@@ -78,7 +78,7 @@ def _as_prefix(prefix: str) -> str:
     return f"{prefix.strip('/')}/" if prefix.strip("/") else ""
 
 
-async def _mirror(cluster: Cluster, prefix: str, folder: Path, *, once: bool) -> None:
+async def _mirror(cluster: ClusterAccess, prefix: str, folder: Path, *, once: bool) -> None:
     async with cluster.client(patient=once) as kv:
         watcher = KeyWatcher(kv, lasting=not once)
         if not once:

@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import document
 from kvnode.cli.hints import hint_undo
@@ -83,7 +83,7 @@ _LOCKING: Final = ("lock", "unlock", "check-session")
 
 
 def txn(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     file: Annotated[str, typer.Argument(help="File with the operations, or - for stdin.")] = "-",
     dry_run: DryRun = False,
     show_values: ShowValues = False,

@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.hints import hint, warn
 from kvnode.cli.keys.deletion import confirm_deletion, undo_warning
 from kvnode.cli.keys.effects import DryRun
@@ -50,7 +50,7 @@ SkipExpired = Annotated[
 
 
 def undo(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     writes: Annotated[
         str,
         typer.Argument(
@@ -97,7 +97,7 @@ def _with_choices(plan: Plan, choice: Choice, *, skip_expired: bool) -> Plan:
     return plan if choice is Choice.fail else plan.resolved(choice.on_conflict)
 
 
-def _suggest_prefix(cluster: Cluster, plan: Plan, writes: str, prefix: str) -> None:
+def _suggest_prefix(cluster: ClusterAccess, plan: Plan, writes: str, prefix: str) -> None:
     """Name a folder for which the token gets a complete result."""
     folder = common_folder(change.key for change in plan.changes + plan.conflicts)
     if len(folder) <= len(prefix) or not cluster.call(lambda kv: sees_all(kv.requester, folder)):
@@ -117,7 +117,7 @@ def _span(text: str) -> range:
 
 
 def rollback(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Annotated[str, typer.Argument(help="The key, or with --recurse a prefix.")],
     when: Annotated[Any, typer.Argument(parser=moment, help=f"The state to restore: {FORMS}.")],
     recurse: Annotated[
@@ -198,12 +198,14 @@ def rollback(
         )
 
 
-def _print_time_of(cluster: Cluster, when: int | datetime, prefix: str) -> None:
+def _print_time_of(cluster: ClusterAccess, when: int | datetime, prefix: str) -> None:
     if isinstance(when, int):
         hint(cluster.call(lambda kv: describe_index(kv, when, prefix)))
 
 
-def _excluded_names(cluster: Cluster, prefix: str, name: str, when: int | datetime) -> list[str]:
+def _excluded_names(
+    cluster: ClusterAccess, prefix: str, name: str, when: int | datetime
+) -> list[str]:
     """Return the full names for ``--exclude``. Warn if they select nothing, because it may be a typo.
 
     Under the prefix ``app``, ``approvals/`` can be a subfolder or a neighbor, so both are left alone.
@@ -225,7 +227,7 @@ async def _is_in_use(kv: KvnodeClient, name: str, since: int | datetime) -> bool
     return await _has_changed(kv, folder, since)
 
 
-def _confirm_if_emptied(cluster: Cluster, plan: Plan, prefix: str, *, may_ask: bool) -> None:
+def _confirm_if_emptied(cluster: ClusterAccess, plan: Plan, prefix: str, *, may_ask: bool) -> None:
     if not plan.changes or plan.unchanged or any(change.new for change in plan.changes):
         return
     count = len(plan.changes)
@@ -235,7 +237,7 @@ def _confirm_if_emptied(cluster: Cluster, plan: Plan, prefix: str, *, may_ask: b
 
 
 def _check_for_folder(
-    cluster: Cluster, key: str, when: int | datetime, pair: KVPair | None
+    cluster: ClusterAccess, key: str, when: int | datetime, pair: KVPair | None
 ) -> None:
     """Exit with 1 if the name is a folder and not a key. Warn if it is both."""
     folder = key.removesuffix("/") + "/"

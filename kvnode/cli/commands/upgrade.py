@@ -7,7 +7,7 @@ from typing import Any
 
 import typer
 
-from kvnode.cli.connection import Cluster, request_object
+from kvnode.cli.connection import ClusterAccess, request_object
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -25,7 +25,7 @@ app = typer.Typer(help="Monitor and finalize a rolling upgrade.", no_args_is_hel
 
 @app.command("status")
 def status(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     output: OutputOption = Output.text,
 ) -> None:
     """Print each member's version and feature level, and the progress of an upgrade.
@@ -68,7 +68,7 @@ def _summary(found: dict[str, Any]) -> str:
 
 
 @app.command("finalize")
-def finalize(cluster: Cluster, output: OutputOption = Output.text) -> None:
+def finalize(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     """Finalize the upgrade, which enables the new features. Rollback is no longer possible afterwards.
 
     Exits with 1, and changes nothing, if a member is too old or unreachable.

@@ -15,7 +15,7 @@ from kvnode.cli.cluster.clients import (
     missing_members,
     token_table,
 )
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -45,7 +45,7 @@ _COLUMNS: Final = {
 
 
 def usage(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: Annotated[str, typer.Argument(help="Count the keys under this prefix.")] = "",
     limit: Annotated[
         int, typer.Option(min=1, max=1000, help="Prefixes or clients in each table.")
@@ -107,7 +107,7 @@ def _cell(row: dict[str, Any], field: str) -> object:
     return "-" if value == "" else value
 
 
-def _show_totals(cluster: Cluster, limit: int, output: Output) -> None:
+def _show_totals(cluster: ClusterAccess, limit: int, output: Output) -> None:
     combined = fetch(cluster, "/usage/cluster", limit=limit)
     if combined is None:
         fail(f"{SERVER_TOO_OLD}; omit --clients to list those of the nodes in --http-addr")
@@ -121,7 +121,7 @@ def _show_totals(cluster: Cluster, limit: int, output: Output) -> None:
         _warn(warning)
 
 
-def _addressed_nodes(cluster: Cluster, limit: int) -> list[Any]:
+def _addressed_nodes(cluster: ClusterAccess, limit: int) -> list[Any]:
     """Return the clients of each node in ``--http-addr``. Earlier versions report them only in this way."""
     nodes = []
     for address in cluster.addresses:
@@ -132,7 +132,7 @@ def _addressed_nodes(cluster: Cluster, limit: int) -> list[Any]:
     return nodes
 
 
-def _all_members(cluster: Cluster, limit: int, addressed: set[str]) -> Any:
+def _all_members(cluster: ClusterAccess, limit: int, addressed: set[str]) -> Any:
     """Return the clients of the whole cluster, or None. Warn about the members that are missing."""
     reason = SERVER_TOO_OLD
     try:
@@ -160,7 +160,7 @@ def _rows_by_node(kind: str, combined: Any, nodes: list[Any]) -> list[Any]:
     return rows
 
 
-def _get(cluster: Cluster, path: str, **parameters: object) -> Any:
+def _get(cluster: ClusterAccess, path: str, **parameters: object) -> Any:
     document = fetch(cluster, path, **parameters)
     if document is None:
         fail("kvnode usage requires a server with kvnode 0.4.0 or newer")

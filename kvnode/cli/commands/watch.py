@@ -15,7 +15,7 @@ import typer
 
 from kvnode.cli.children.user_command import command_line, run_handler
 from kvnode.cli.commands.kv import Key, consistency
-from kvnode.cli.connection import Cluster, Stale
+from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.formatting import document
 from kvnode.cli.output import (
     Output,
@@ -33,7 +33,7 @@ _NOT_A_NAME = re.compile(r"[^A-Za-z0-9_]")
 
 
 def watch(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     key: Key,
     command: Annotated[
         list[str] | None,
@@ -95,7 +95,7 @@ async def _show(
 
 
 def exec_(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: Annotated[
         str,
         typer.Argument(

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.keys.moments import (
     describe_reach,
     local_time,
@@ -33,7 +33,7 @@ Prefix = Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")]
 
 
 def log(
-    cluster: Cluster,
+    cluster: ClusterAccess,
     prefix: Prefix = "",
     since: Annotated[Any, moment_option("--since", "List only later writes")] = None,
     until: Annotated[Any, moment_option("--until", "List no later writes")] = None,

@@ -14,7 +14,7 @@ from kvnode.client.environment import VARIABLES, Environment
 from kvnode.errors import BadRequest, RemoteProtocolError
 
 if TYPE_CHECKING:
-    from kvnode.cli.connection import Cluster
+    from kvnode.cli.connection import ClusterAccess
 
 _TIMEOUT_S: Final = 30.0
 
@@ -64,10 +64,10 @@ class Api(KeyApi):
         limit_s = timeout_s or line.seconds("timeout", _TIMEOUT_S, least=0.1)
         datacenter = line.text("datacenter")
 
-        def connect() -> Cluster:
-            from kvnode.cli.connection import Cluster
+        def connect() -> ClusterAccess:
+            from kvnode.cli.connection import ClusterAccess
 
-            cluster = Cluster.from_environment(environment, limit_s)
+            cluster = ClusterAccess.from_environment(environment, limit_s)
             cluster.require_datacenter(datacenter)
             return cluster
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from kvnode.cli.consul.api import Api
-from kvnode.cli.consul.flags import Command, Line
+from kvnode.cli.consul.flags import ConsulCommand, Line
 from kvnode.cli.consul.text import go_json, print_lines, print_table
 from kvnode.cli.streams import print_failure
 from kvnode.errors import BadRequest
@@ -107,11 +107,11 @@ def _set_config(line: Line) -> int:
 
 
 COMMANDS: Final = {
-    "members": Command(_members, "detailed filter= segment= status= wan"),
-    "operator raft list-peers": Command(_list_peers),
-    "operator raft remove-peer": Command(_remove_peer, "address= id="),
-    "operator autopilot get-config": Command(_get_config),
-    "operator autopilot set-config": Command(
+    "members": ConsulCommand(_members, "detailed filter= segment= status= wan"),
+    "operator raft list-peers": ConsulCommand(_list_peers),
+    "operator raft remove-peer": ConsulCommand(_remove_peer, "address= id="),
+    "operator autopilot get-config": ConsulCommand(_get_config),
+    "operator autopilot set-config": ConsulCommand(
         _set_config,
         "cleanup-dead-servers disable-upgrade-migration last-contact-threshold= max-trailing-logs= "
         "min-quorum= redundancy-zone-tag= server-stabilization-time= upgrade-version-tag=",

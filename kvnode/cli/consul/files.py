@@ -8,7 +8,7 @@ from contextlib import redirect_stdout
 from typing import Final
 
 from kvnode.cli.consul.api import Api
-from kvnode.cli.consul.flags import Command, Line, NotConsulSyntax
+from kvnode.cli.consul.flags import ConsulCommand, Line, NotConsulSyntax
 from kvnode.cli.consul.text import print_lines
 from kvnode.cli.output import Output
 from kvnode.errors import BadRequest
@@ -59,7 +59,7 @@ def _debug(line: Line) -> int:
 
 
 COMMANDS: Final = {
-    "snapshot save": Command(_save, "", "FILE"),
-    "snapshot restore": Command(_restore, "", "FILE"),
-    "debug": Command(_debug, "archive capture= duration= interval= output="),
+    "snapshot save": ConsulCommand(_save, "", "FILE"),
+    "snapshot restore": ConsulCommand(_restore, "", "FILE"),
+    "debug": ConsulCommand(_debug, "archive capture= duration= interval= output="),
 }

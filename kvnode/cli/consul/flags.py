@@ -97,7 +97,7 @@ class Line:
         return self.arguments[position] if position < len(self.arguments) else ""
 
 
-class Command(NamedTuple):
+class ConsulCommand(NamedTuple):
     """A command of Consul's whose flags or output differ from those of kvnode's command."""
 
     run: Callable[[Line], int]

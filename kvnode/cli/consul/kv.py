@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from kvnode.cli.consul.api import Api
-from kvnode.cli.consul.flags import Command, Line, NotConsulSyntax
+from kvnode.cli.consul.flags import ConsulCommand, Line, NotConsulSyntax
 from kvnode.cli.consul.text import go_json, print_lines
 from kvnode.cli.formatting import index_mismatch, no_such_key
 from kvnode.cli.streams import print_failure
@@ -145,9 +145,11 @@ def _import(line: Line) -> int:
 
 
 COMMANDS: Final = {
-    "kv get": Command(_get, "base64 detailed keys recurse separator=", "KEY"),
-    "kv put": Command(_put, "acquire base64 cas flags= modify-index= release session=", "KEY DATA"),
-    "kv delete": Command(_delete, "cas modify-index= recurse", "KEY"),
-    "kv export": Command(_export, "", "PREFIX"),
-    "kv import": Command(_import, "prefix=", "DATA"),
+    "kv get": ConsulCommand(_get, "base64 detailed keys recurse separator=", "KEY"),
+    "kv put": ConsulCommand(
+        _put, "acquire base64 cas flags= modify-index= release session=", "KEY DATA"
+    ),
+    "kv delete": ConsulCommand(_delete, "cas modify-index= recurse", "KEY"),
+    "kv export": ConsulCommand(_export, "", "PREFIX"),
+    "kv import": ConsulCommand(_import, "prefix=", "DATA"),
 }

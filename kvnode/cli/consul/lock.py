@@ -12,7 +12,7 @@ from typing import Final
 
 from kvnode.cli.children.run_locked import LockedRun
 from kvnode.cli.consul.api import Api
-from kvnode.cli.consul.flags import Command, Line, names_of
+from kvnode.cli.consul.flags import ConsulCommand, Line, names_of
 from kvnode.cli.streams import print_message
 from kvnode.errors import BadRequest
 
@@ -68,7 +68,7 @@ def _lock(line: Line) -> int:
 
 
 COMMANDS: Final = {
-    "lock": Command(
+    "lock": ConsulCommand(
         _lock, f"n= pass-stdin verbose {_CONSUL_FLAGS} {_KVNODE_FLAGS}", "PREFIX COMMAND..."
     )
 }

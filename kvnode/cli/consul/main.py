@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from importlib import import_module
 from typing import Final
 
-from kvnode.cli.consul.flags import Command, NotConsulSyntax, names_of, parse
+from kvnode.cli.consul.flags import ConsulCommand, NotConsulSyntax, names_of, parse
 from kvnode.cli.consul.text import print_lines
 from kvnode.cli.streams import report
 from kvnode.errors import BadRequest, KvnodeError
@@ -56,7 +56,7 @@ def is_consul_command(word: str) -> bool:
     return word in {*COMMAND_MODULES, *_SHARED, *UNSUPPORTED}
 
 
-def commands_of(word: str) -> dict[str, Command]:
+def commands_of(word: str) -> dict[str, ConsulCommand]:
     """Import and return the commands in the module for a first word."""
     return dict(import_module(f"{__package__}.{COMMAND_MODULES[word]}").COMMANDS)
 
@@ -83,7 +83,7 @@ def _run(words: list[str]) -> int | None:
         return _run_as_kvnode(name, command, words, str(error))
 
 
-def _run_as_kvnode(name: str, command: Command, words: list[str], reason: str) -> int:
+def _run_as_kvnode(name: str, command: ConsulCommand, words: list[str], reason: str) -> int:
     """Run a line that Consul would reject, unless kvnode would too. ``lock`` has the flags of both."""
     from kvnode.cli.consul.native import NativeCommand
 
@@ -107,7 +107,9 @@ def _begins_with(words: list[str], name: str) -> bool:
 
 def _is_local_exec(words: list[str]) -> bool:
     """Whether the words are for kvnode's ``exec``, which runs a local program with keys as variables."""
-    remote = Command(lambda _line: 0, "node= prefix= service= shell tag= verbose wait= wait-repl=")
+    remote = ConsulCommand(
+        lambda _line: 0, "node= prefix= service= shell tag= verbose wait= wait-repl="
+    )
     try:
         line = parse(words, remote.all_flags, len(words))
     except NotConsulSyntax:
@@ -116,7 +118,7 @@ def _is_local_exec(words: list[str]) -> bool:
     return not is_remote and len(line.arguments) + len(line.texts("prefix")) > 1
 
 
-def _print_help(name: str, command: Command) -> int:
+def _print_help(name: str, command: ConsulCommand) -> int:
     flags = (
         f"  -{flag}VALUE" if flag.endswith("=") else f"  -{flag}" for flag in command.all_flags
     )

@@ -40,7 +40,7 @@ class NativeCommand:
             if parameter.param_type_name == "option"
             for spelling in (*parameter.opts, *parameter.secondary_opts)
         }
-        """The names of its options, as in ``Command.flags``."""
+        """The names of its options, as in ``ConsulCommand.flags``."""
 
     def run(self) -> int:
         """Run the command, and return its exit code."""

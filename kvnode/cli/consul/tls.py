@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.cli.commands.tls import CA_CERT, CA_KEY
-from kvnode.cli.consul.flags import Command, Line, NotConsulSyntax
+from kvnode.cli.consul.flags import ConsulCommand, Line, NotConsulSyntax
 from kvnode.cli.consul.text import print_lines
 from kvnode.errors import BadRequest
 from kvnode.tls.authority import CertificatePair, make_ca, make_certificate, write_file
@@ -85,13 +85,13 @@ def _save(pair: CertificatePair, files: tuple[Path, Path]) -> list[str]:
 
 
 COMMANDS: Final = {
-    "keygen": Command(_keygen, connects=False),
-    "tls ca create": Command(
+    "keygen": ConsulCommand(_keygen, connects=False),
+    "tls ca create": ConsulCommand(
         _create_ca,
         "additional-name-constraint= common-name= days= domain= name-constraint",
         connects=False,
     ),
-    "tls cert create": Command(
+    "tls cert create": ConsulCommand(
         _create_certificate,
         "additional-dnsname= additional-ipaddress= ca= cli client days= dc= domain= key= node= server",
         connects=False,

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from kvnode.cli.children.user_command import command_line, run_handler
 from kvnode.cli.consul.api import Api
-from kvnode.cli.consul.flags import Command, Line
+from kvnode.cli.consul.flags import ConsulCommand, Line
 from kvnode.cli.consul.text import go_json, print_lines
 from kvnode.cli.streams import print_message
 from kvnode.cli.watching.key_watcher import WAIT_S, exit_on_sigterm
@@ -142,5 +142,7 @@ async def _handle(handler: Sequence[str], result: Any, index: int) -> None:
 
 
 COMMANDS: Final = {
-    "watch": Command(_watch, " ".join(["type=", "shell", *(f"{n}=" for n in _FLAGS)]), "HANDLER...")
+    "watch": ConsulCommand(
+        _watch, " ".join(["type=", "shell", *(f"{n}=" for n in _FLAGS)]), "HANDLER..."
+    )
 }

@@ -19,7 +19,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from kvnode.cli.fast_start.key_api import PLAIN_KEY, KeyApi, send
-from kvnode.cli.fast_start.request import FastRequest, Target
+from kvnode.cli.fast_start.request import ConnectionOptions, FastRequest
 from kvnode.cli.formatting import (
     as_json,
     as_lines,
@@ -37,7 +37,7 @@ from kvnode.client.environment import Environment
 from kvnode.errors import KvnodeError
 
 if TYPE_CHECKING:
-    from kvnode.cli.connection import Cluster
+    from kvnode.cli.connection import ClusterAccess
 
 _ADDRESS = re.compile(r"(?:(https?)://)?([A-Za-z0-9.-]+):([0-9]{1,5})/?")
 _LIMIT = re.compile(r"[1-9][0-9]{0,5}")
@@ -76,7 +76,7 @@ def run(words: Sequence[str]) -> int | None:
 # -- the commands -----------------------------------------------------------------------------------
 
 
-def _get(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
+def _get(target: ConnectionOptions, arguments: list[str], options: Mapping[str, str]) -> int:
     key, stale = _key(arguments), "--stale" in options
     if _in_json(options) and "--raw" not in options:
         pair = _api(target).get(key, stale=stale)
@@ -87,7 +87,7 @@ def _get(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
     return write(value, raw=True) or 0
 
 
-def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
+def _list(target: ConnectionOptions, arguments: list[str], options: Mapping[str, str]) -> int:
     prefix, stale = _key(arguments) if arguments else "", "--stale" in options
     separator = options.get("--separator")
     if separator and (separator != "/" or _in_json(options)):
@@ -104,7 +104,7 @@ def _list(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
     raise _Unsupported  # the full client repeats the read and reports the problem
 
 
-def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
+def _put(target: ConnectionOptions, arguments: list[str], options: Mapping[str, str]) -> int:
     if len(arguments) != 2:
         raise _Unsupported
     key, flags, cas = _key(arguments[:1]), _number(options, "--flags"), _number(options, "--cas")
@@ -113,7 +113,7 @@ def _put(target: Target, arguments: list[str], options: Mapping[str, str]) -> in
     return report_outcome(_in_json(options), *put_outcome(key, written))
 
 
-def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
+def _delete(target: ConnectionOptions, arguments: list[str], options: Mapping[str, str]) -> int:
     api, key, cas = _api(target), _key(arguments), _number(options, "--cas")
     if "--recurse" not in options:
         existed = api.exists(key)
@@ -127,7 +127,7 @@ def _delete(target: Target, arguments: list[str], options: Mapping[str, str]) ->
     return report_deleted_prefix(_in_json(options), key, count, undo)
 
 
-def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
+def _members(target: ConnectionOptions, arguments: list[str], options: Mapping[str, str]) -> int:
     if arguments:
         raise _Unsupported
     from kvnode.cli.formatting import format_members
@@ -138,7 +138,7 @@ def _members(target: Target, arguments: list[str], options: Mapping[str, str]) -
     return write(format_members(found, leader, in_json=_in_json(options))) or 0
 
 
-def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> int:
+def _lock(target: ConnectionOptions, arguments: list[str], options: Mapping[str, str]) -> int:
     if len(arguments) < 2:
         raise _Unsupported
     limit = [int(_match(_LIMIT, options[name])[0]) for name in ("--limit", "-n") if name in options]
@@ -160,7 +160,7 @@ def _lock(target: Target, arguments: list[str], options: Mapping[str, str]) -> i
     ).run()
 
 
-_Command = Callable[[Target, list[str], Mapping[str, str]], int]
+_Command = Callable[[ConnectionOptions, list[str], Mapping[str, str]], int]
 _COMMANDS: Final[Mapping[str, tuple[_Command, Collection[str], Collection[str]]]] = {
     "kv get": (_get, ("--raw", "--stale"), _OUTPUT_OPTIONS),
     "kv list": (_list, ("--stale",), ("--separator", *_OUTPUT_OPTIONS)),
@@ -172,12 +172,12 @@ _COMMANDS: Final[Mapping[str, tuple[_Command, Collection[str], Collection[str]]]
 """The handler of each command, its supported boolean options, and its supported options with a value."""
 
 
-def _api(target: Target) -> KeyApi:
-    def connect() -> Cluster:
-        from kvnode.cli.connection import Cluster
+def _api(target: ConnectionOptions) -> KeyApi:
+    def connect() -> ClusterAccess:
+        from kvnode.cli.connection import ClusterAccess
         from kvnode.client.tls import ClientTls
 
-        return Cluster(
+        return ClusterAccess(
             addresses=list(target.addresses),
             timeout_s=target.timeout_s,
             tls=target.tls or ClientTls(),
@@ -208,7 +208,7 @@ def _split(
     return given.arguments, options
 
 
-def plain_target(environment: Environment, timeout_s: float) -> Target | None:
+def plain_target(environment: Environment, timeout_s: float) -> ConnectionOptions | None:
     """Return the target of a ``FastRequest``, or None if the settings require the full client."""
     try:
         return _resolve(environment, timeout_s)
@@ -216,12 +216,12 @@ def plain_target(environment: Environment, timeout_s: float) -> Target | None:
         return None
 
 
-def _target(options: Mapping[str, str]) -> Target:
+def _target(options: Mapping[str, str]) -> ConnectionOptions:
     named = {name[2:].replace("-", "_"): value for name, value in options.items()}
     return _resolve(Environment(named), _seconds(options.get("--timeout", "30")))
 
 
-def _resolve(environment: Environment, timeout_s: float) -> Target:
+def _resolve(environment: Environment, timeout_s: float) -> ConnectionOptions:
     addresses = environment.addresses()
     parts = [_match(_ADDRESS, address).groups() for address in addresses]
     schemes = {scheme or "http" for scheme, _, _ in parts}
@@ -237,7 +237,7 @@ def _resolve(environment: Environment, timeout_s: float) -> Target:
     if tls and (tls.cert_file or tls.key_file or tls.server_name or not tls.verify):
         raise _Unsupported
     _, host, port = parts[0]
-    return Target(host, int(port), addresses, timeout_s, token, tls)
+    return ConnectionOptions(host, int(port), addresses, timeout_s, token, tls)
 
 
 def _match(form: re.Pattern[str], text: str) -> re.Match[str]:

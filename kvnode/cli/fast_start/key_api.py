@@ -14,11 +14,11 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from kvnode.cli.fast_start.request import Failure, FastRequest, FastResponse, Target
+from kvnode.cli.fast_start.request import ConnectionOptions, Failure, FastRequest, FastResponse
 from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
 
 if TYPE_CHECKING:
-    from kvnode.cli.connection import Cluster
+    from kvnode.cli.connection import ClusterAccess
     from kvnode.client import KvnodeClient, KVPair
 
 Query = Mapping[str, str | int | None]
@@ -38,11 +38,13 @@ class KeyApi:
         target: Where a ``FastRequest`` goes, or None to always use the full client.
     """
 
-    def __init__(self, connect: Callable[[], Cluster], target: Target | None = None) -> None:
+    def __init__(
+        self, connect: Callable[[], ClusterAccess], target: ConnectionOptions | None = None
+    ) -> None:
         self._connect, self._target = connect, target
 
     @cached_property
-    def cluster(self) -> Cluster:
+    def cluster(self) -> ClusterAccess:
         """The connection for the full client."""
         return self._connect()
 
@@ -196,7 +198,7 @@ def _path(key: str) -> str:
     return kv_path(key)
 
 
-def _is_kvnode(target: Target) -> bool:
+def _is_kvnode(target: ConnectionOptions) -> bool:
     response = FastRequest(target, "GET", "/v1/status/leader").send()
     return not isinstance(response, Failure) and "X-Kvnode-Node" in response.headers
 

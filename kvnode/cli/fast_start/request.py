@@ -19,7 +19,7 @@ OVERDUE_S: Final = 3.0
 PROBE_S: Final = 2.0
 
 
-class Target(NamedTuple):
+class ConnectionOptions(NamedTuple):
     """The addresses and credentials for connecting to a cluster."""
 
     host: str
@@ -53,7 +53,7 @@ class FastRequest:
 
     def __init__(
         self,
-        target: Target,
+        target: ConnectionOptions,
         method: str,
         path: str,
         query: Sequence[tuple[str, str]] = (),
@@ -115,7 +115,7 @@ class FastRequest:
 
 
 @contextmanager
-def _abort_if_stalled(target: Target, connection: socket.socket) -> Iterator[None]:
+def _abort_if_stalled(target: ConnectionOptions, connection: socket.socket) -> Iterator[None]:
     """Probe the node while the request is overdue, as the full client does (``client.stalls``).
 
     Raises:

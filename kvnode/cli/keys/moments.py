@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.hints import hint
 from kvnode.cli.streams import print_message
 from kvnode.client import KvnodeClient
@@ -172,7 +172,7 @@ def _with_age(when: datetime) -> str:
 
 
 def call_on_history(
-    cluster: Cluster, prefix: str, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]
+    cluster: ClusterAccess, prefix: str, call: Callable[[KvnodeClient], Coroutine[Any, Any, T]]
 ) -> T:
     """Run a call that reads the past of a prefix. If the history lacks it, report its reach."""
     try:

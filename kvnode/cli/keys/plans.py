@@ -12,7 +12,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
 from kvnode.cli.hints import hint, hint_fields, hint_undo, warn
 from kvnode.cli.keys.line_diff import unified_lines
@@ -179,7 +179,7 @@ class _Progress:
         self.applied, self._left = applied, left
 
 
-def apply_plan(cluster: Cluster, plan: Plan, prefix: str, choice: Choice) -> Applied:
+def apply_plan(cluster: ClusterAccess, plan: Plan, prefix: str, choice: Choice) -> Applied:
     """Apply a plan, or exit with 1 at a conflict. After a partial failure, report how to go on."""
     on_conflict = choice.on_conflict
     stack = ExitStack()
@@ -257,7 +257,13 @@ def _print_revived(keys: Sequence[str], verb: str) -> None:
 
 
 def restore(
-    cluster: Cluster, plan: Plan, prefix: str, choice: Choice, output: Output, *, dry_run: bool
+    cluster: ClusterAccess,
+    plan: Plan,
+    prefix: str,
+    choice: Choice,
+    output: Output,
+    *,
+    dry_run: bool,
 ) -> None:
     """Apply or print the plan of an undo or a rollback. Exit with 3 if anything was left out."""
     if dry_run:

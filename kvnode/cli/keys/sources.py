@@ -14,7 +14,7 @@ import typer
 
 from kvnode.backup.encryption import START_BYTES, is_encrypted
 from kvnode.cli.archives.age_keys import IdentityFiles
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_text, path
 from kvnode.cli.keys.file_items import read_items
@@ -53,11 +53,11 @@ class OtherCredentials:
     client_cert: Annotated[str, _other_file("--other-client-cert", "Client certificate")] = ""
     client_key: Annotated[str, _other_file("--other-client-key", "Private key")] = ""
 
-    def cluster(self, address: str, timeout_s: float) -> Cluster:
+    def cluster(self, address: str, timeout_s: float) -> ClusterAccess:
         """Return a connection that uses none of our own cluster's options and variables."""
         ca, cert, key = map(os.path.expanduser, (self.ca_file, self.client_cert, self.client_key))
         token = os.environ.get("KVNODE_OTHER_TOKEN", "")
-        return Cluster(
+        return ClusterAccess(
             addresses=[address],
             timeout_s=timeout_s,
             tls=ClientTls(ca_file=ca, cert_file=cert, key_file=key),
@@ -118,7 +118,7 @@ class Location(NamedTuple):
 
 
 def read_location(
-    cluster: Cluster, location: Location, other: OtherCredentials, keys: IdentityFiles
+    cluster: ClusterAccess, location: Location, other: OtherCredentials, keys: IdentityFiles
 ) -> Source:
     """Read a source, or exit. Warn if it has no keys."""
     try:
@@ -151,7 +151,7 @@ def _advice_on_typo(location: Location) -> str:
 
 
 def _read(
-    cluster: Cluster, location: Location, other: OtherCredentials, keys: IdentityFiles
+    cluster: ClusterAccess, location: Location, other: OtherCredentials, keys: IdentityFiles
 ) -> Source:
     origin, prefix, as_of, _ = location
     if location.is_cluster:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Final
 
-from kvnode.cli.migration.findings import Finding, difference, note, problem
+from kvnode.cli.migration.findings import MigrationFinding, difference, note, problem
 from kvnode.cli.migration.inventory import MAINTENANCE_CHECKS
 from kvnode.cli.migration.pairing import pair_up
 from kvnode.cli.migration.records import CHECK, Record, compare_records
@@ -45,7 +45,9 @@ def check_label(check: Record, owner: str) -> str:
     return f"the {kind}check {check['CheckID']} of {owner}"
 
 
-def check_findings(owner: str, consul: list[Record], kvnode: list[Record]) -> Iterator[Finding]:
+def check_findings(
+    owner: str, consul: list[Record], kvnode: list[Record]
+) -> Iterator[MigrationFinding]:
     """Require a counterpart for each check. Only a probe may have another ID."""
     pairs, missing, added = pair_up(
         consul,
@@ -65,7 +67,7 @@ def check_findings(owner: str, consul: list[Record], kvnode: list[Record]) -> It
         yield from _compare(check_label(theirs, owner), theirs, ours)
 
 
-def _compare(label: str, theirs: Record, ours: Record) -> Iterator[Finding]:
+def _compare(label: str, theirs: Record, ours: Record) -> Iterator[MigrationFinding]:
     if theirs.get("Type") in _LOCAL_TYPES and is_probe(ours) and theirs["Type"] != ours["Type"]:
         yield note(f"{label} is replaced by the {ours['Type']} check {ours['CheckID']}")
         return

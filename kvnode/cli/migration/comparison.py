@@ -9,7 +9,7 @@ from typing import Final
 
 from kvnode.cli.migration.data import DataComparison
 from kvnode.cli.migration.features import feature_findings
-from kvnode.cli.migration.findings import Finding, Level, not_compared, problem
+from kvnode.cli.migration.findings import Level, MigrationFinding, not_compared, problem
 from kvnode.cli.migration.inventory import ConsulInventory, KvnodeInventory
 from kvnode.cli.migration.policies import policy_problems
 from kvnode.cli.migration.services import external_service_findings, service_findings
@@ -58,7 +58,7 @@ REMEDIES: Final = {
 }
 
 
-Findings = Mapping[Subject, set[Finding]]
+Findings = Mapping[Subject, set[MigrationFinding]]
 OTHER_PHASE: Final = not_compared("everything", "it belongs to the other --phase")
 
 
@@ -66,7 +66,9 @@ def compare_clusters(
     consul: ConsulInventory, kvnode: KvnodeInventory, phase: Phase = Phase.all
 ) -> Findings:
     """Return the findings of every subject."""
-    findings: dict[Subject, Iterable[Finding]] = {subject: [OTHER_PHASE] for subject in Subject}
+    findings: dict[Subject, Iterable[MigrationFinding]] = {
+        subject: [OTHER_PHASE] for subject in Subject
+    }
     if phase is not Phase.data:
         findings |= {
             Subject.features: feature_findings(consul),
@@ -98,6 +100,6 @@ def messages(findings: Findings, level: Level) -> dict[Subject, list[str]]:
     }
 
 
-def _running_agents(consul: ConsulInventory) -> Iterator[Finding]:
+def _running_agents(consul: ConsulInventory) -> Iterator[MigrationFinding]:
     for name in consul.client_agents & consul.running_members:
         yield problem(f"the client agent {name} still runs, so its clients can write to Consul")

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from kvnode.backup.migration import needs_only_renewals
-from kvnode.cli.migration.findings import Finding, not_compared, note, problem
+from kvnode.cli.migration.findings import MigrationFinding, not_compared, note, problem
 from kvnode.cli.migration.inventory import MARKER, ConsulInventory, KvnodeInventory, Labeled
 from kvnode.cli.migration.records import (
     ACL_OBJECT,
@@ -58,7 +58,7 @@ class DataComparison:
             if ours is not None and key != MARKER and key not in self._expired_keys:
                 yield theirs, ours
 
-    def sessions(self) -> Iterator[Finding]:
+    def sessions(self) -> Iterator[MigrationFinding]:
         """Find the sessions that cannot move to kvnode."""
         consul = self._consul
         held = {pair.session: key for key, pair in consul.keys.pairs.items() if pair.session}
@@ -79,7 +79,7 @@ class DataComparison:
                     f"missing or critical in kvnode: {', '.join(missing)}"
                 )
 
-    def keys(self) -> Iterator[Finding]:
+    def keys(self) -> Iterator[MigrationFinding]:
         """Compare the keys, except for their locks."""
         changes = compare(self._consul.keys, self._kvnode.keys).changes
         for key, before, after in changes:
@@ -95,7 +95,7 @@ class DataComparison:
                 if len(key.encode(errors="replace")) > limit:
                     yield problem(f"{key} is longer than {limit} bytes; raise key_bytes_max")
 
-    def locks(self) -> Iterator[Finding]:
+    def locks(self) -> Iterator[MigrationFinding]:
         """Compare the sessions and the holders of keys."""
         consul = self._consul.sessions
         kvnode = self._kvnode.sessions
@@ -117,7 +117,7 @@ class DataComparison:
                 "their TTL has passed after migrate finish"
             )
 
-    def acls(self) -> Iterator[Finding]:
+    def acls(self) -> Iterator[MigrationFinding]:
         """Compare the ACL objects."""
         consul = self._consul
         kvnode = self._kvnode
@@ -137,7 +137,7 @@ class DataComparison:
         if consul.default_policy:
             yield not_compared("the built-in policies", "their rules cannot be changed")
 
-    def queries(self) -> Iterator[Finding]:
+    def queries(self) -> Iterator[MigrationFinding]:
         """Compare the prepared queries. One that is bound to a session expires with it."""
         expired = {
             query_id
@@ -148,7 +148,7 @@ class DataComparison:
         if expired:
             yield note(f"disregarded {len(expired)} prepared queries of expired sessions")
 
-    def indexes(self) -> Iterator[Finding]:
+    def indexes(self) -> Iterator[MigrationFinding]:
         """Check that Consul takes no writes, and that watchers will see kvnode's index as newer."""
         consul = self._consul
         if consul.key_index != consul.first_key_index and not self._has_only_expired():
@@ -184,7 +184,7 @@ def _compare_objects(
     kvnode: Mapping[str, Labeled],
     expired: Collection[str],
     exceptions: Exceptions,
-) -> Iterator[Finding]:
+) -> Iterator[MigrationFinding]:
     for object_id, (label, _) in {**kvnode, **consul}.items():
         if object_id not in expired:
             theirs = consul[object_id].record if object_id in consul else None

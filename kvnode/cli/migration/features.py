@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from kvnode.acl.templates import TEMPLATES
-from kvnode.cli.migration.findings import Finding, not_compared, note, problem
+from kvnode.cli.migration.findings import MigrationFinding, not_compared, note, problem
 from kvnode.cli.migration.inventory import ConsulInventory
 from kvnode.cli.migration.records import Record
 
@@ -69,7 +69,7 @@ def is_in_mesh(service: Record) -> bool:
     return bool(service.get("Kind") or (service.get("Connect") or {}).get("Native"))
 
 
-def feature_findings(consul: ConsulInventory) -> Iterator[Finding]:
+def feature_findings(consul: ConsulInventory) -> Iterator[MigrationFinding]:
     """Yield a finding for each feature in Consul's configuration or data that kvnode lacks."""
     for feature in (*consul.unsupported, *_in_use(BLOCKING_OPTIONS, consul), *_in_records(consul)):
         yield problem(f"Consul uses {feature}")

@@ -15,28 +15,28 @@ class Level(Enum):
     NOT_COMPARED = auto()
 
 
-class Finding(NamedTuple):
+class MigrationFinding(NamedTuple):
     """One line of the report."""
 
     level: Level
     message: str
 
 
-def problem(message: str) -> Finding:
+def problem(message: str) -> MigrationFinding:
     """Return a finding that blocks the switch."""
-    return Finding(Level.PROBLEM, message)
+    return MigrationFinding(Level.PROBLEM, message)
 
 
-def note(message: str) -> Finding:
+def note(message: str) -> MigrationFinding:
     """Return a difference that does not block the switch."""
-    return Finding(Level.NOTE, message)
+    return MigrationFinding(Level.NOTE, message)
 
 
-def difference(message: str, *, blocks: bool) -> Finding:
+def difference(message: str, *, blocks: bool) -> MigrationFinding:
     """Return a problem or a note."""
     return problem(message) if blocks else note(message)
 
 
-def not_compared(what: str, reason: str) -> Finding:
+def not_compared(what: str, reason: str) -> MigrationFinding:
     """Return a finding that names a gap in the comparison."""
-    return Finding(Level.NOT_COMPARED, f"{what} ({reason})")
+    return MigrationFinding(Level.NOT_COMPARED, f"{what} ({reason})")

@@ -36,7 +36,7 @@ class Instance(NamedTuple):
         return f"{self.service} at {self.address}:{self.port}{tags}"
 
 
-class Registration(NamedTuple):
+class InstanceRecords(NamedTuple):
     """The catalog records of an instance."""
 
     instance: Instance
@@ -103,7 +103,7 @@ class Inventory:
     sessions: dict[str, Record] = field(default_factory=dict)
     nodes: dict[str, Record] = field(default_factory=dict)
     checks: list[Record] = field(default_factory=list)
-    registrations: list[Registration] = field(default_factory=list)
+    registrations: list[InstanceRecords] = field(default_factory=list)
 
     def live_checks(self) -> set[tuple[str, str]]:
         """Return the node and the ID of each check that is not critical."""

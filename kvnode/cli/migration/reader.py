@@ -16,12 +16,12 @@ from kvnode.cli.migration.inventory import (
     ConsulInventory,
     Grantee,
     Instance,
+    InstanceRecords,
     Inventory,
     KvnodeInventory,
     Labeled,
     Member,
     Policy,
-    Registration,
 )
 from kvnode.cli.migration.records import Record
 from kvnode.client import KvnodeClient
@@ -210,12 +210,12 @@ class _Reader:
             ]
 
 
-def _registration(entry: Record) -> Registration:
+def _registration(entry: Record) -> InstanceRecords:
     service = entry["Service"]
     address = service["Address"] or entry["Node"]["Address"]
     tags = tuple(sorted(service["Tags"] or ()))
     instance = Instance(service["Service"], address, service.get("Port", 0), tags)
-    return Registration(instance, entry["Node"]["Node"], service, entry["Checks"])
+    return InstanceRecords(instance, entry["Node"]["Node"], service, entry["Checks"])
 
 
 def _with_parsed_times(item: Record) -> Record:

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
-from kvnode.cli.migration.findings import Finding, note, problem
+from kvnode.cli.migration.findings import MigrationFinding, note, problem
 
 Record = Mapping[str, Any]
 """An object of the HTTP API. It stays untyped, so that fields which kvnode does not know are compared too."""
@@ -61,7 +61,7 @@ CHECK: Final = Exceptions(
 
 def compare_records(
     label: str, consul: Record | None, kvnode: Record | None, exceptions: Exceptions
-) -> Iterator[Finding]:
+) -> Iterator[MigrationFinding]:
     """Name the fields that differ, without their values. None stands for a missing record."""
     if consul == kvnode:
         return

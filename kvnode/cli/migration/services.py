@@ -17,14 +17,14 @@ from kvnode.cli.migration.checks import (
     registered_checks,
 )
 from kvnode.cli.migration.features import is_in_mesh
-from kvnode.cli.migration.findings import Finding, difference, not_compared, note, problem
-from kvnode.cli.migration.inventory import Inventory, Registration
+from kvnode.cli.migration.findings import MigrationFinding, difference, not_compared, note, problem
+from kvnode.cli.migration.inventory import InstanceRecords, Inventory
 from kvnode.cli.migration.pairing import pair_up
 from kvnode.cli.migration.records import NODE, SERVICE, Record, compare_records
 from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, PASSING, WARNING
 
 
-def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
+def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[MigrationFinding]:
     """Compare the whole catalogs."""
     consul = _without_unknown_types(consul)
     yield from _instances(consul, kvnode)
@@ -63,7 +63,7 @@ def _without_unknown_types(consul: Inventory) -> Inventory:
     )
 
 
-def external_service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
+def external_service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[MigrationFinding]:
     """Compare the nodes that the snapshot copies, which do not depend on running agents."""
     yield from service_findings(_external_part(consul), _external_part(kvnode))
     yield not_compared("the services of agents", "they belong to --phase services")
@@ -79,7 +79,7 @@ def _external_part(inventory: Inventory) -> Inventory:
     )
 
 
-def _instances(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
+def _instances(consul: Inventory, kvnode: Inventory) -> Iterator[MigrationFinding]:
     pairs, missing, added = pair_up(
         [each for each in consul.registrations if not is_in_mesh(each.service)],
         kvnode.registrations,
@@ -107,7 +107,7 @@ def _instances(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
             yield from _node_filters(theirs, consul, kvnode.nodes.get(ours.node, {}))
 
 
-def _lost(theirs: Registration) -> str:
+def _lost(theirs: InstanceRecords) -> str:
     instance = theirs.instance
     if theirs.status == PASSING:
         return f"{instance} is passing only in Consul"
@@ -120,8 +120,8 @@ def _lost(theirs: Registration) -> str:
 
 
 def _placement(
-    theirs: Registration, ours: Registration, *, is_id_shared: bool
-) -> Iterator[Finding]:
+    theirs: InstanceRecords, ours: InstanceRecords, *, is_id_shared: bool
+) -> Iterator[MigrationFinding]:
     if ours.node not in (CLUSTER_NODE, theirs.node):
         # Rules for nodes could hide it from its readers, and it would fail together with that node.
         yield problem(
@@ -136,7 +136,7 @@ def _placement(
         )
 
 
-def _health(theirs: Registration, ours: Registration) -> Iterator[Finding]:
+def _health(theirs: InstanceRecords, ours: InstanceRecords) -> Iterator[MigrationFinding]:
     if theirs.is_in_maintenance != ours.is_in_maintenance:
         cluster = "Consul" if theirs.is_in_maintenance else "kvnode"
         yield problem(f"{ours.instance} is in maintenance only in {cluster}")
@@ -149,7 +149,7 @@ def _health(theirs: Registration, ours: Registration) -> Iterator[Finding]:
             )
 
 
-def _removal_advice(record: Registration) -> str:
+def _removal_advice(record: InstanceRecords) -> str:
     """Name a record and a command that removes it. Unlike the agent's route, it works at any server."""
     body = shlex.quote(json.dumps({"Node": record.node, "ServiceID": record.service_id}))
     return (
@@ -158,11 +158,11 @@ def _removal_advice(record: Registration) -> str:
     )
 
 
-def _own_checks(registration: Registration) -> list[Record]:
+def _own_checks(registration: InstanceRecords) -> list[Record]:
     return registered_checks(check for check in registration.checks if check["ServiceID"])
 
 
-def _service(registration: Registration) -> Record:
+def _service(registration: InstanceRecords) -> Record:
     address = {"Address": registration.instance.address, "Port": registration.instance.port}
     return _without_implied_addresses(registration.service, address)
 
@@ -177,7 +177,9 @@ def _without_implied_addresses(record: Record, address: object) -> Record:
     return {**record, "TaggedAddresses": tagged}
 
 
-def _node_filters(theirs: Registration, consul: Inventory, new_node: Record) -> Iterator[Finding]:
+def _node_filters(
+    theirs: InstanceRecords, consul: Inventory, new_node: Record
+) -> Iterator[MigrationFinding]:
     """Find the prepared queries that select a moved instance by the metadata of its old node."""
     before = consul.nodes.get(theirs.node, {}).get("Meta") or {}
     after = new_node.get("Meta") or {}
@@ -189,7 +191,7 @@ def _node_filters(theirs: Registration, consul: Inventory, new_node: Record) -> 
             yield problem(f"{label} selects {theirs.instance} by NodeMeta that it lacks in kvnode")
 
 
-def _nodes(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
+def _nodes(consul: Inventory, kvnode: Inventory) -> Iterator[MigrationFinding]:
     members = consul.member_nodes()
     hosts = {each.node for each in consul.registrations}
     for name, theirs in consul.nodes.items():
@@ -211,7 +213,7 @@ def _nodes(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
         yield note(f"the node {name} is only in kvnode")
 
 
-def _node_checks(consul: Inventory, kvnode: Inventory) -> Iterator[Finding]:
+def _node_checks(consul: Inventory, kvnode: Inventory) -> Iterator[MigrationFinding]:
     theirs = _checks_by_node(consul)
     ours = _checks_by_node(kvnode)
     hosts = {each.node for each in consul.registrations}

@@ -28,7 +28,7 @@ def _never(_consul: object, _kvnode: object) -> bool:
     return False
 
 
-class Rule(NamedTuple):
+class SettingRule(NamedTuple):
     """The comparison of one setting."""
 
     paths: str
@@ -115,93 +115,97 @@ def _limit_mode(value: int | str) -> str:
     return ("disabled", "permissive", "enforcing")[value] if isinstance(value, int) else value
 
 
-RULES: Final[Mapping[str, Rule]] = {
-    "datacenter": Rule(
+RULES: Final[Mapping[str, SettingRule]] = {
+    "datacenter": SettingRule(
         "Datacenter", normalize=str.lower, is_cluster_wide=True, label="the datacenter"
     ),
-    "ui": Rule("UIConfig.Enabled EnableUI", _never),
-    "enable_local_script_checks": Rule("EnableLocalScriptChecks", _never),
-    "leave_on_terminate": Rule("LeaveOnTerm", _never),
-    "leader_wait_s": Rule("RPCHoldTimeout", _never, _seconds),
-    "session_ttl_min_s": Rule(
+    "ui": SettingRule("UIConfig.Enabled EnableUI", _never),
+    "enable_local_script_checks": SettingRule("EnableLocalScriptChecks", _never),
+    "leave_on_terminate": SettingRule("LeaveOnTerm", _never),
+    "leader_wait_s": SettingRule("RPCHoldTimeout", _never, _seconds),
+    "session_ttl_min_s": SettingRule(
         "SessionTTLMin",
         lt,
         lambda value: 10 if value == "0s" else _seconds(value),  # Consul's default
         is_cluster_wide=True,
     ),
     # Listeners
-    "client": Rule("", _never, blocks_on_host=_always, label="HTTP beyond loopback (client)"),
-    "http_port": Rule("", _never, blocks_on_host=gt, label="the HTTP API (http_port)"),
-    "dns_client": Rule(
+    "client": SettingRule(
+        "", _never, blocks_on_host=_always, label="HTTP beyond loopback (client)"
+    ),
+    "http_port": SettingRule("", _never, blocks_on_host=gt, label="the HTTP API (http_port)"),
+    "dns_client": SettingRule(
         "", _never, blocks_on_host=_always, label="DNS beyond loopback (dns_client)"
     ),
-    "dns_port": Rule("", _never, blocks_on_host=gt, label="DNS (dns_port)"),
+    "dns_port": SettingRule("", _never, blocks_on_host=gt, label="DNS (dns_port)"),
     # DNS
-    "dns_domain": Rule("DNSDomain", normalize=_domain, label="the DNS domain"),
-    "dns_alt_domain": Rule("DNSAltDomain", lambda consul, _: bool(consul), _domain),
-    "dns_recursors": Rule("DNSRecursors", _has_other_items, _recursors),
-    "dns_recursor_timeout_s": Rule("DNSRecursorTimeout", _never, lambda s: _seconds(s) or 2),
-    "dns_only_passing": Rule("DNSOnlyPassing"),
+    "dns_domain": SettingRule("DNSDomain", normalize=_domain, label="the DNS domain"),
+    "dns_alt_domain": SettingRule("DNSAltDomain", lambda consul, _: bool(consul), _domain),
+    "dns_recursors": SettingRule("DNSRecursors", _has_other_items, _recursors),
+    "dns_recursor_timeout_s": SettingRule("DNSRecursorTimeout", _never, lambda s: _seconds(s) or 2),
+    "dns_only_passing": SettingRule("DNSOnlyPassing"),
     # With a longer TTL, clients keep using an instance after a failover.
-    "dns_node_ttl_s": Rule("DNSNodeTTL", lt, _seconds),
-    "dns_service_ttl": Rule("DNSServiceTTL", _caches_longer, _ttls),
-    "dns_soa_min_ttl_s": Rule("DNSSOA.Minttl", lt),
-    "dns_a_record_limit": Rule("DNSARecordLimit", _is_tighter),
-    "dns_udp_answer_limit": Rule("DNSUDPAnswerLimit", gt, lambda count: min(count, 8)),
-    "dns_enable_truncate": Rule("DNSEnableTruncate", gt),
-    "dns_allow_stale": Rule("DNSAllowStale", _never),
-    "dns_max_stale_s": Rule("DNSMaxStale", _never, _seconds),
+    "dns_node_ttl_s": SettingRule("DNSNodeTTL", lt, _seconds),
+    "dns_service_ttl": SettingRule("DNSServiceTTL", _caches_longer, _ttls),
+    "dns_soa_min_ttl_s": SettingRule("DNSSOA.Minttl", lt),
+    "dns_a_record_limit": SettingRule("DNSARecordLimit", _is_tighter),
+    "dns_udp_answer_limit": SettingRule("DNSUDPAnswerLimit", gt, lambda count: min(count, 8)),
+    "dns_enable_truncate": SettingRule("DNSEnableTruncate", gt),
+    "dns_allow_stale": SettingRule("DNSAllowStale", _never),
+    "dns_max_stale_s": SettingRule("DNSMaxStale", _never, _seconds),
     # Security
-    "tls_cert_file": Rule(
+    "tls_cert_file": SettingRule(
         "",
         lambda consul, _: consul == ["https"],
         blocks_on_host=lambda consul, kvnode: _lacks_any(kvnode, consul),
         label="the protocol (tls_cert_file)",
     ),
-    "tls_min_version": Rule(
+    "tls_min_version": SettingRule(
         "TLS.HTTPS.TLSMinVersion TLSMinVersion",
         gt,
         lambda version: "tls13" if version.endswith("3") else "tls12",
     ),
-    "tls_verify_clients": Rule(
+    "tls_verify_clients": SettingRule(
         "", gt, blocks_on_host=_always, label="tls_verify_clients (verify_incoming)"
     ),
-    "peer_secret": Rule(
+    "peer_secret": SettingRule(
         "", gt, is_cluster_wide=True, label="the authentication of members (encrypt or TLS)"
     ),
-    "http_allow_write_from": Rule(
+    "http_allow_write_from": SettingRule(
         "AllowWriteHTTPFrom",
         normalize=_networks,
         label="http_allow_write_from (allow_write_http_from)",
     ),
-    "http_block_endpoints": Rule("HTTPBlockEndpoints", normalize=lambda paths: sorted(set(paths))),
-    "http_response_headers": Rule("HTTPResponseHeaders", _lacks_header, _headers),
-    "acl_enabled": Rule("ACLsEnabled", is_cluster_wide=True),
-    "acl_default_policy": Rule(
+    "http_block_endpoints": SettingRule(
+        "HTTPBlockEndpoints", normalize=lambda paths: sorted(set(paths))
+    ),
+    "http_response_headers": SettingRule("HTTPResponseHeaders", _lacks_header, _headers),
+    "acl_enabled": SettingRule("ACLsEnabled", is_cluster_wide=True),
+    "acl_default_policy": SettingRule(
         "",
         lambda *policies: policies != ("allow", "warn"),
         is_cluster_wide=True,
         label="the default ACL policy",
     ),
-    "acl_default_token": Rule(
+    "acl_default_token": SettingRule(
         "",
         normalize=lambda accessor: "" if accessor == ANONYMOUS_ID else accessor,
         label="acl_default_token (by accessor ID)",
     ),
-    "acl_dns_token": Rule("", label="acl_dns_token (by accessor ID)"),
-    "acl_enable_key_list_policy": Rule("ACLEnableKeyListPolicy", is_cluster_wide=True),
-    "acl_enable_token_persistence": Rule(
+    "acl_dns_token": SettingRule("", label="acl_dns_token (by accessor ID)"),
+    "acl_enable_key_list_policy": SettingRule("ACLEnableKeyListPolicy", is_cluster_wide=True),
+    "acl_enable_token_persistence": SettingRule(
         "ACLTokens.EnablePersistence ACLEnableTokenPersistence", _never
     ),
     # Limits
-    "value_bytes_max": Rule("KVMaxValueSize", gt, if_absent=512 * 1024),
-    "txn_bytes_max": Rule("TxnMaxReqLen", gt, if_absent=512 * 1024),
-    "client_connections_max": Rule(
+    "value_bytes_max": SettingRule("KVMaxValueSize", gt, if_absent=512 * 1024),
+    "txn_bytes_max": SettingRule("TxnMaxReqLen", gt, if_absent=512 * 1024),
+    "client_connections_max": SettingRule(
         "HTTPMaxConnsPerClient", _is_tighter, lambda count: max(count, 0), if_absent=0
     ),
-    "client_requests_mode": Rule("RequestLimitsMode", _never, _limit_mode, if_absent=0),
-    "client_reads_per_s": Rule("RequestLimitsReadRate", _is_tighter, _rate, if_absent=0),
-    "client_writes_per_s": Rule("RequestLimitsWriteRate", _is_tighter, _rate, if_absent=0),
+    "client_requests_mode": SettingRule("RequestLimitsMode", _never, _limit_mode, if_absent=0),
+    "client_reads_per_s": SettingRule("RequestLimitsReadRate", _is_tighter, _rate, if_absent=0),
+    "client_writes_per_s": SettingRule("RequestLimitsWriteRate", _is_tighter, _rate, if_absent=0),
 }
 
 NOT_COMPARED: Final[Mapping[str, tuple[str, ...]]] = {

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from kvnode.cli.migration.findings import Finding, difference, not_compared, note, problem
+from kvnode.cli.migration.findings import MigrationFinding, difference, not_compared, note, problem
 from kvnode.cli.migration.inventory import ConsulInventory, KvnodeInventory, Member
 from kvnode.cli.migration.records import Record
 from kvnode.cli.migration.setting_rules import HIDDEN, NOT_COMPARED, RULES
@@ -26,11 +26,13 @@ _CONSUL_LIMITS: Final = {"txn_ops_max": 64, "event_bytes_max": 512}
 _DNS_TOKEN: Final = "ACLTokens.ACLDNSToken"
 
 
-def setting_findings(consul: ConsulInventory, kvnode: KvnodeInventory) -> Iterator[Finding]:
+def setting_findings(
+    consul: ConsulInventory, kvnode: KvnodeInventory
+) -> Iterator[MigrationFinding]:
     """Yield each difference once, with the members that have it unless all do."""
     theirs = _consul_values(consul)
     successors = [member for member in kvnode.members if _is_successor(member, consul)]
-    members: dict[Finding, list[str]] = defaultdict(list)
+    members: dict[MigrationFinding, list[str]] = defaultdict(list)
     for member in successors or kvnode.members:
         if not member.settings:
             yield problem(
@@ -52,7 +54,9 @@ def _is_successor(member: Member, consul: ConsulInventory) -> bool:
     return not consul.config["ServerMode"] and member.name == consul.config["NodeName"]
 
 
-def _differences(theirs: Record, member: Member, consul: ConsulInventory) -> Iterator[Finding]:
+def _differences(
+    theirs: Record, member: Member, consul: ConsulInventory
+) -> Iterator[MigrationFinding]:
     ours = _kvnode_values(member.settings)
     is_successor = _is_successor(member, consul)
     replaces_another = (
@@ -171,7 +175,7 @@ def _normalized(values: Record) -> Record:
     return {**values, **converted}
 
 
-def _own_restrictions(settings: Record) -> Iterator[Finding]:
+def _own_restrictions(settings: Record) -> Iterator[MigrationFinding]:
     """Report the settings without a counterpart that clients may notice, unless they have the default."""
     for name, setting in SETTINGS.items():
         is_visible = setting.section in ("DNS", "Limits", "Security") and not name.startswith(
@@ -186,13 +190,13 @@ def _own_restrictions(settings: Record) -> Iterator[Finding]:
             yield note(f"{name} is {_shown(value)} in kvnode; Consul has no such setting")
 
 
-def _quota(quota: Record) -> Finding:
+def _quota(quota: Record) -> MigrationFinding:
     is_full = any(0 < quota[f"Max{unit}"] <= quota[unit] for unit in ("Keys", "Bytes"))
     state = ", and it is used up" if is_full else ""
     return difference(f"only kvnode has a quota for {quota['Prefix']!r}{state}", blocks=is_full)
 
 
-def _gaps(consul: ConsulInventory, theirs: Record) -> Iterator[Finding]:
+def _gaps(consul: ConsulInventory, theirs: Record) -> Iterator[MigrationFinding]:
     for name, rule in RULES.items():
         if rule.paths and name not in theirs:
             yield not_compared(name, "this version of Consul does not report it")

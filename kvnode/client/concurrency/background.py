@@ -19,7 +19,7 @@ from contextvars import Context
 from typing import Any, Final, TypeVar
 
 from kvnode.client.concurrency import runtime
-from kvnode.client.concurrency.scope import Scope
+from kvnode.client.concurrency.scope import CancelScope
 
 T = TypeVar("T")
 Work = Callable[[], Coroutine[Any, Any, None]]
@@ -97,7 +97,7 @@ class ThreadJob:
 
     def __init__(self, work: Work) -> None:
         self.done: Future[None] = runtime.running_future()
-        self._scope, self._process, self._thread = Scope(), os.getpid(), 0
+        self._scope, self._process, self._thread = CancelScope(), os.getpid(), 0
         start_thread(lambda: self._run(work))
 
     def _run(self, work: Work) -> None:

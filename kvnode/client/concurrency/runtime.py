@@ -1,4 +1,4 @@
-"""The waits of the client's coroutines, which work both under asyncio and in a blocking ``Scope``."""
+"""The waits of the client's coroutines, which work under asyncio and in a blocking ``CancelScope``."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Runs a coroutine in the calling thread, with timeouts and cancellation.
 
-The coroutine never suspends. Where it would wait for the event loop, it blocks in its ``Scope`` instead.
-Blocking functions are looked up in their modules at each call, because gevent may patch them at any time.
+The coroutine never suspends. Where it would wait for the event loop, it blocks in its ``CancelScope``
+instead. Blocking functions are looked up in their modules at each call, because gevent may patch them at
+any time.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
 
-CURRENT: Final[ContextVar[Scope | None]] = ContextVar("kvnode_scope", default=None)
+CURRENT: Final[ContextVar[CancelScope | None]] = ContextVar("kvnode_scope", default=None)
 """The scope of the running coroutine, or None if asyncio runs it."""
 _WAIT_MAX_S: Final = 3600.0
 
@@ -36,7 +37,7 @@ class _Unwind(BaseException):
     """Carries a timeout to its block, or a signal handler's error to the caller, past all error handling."""
 
 
-class Scope:
+class CancelScope:
     """The blocking counterpart of an asyncio task. Other threads may only call ``cancel``."""
 
     def __init__(self) -> None:

@@ -16,7 +16,7 @@ import aiohttp
 
 from kvnode.client.failures import InvalidHttp, connection_broke, not_connected
 from kvnode.client.network.login import Login
-from kvnode.client.network.transport import PIECE_BYTES, Stream
+from kvnode.client.network.transport import PIECE_BYTES, UnreadResponse
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import (
     BadRequest,
@@ -32,7 +32,7 @@ from kvnode.net.keepalive import enable_keepalive, expect_body
 
 @dataclass(frozen=True, slots=True)
 class Connections:
-    """The ``Transport`` of one event loop.
+    """The ``HttpTransport`` of one event loop.
 
     - The number of connections is unlimited. Blocking queries, feeds and lock waits hold theirs for
       minutes, and with aiohttp's limit of 100 even a session renewal would have to queue.
@@ -92,8 +92,8 @@ class Connections:
         *,
         silence_s: float = math.inf,
         upload: AsyncIterable[bytes] | None = None,
-    ) -> AsyncIterator[Stream]:
-        """See ``Transport.stream``."""
+    ) -> AsyncIterator[UnreadResponse]:
+        """See ``HttpTransport.stream``."""
         try:
             async with self._request(request, timeout_s, silence_s, upload) as response:
                 # The login may have consumed the body of a denial, which only ``read`` returns again.
@@ -102,7 +102,7 @@ class Connections:
                 async def read() -> bytes:
                     return denial.pop() if denial else await response.content.read(PIECE_BYTES)
 
-                yield Stream(response.status, response.headers, read)
+                yield UnreadResponse(response.status, response.headers, read)
         except (aiohttp.ClientError, TimeoutError) as error:
             raise from_exception(error, str(request.url.origin())) from error
 

@@ -28,7 +28,7 @@ from kvnode.client.failures import InvalidHttp, connection_broke, not_connected
 from kvnode.client.network.channel import Channel, connect
 from kvnode.client.network.login import Login
 from kvnode.client.network.resolver import resolve
-from kvnode.client.network.transport import Stream
+from kvnode.client.network.transport import UnreadResponse
 from kvnode.client.routes import Outgoing, Reply
 from kvnode.errors import PeerUnreachable, Reason, Timeout
 from kvnode.net.error_texts import reason_of_response
@@ -41,7 +41,7 @@ _Idle = dict[str, deque[tuple[float, Channel]]]
 
 
 class PlainPool:
-    """A ``Transport`` that threads and event loops can share. It behaves as ``Connections`` describes."""
+    """An ``HttpTransport`` that threads and event loops can share. It behaves as ``Connections`` describes."""
 
     def __init__(
         self,
@@ -75,8 +75,8 @@ class PlainPool:
         *,
         silence_s: float = math.inf,
         upload: AsyncIterable[bytes] | None = None,
-    ) -> AsyncIterator[Stream]:
-        """See ``Transport.stream``."""
+    ) -> AsyncIterator[UnreadResponse]:
+        """See ``HttpTransport.stream``."""
         deadline, origin = time.monotonic() + timeout_s, str(request.url.origin())
         for is_last in (upload is not None, True):  # a streamed body cannot be sent again
             try:
@@ -176,7 +176,7 @@ class _Exchange:
         self.unread = b""
         """Bytes of the body for the next read to return."""
 
-    async def begin(self, request: Outgoing, upload: AsyncIterable[bytes] | None) -> Stream:
+    async def begin(self, request: Outgoing, upload: AsyncIterable[bytes] | None) -> UnreadResponse:
         method, url, body, headers = request
         if not method.replace("-", "").isalpha():
             raise ValueError(f"{method!r} is not an HTTP method")
@@ -194,7 +194,7 @@ class _Exchange:
                 self._has_chunks = self.headers.get("Transfer-Encoding", "").lower() == "chunked"
                 length = "0" if self._has_chunks else self.headers.get("Content-Length")
                 self._left = None if length is None else _size(length, 10)
-        return Stream(status, self.headers, self._read)
+        return UnreadResponse(status, self.headers, self._read)
 
     async def _send(self, data: bytes) -> bool:
         """Return False if the server has closed the connection. It may have sent its reason first."""
@@ -260,7 +260,7 @@ def _cookie_request(url: URL) -> Any:
 
 
 def _is_from_signal_handler(error: Exception) -> bool:
-    """Recognize an application's timeout between two waits. ``Scope`` handles those during a wait."""
+    """Recognize an application's timeout between two waits. ``CancelScope`` handles those during a wait."""
     return isinstance(error, TimeoutError) and error.errno in (None, errno.ETIME)
 
 

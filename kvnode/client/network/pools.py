@@ -13,7 +13,7 @@ from kvnode.client.concurrency import runtime
 from kvnode.client.network.destination import Destination
 from kvnode.client.network.login import Login
 from kvnode.client.network.plain import PlainPool
-from kvnode.client.network.transport import Transport
+from kvnode.client.network.transport import HttpTransport
 from kvnode.client.routes import base_url
 
 if TYPE_CHECKING:  # slow to import
@@ -51,7 +51,7 @@ class Pools:
             asyncio.AbstractEventLoop, tuple[Connections, AsyncGenerator[None, None]]
         ] = {}
 
-    async def current(self) -> Transport:
+    async def current(self) -> HttpTransport:
         """Return the pool that the running coroutine can use."""
         if not (runtime.is_blocking() or runtime.is_in_background()):
             return await self.of_loop()

@@ -24,7 +24,7 @@ from kvnode.client.network.destination import DefaultDestination, Destination
 from kvnode.client.network.plain import PlainPool
 from kvnode.client.network.pools import Pools, load_aiohttp
 from kvnode.client.network.stalls import StallDetector
-from kvnode.client.network.transport import Transport
+from kvnode.client.network.transport import HttpTransport
 from kvnode.client.origin import is_core_route, is_not_found, is_success
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
 from kvnode.client.tls import ClientTls, ReloadingContext
@@ -173,7 +173,7 @@ class Requester:
         if self._plain is None:
             await load_aiohttp()
 
-    async def open(self) -> Transport:
+    async def open(self) -> HttpTransport:
         """Return the connection pool for the running coroutine, creating it if necessary."""
         await self._update_destination()
         return await self._pools.current()

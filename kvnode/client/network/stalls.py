@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from kvnode.client.concurrency.scope import CURRENT, Scope
+from kvnode.client.concurrency.scope import CURRENT, CancelScope
 from kvnode.client.routes import Reply
 from kvnode.errors import KvnodeError, Timeout
 
@@ -60,7 +60,7 @@ class StallDetector:
                     task.cancel()
                     del self._overdue[loop]
 
-    def _probe_in(self, scope: Scope) -> float:
+    def _probe_in(self, scope: CancelScope) -> float:
         if scope.run(self._has_stalled()):
             raise self._failure()
         return OVERDUE_S

@@ -16,7 +16,7 @@ from kvnode.client.routes import Outgoing, Reply
 PIECE_BYTES: Final = 256 << 10
 
 
-class Stream(NamedTuple):
+class UnreadResponse(NamedTuple):
     """A response whose body has not been read yet."""
 
     status: int
@@ -38,7 +38,7 @@ class Stream(NamedTuple):
 
 
 @runtime_checkable
-class Transport(Protocol):
+class HttpTransport(Protocol):
     """A connection pool. It sends each request once, and raises a ``KvnodeError`` if no response arrives."""
 
     async def send(self, request: Outgoing, timeout_s: float) -> Reply:
@@ -51,7 +51,7 @@ class Transport(Protocol):
         *,
         silence_s: float = math.inf,
         upload: AsyncIterable[bytes] | None = None,
-    ) -> AbstractAsyncContextManager[Stream]:
+    ) -> AbstractAsyncContextManager[UnreadResponse]:
         """Send a request whose response is read inside ``async with``.
 
         Args:

@@ -12,7 +12,7 @@ from kvnode.client.concurrency import runtime
 WARN_AFTER_S: Final = 30.0
 
 
-class LoopMonitor:
+class LoopProbe:
     """Probes the running event loop, if there is one, from the thread that renews."""
 
     def __init__(self, subject: str, frozen_after_s: float | None) -> None:

@@ -31,7 +31,7 @@ _JOIN_S: Final = 10.0
 """How long to wait for a process that is deregistering the instance."""
 
 
-class Heartbeat(NamedTuple):
+class AcknowledgedHeartbeat(NamedTuple):
     """A heartbeat that the cluster has acknowledged."""
 
     sender: str
@@ -76,14 +76,14 @@ class SharedInstance:
             return os.fstat(self._file).st_nlink > 0  # the last process may have just removed it
         return False
 
-    def latest(self) -> Heartbeat | None:
+    def latest(self) -> AcknowledgedHeartbeat | None:
         """Return the latest heartbeat of any process."""
         if self._file is not None:
             with suppress(OSError, ValueError, TypeError):
-                return Heartbeat(*json.loads(os.pread(self._file, _RECORD_BYTES, 0)))
+                return AcknowledgedHeartbeat(*json.loads(os.pread(self._file, _RECORD_BYTES, 0)))
         return None
 
-    def record(self, heartbeat: Heartbeat) -> None:
+    def record(self, heartbeat: AcknowledgedHeartbeat) -> None:
         """Publish a heartbeat to the other processes."""
         if self._file is not None:
             with suppress(OSError):

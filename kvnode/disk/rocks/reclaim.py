@@ -23,7 +23,7 @@ COMPACTION_FILES: Final = 4
 """A file overlaps at most about this many full files of the next level, which limits a compaction."""
 
 
-class Step(NamedTuple):
+class SweepStep(NamedTuple):
     """One step of a sweep."""
 
     key: bytes
@@ -67,13 +67,13 @@ def _fit(rows: Rows, free: int) -> bool:
     return True
 
 
-def _next_step(database: Any, after: bytes, file_bytes: int) -> Step | None:
+def _next_step(database: Any, after: bytes, file_bytes: int) -> SweepStep | None:
     """Return the step that follows the one at key ``after``, or None if the sweep is complete."""
     upper = [file for file in live_files(database) if file.level < LAST_LEVEL]
     key = min((file.first for file in upper if file.first > after), default=None)
     if key is None:
         return None
-    return Step(key, compaction_bytes(database, key, key, file_bytes))
+    return SweepStep(key, compaction_bytes(database, key, key, file_bytes))
 
 
 def live_files(database: Any) -> list[TableFile]:

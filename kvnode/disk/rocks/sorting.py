@@ -24,7 +24,7 @@ _BLOCKS: Final = 16
 """The number of blocks per run. During the merge, one block of each run is in memory."""
 
 
-class _Run:
+class _SortedRun:
     """A run of rows whose keys start with the same byte."""
 
     __slots__ = ("blocks", "first", "last", "rows", "size")
@@ -60,13 +60,13 @@ def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
     ``file``.
     """
     # Group by the first key byte. Within a group, most rows arrive in order and need no merging.
-    kinds: defaultdict[int, list[_Run]] = defaultdict(list)
+    kinds: defaultdict[int, list[_SortedRun]] = defaultdict(list)
     rows = iter(batch)
     while chunk := list(islice(rows, PART_ROWS)):
         for row in chunk:
             runs = kinds[row[0][0]]
             if not runs or runs[-1].blocks:
-                runs.append(_Run())
+                runs.append(_SortedRun())
             run = runs[-1]
             run.rows.append(row)
             run.size += len(row[0]) + len(row[1] or b"") + WRITE_OVERHEAD
@@ -82,7 +82,7 @@ def in_order(batch: Iterable[Write], file: IO[bytes]) -> Steps[Iterator[Write]]:
     return chain.from_iterable(parts)
 
 
-def _merged(runs: list[_Run], file: IO[bytes]) -> Steps[Iterable[Write]]:
+def _merged(runs: list[_SortedRun], file: IO[bytes]) -> Steps[Iterable[Write]]:
     readers = [run.read(file) for run in runs]
     if all(one.last < other.first for one, other in pairwise(runs)):
         return chain.from_iterable(readers)

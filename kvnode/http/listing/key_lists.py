@@ -15,7 +15,7 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import DataVersion
 from kvnode.store.encoding.records import decode_key, ttl_of
 from kvnode.store.lists.reading import list_version, read_list
-from kvnode.store.lists.sources import Keys
+from kvnode.store.lists.sources import PrefixKeys
 from kvnode.store.paging import PageRequest
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
@@ -68,8 +68,8 @@ class KeyListQuery(NamedTuple):
         take_all = None if self.pretty else body.add_all  # indenting is too slow for slices
         return body, _indexed(view, read_list(view, viewer, self._keys(), body.add, take_all))
 
-    def _keys(self) -> Keys:
-        return Keys(self.prefix, self.encoder(), b"" if self.entries else self.separator)
+    def _keys(self) -> PrefixKeys:
+        return PrefixKeys(self.prefix, self.encoder(), b"" if self.entries else self.separator)
 
     def encoder(self) -> Encoder:
         """Return the function that encodes an item."""
@@ -124,12 +124,14 @@ class PrefixIndexQuery(NamedTuple):
 
     def data_version(self, store: ReadableStore) -> DataVersion:
         """Return the version of the keys under the prefix."""
-        return list_version(store, key_viewer(store, self.prefix), Keys(self.prefix, None))
+        return list_version(store, key_viewer(store, self.prefix), PrefixKeys(self.prefix, None))
 
     def begin(self, view: View, bytes_max: int) -> tuple[Body, Steps[int]]:
         """Return an unused body and the steps that find the index."""
         body, viewer = Body(bytes_max, ARRAY, ""), key_viewer(view, self.prefix)
-        return body, _indexed(view, read_list(view, viewer, Keys(self.prefix, None), body.add))
+        return body, _indexed(
+            view, read_list(view, viewer, PrefixKeys(self.prefix, None), body.add)
+        )
 
 
 def _indexed(view: View, steps: Steps[int]) -> Steps[int]:

@@ -38,7 +38,7 @@ class FoldedRow(NamedTuple):
     folded_field: bytes = b""
 
 
-class _Series:
+class _AlikeWrites:
     """Consecutive alike writes, which arrive newest first."""
 
     def __init__(self, newest: WriteSummary) -> None:
@@ -78,7 +78,7 @@ class WriteFolder:
     def __init__(self, before: int, limit: int) -> None:
         self._before = before
         self._limit = limit
-        self._open = OrderedDict[Hashable, _Series]()
+        self._open = OrderedDict[Hashable, _AlikeWrites]()
         """The series that an older write may extend. The one extended longest ago comes first."""
         self._rows: list[FoldedRow] = []
         """A heap, with the oldest row on top."""
@@ -99,7 +99,7 @@ class WriteFolder:
         if series is not None and series.oldest_us - time_us > PAUSE_MAX_US:
             self._collect(series.rows())
             series = None
-        series = series or _Series(write)
+        series = series or _AlikeWrites(write)
         series.add(write, time_us)
         self._open[likeness] = series
         if len(self._open) > OPEN_SERIES_MAX:

@@ -23,7 +23,7 @@ to another leader, which has just restarted its timers.
 """
 
 
-class Timers(Protocol):
+class LeaderTimers(Protocol):
     """A set of timers that runs on the leader's clock, and only while this node is the leader."""
 
     def begin(self) -> None:
@@ -54,7 +54,7 @@ class LeaderClock:
     def __init__(self, node: NodeContext) -> None:
         """The clock is stopped until ``follow`` finds that this node is the leader."""
         self._node = node
-        self._timers: tuple[Timers, ...] = ()
+        self._timers: tuple[LeaderTimers, ...] = ()
         self.term: Term | None = None
         self.inherited_index = 0
         self.now = 0.0
@@ -66,7 +66,7 @@ class LeaderClock:
         self._is_stopped = False
         """Whether the latest tick found renewals blocked. Those that are still served must not add time."""
 
-    def drive(self, *timers: Timers) -> None:
+    def drive(self, *timers: LeaderTimers) -> None:
         """Set the timers to start, stop and run, in this order."""
         self._timers = timers
 

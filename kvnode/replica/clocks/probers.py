@@ -46,7 +46,7 @@ _CHECKS_NOT_RUN: Final = declare(
 
 
 @dataclass(slots=True)
-class _State:
+class _Observations:
     """The leader's observations of one member. Times are those of the leader's clock."""
 
     is_stalled: bool = False
@@ -64,7 +64,7 @@ class ProberMonitor:
         self._node = node
         self._clock = clock
         self._probing = probing
-        self._states: dict[NodeId, _State] = {}
+        self._states: dict[NodeId, _Observations] = {}
         self._round_at = -inf
         self._round_commit = 0
         node.conditions.watch(_CHECKS_NOT_RUN, lambda: self.warning)
@@ -90,7 +90,7 @@ class ProberMonitor:
         self._round_commit = raft.log.commit_index
         has_shares = bool(read_probers(node.store.engine.get))
         peers = [each.node_id for each in raft.membership.members if each.node_id != raft.id]
-        self._states = {peer: self._states.get(peer) or _State() for peer in peers}
+        self._states = {peer: self._states.get(peer) or _Observations() for peer in peers}
         for peer in peers:
             may_have_share = has_shares and peer in raft.membership.voters
             if may_have_share and node.peers.supports(peer, IS_PROBING):
@@ -124,7 +124,7 @@ class ProberMonitor:
         """Whether a live voter may have a share of the cluster's checks."""
         if node_id == self._node.raft.id:
             return self._probing.can_probe
-        state = self._states.get(node_id) or _State()
+        state = self._states.get(node_id) or _Observations()
         return not state.is_stalled and self._clock.now >= state.eligible_at
 
     def verify_failure(self, check: Check, done: Callable[[bool], None]) -> None:
@@ -147,7 +147,7 @@ class ProberMonitor:
                 lambda is_failing, _error: done(is_failing is True and not node.stopped),
             )
         else:
-            state = self._states.get(member.node_id) or _State()
+            state = self._states.get(member.node_id) or _Observations()
             done(self._clock.now >= state.missed_at + DEREGISTER_MIN_S)
 
     def _runner_of(self, check: Check) -> str:

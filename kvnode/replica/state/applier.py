@@ -21,7 +21,7 @@ from typing import Final
 from kvnode.errors import InvariantBroken, KvnodeError, MustStop
 from kvnode.raft.types import Entry, EntryKind, Index, Role
 from kvnode.replica.codec import decode, stamp_of
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import PendingRequests
 from kvnode.replica.state.restored_state import Rebuilt
@@ -267,7 +267,7 @@ class Applier:
     def _begin_restore(self, entry: Entry, command: RestoreFinish, rest: Sequence[Entry]) -> None:
         """Finish building the restored state, switch to it, and then apply ``rest``."""
         node = self._node
-        node.life.handle(Event.BEGIN_RESTORE)
+        node.life.handle(Trigger.BEGIN_RESTORE)
         node.trace("restore_applying", {"term": entry.term, "index": entry.index})
 
         def done(rebuilt: Rebuilt | None, error: KvnodeError | None) -> None:
@@ -290,7 +290,7 @@ class Applier:
         node = self._node
         store = node.store
         fresh, problem = rebuilt
-        node.life.handle(Event.END_RESTORE)
+        node.life.handle(Trigger.END_RESTORE)
         if fresh is None:
             # A failed restore only drops its staged data, so that all nodes keep the same state.
             store.apply_batch([(entry.index, RestoreDrop(command.restore_id))])

@@ -21,8 +21,8 @@ from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.scheduling.steps import Job
 from kvnode.space.file_merger import FileMerger
 from kvnode.space.monitor import DiskSpaceMonitor
-from kvnode.space.quarantine_cleanup import Position, QuarantineCleaner
-from kvnode.space.reclaimer import Reclaimer, Usage
+from kvnode.space.quarantine_cleanup import CommittedEntry, QuarantineCleaner
+from kvnode.space.reclaimer import Reclaimer, StoreUsage
 
 _VOLUME_FULL: Final = "the volume is full: no log entries are accepted until space is freed"
 _CLOCK_MARGIN_S: Final = 30.0
@@ -74,7 +74,7 @@ class DiskSpace:
         self._is_paused = False
         self._wall_clock = wall_clock
         self._has_passed = has_passed
-        self._confirmed: Position | None = None
+        self._confirmed: CommittedEntry | None = None
         """An entry that the leader has reported as committed before this node caught up."""
         self._is_querying = False
         volume = node.volume
@@ -156,26 +156,28 @@ class DiskSpace:
             )
             self._cleaner.poll(self._committed(is_short), is_short=is_short)
 
-    def _usage(self) -> Usage | None:
+    def _usage(self) -> StoreUsage | None:
         node, store = self._node, self._node.store
         if node.stopped or not self._node.life.may_apply:
             return None
         if not node.write_refusal and store.staging() is not None:
             return None
-        return Usage(store.applied_index, store.count(), store.engine.size_bytes())
+        return StoreUsage(store.applied_index, store.count(), store.engine.size_bytes())
 
     def _plan_file_merge(self, usable: int) -> Job | None:
         if self._reclaimer.is_running or self._sender.retains_files or self._usage() is None:
             return None
         return self._node.store.engine.plan_file_merge(usable)
 
-    def _committed(self, is_short: bool) -> Position | None:
+    def _committed(self, is_short: bool) -> CommittedEntry | None:
         """Return an entry that the cluster has committed, if this node has caught up or lacks space."""
         node, log = self._node, self._node.raft.log
         if node.raft.leader_id is None:
             return None
         if self._lag.start_index and node.life.has_data:
-            return Position(node.cluster_id, log.term_at(log.commit_index) or 0, log.commit_index)
+            return CommittedEntry(
+                node.cluster_id, log.term_at(log.commit_index) or 0, log.commit_index
+            )
         if not is_short or node.is_leader:
             return None
         # Neither a snapshot nor the leader's log may fit beside the old copy, so do not wait to catch up.
@@ -190,7 +192,7 @@ class DiskSpace:
         """A leader returns a read index only after it has committed an entry of its own term."""
         self._is_querying = False
         if index is not None:
-            self._confirmed = Position(self._node.cluster_id, term, index)
+            self._confirmed = CommittedEntry(self._node.cluster_id, term, index)
 
     def _expired_until(self) -> float:
         """Return the time up to which old copies have expired. The local clock may be ahead (RC-83)."""

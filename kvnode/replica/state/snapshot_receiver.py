@@ -13,7 +13,7 @@ from kvnode.errors import DiskFull, InvariantBroken, KvnodeError, MustStop, Peer
 from kvnode.ports import Hello, SnapshotStore
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import SnapshotMeta, Term
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.incoming_snapshot import (
@@ -115,7 +115,7 @@ class SnapshotReceiver:
             self._abort(self._writer, lambda _error: None)
         self._sender, self._term, self._meta = sender, Term(term), meta
         if is_offered:
-            node.life.handle(Event.BEGIN_LOAD)
+            node.life.handle(Trigger.BEGIN_LOAD)
             self._restorer.discard()
             self._writer = DirectSnapshot(self._engines, self._snapshots, meta, node.volume)
         else:
@@ -152,7 +152,7 @@ class SnapshotReceiver:
             self._abort(writer, lambda error: done(error or busy))
         else:
             if is_spooled:  # a direct one has been loading since its first chunk
-                life.handle(Event.BEGIN_LOAD)
+                life.handle(Trigger.BEGIN_LOAD)
             self._writer, self._received = None, writer
             self._submit(writer.commit, lambda error: self._committed(error, done))
 
@@ -170,7 +170,7 @@ class SnapshotReceiver:
         self._writer = None
         self._submit(writer.abort, done)
         if isinstance(writer, DirectSnapshot):
-            self._node.life.handle(Event.END_LOAD)
+            self._node.life.handle(Trigger.END_LOAD)
             self._node.wake()
 
     def _writer_for(self, sender: Hello) -> IncomingSnapshot | None:
@@ -239,7 +239,7 @@ class SnapshotReceiver:
         except InvariantBroken as failure:
             node.fail(failure)
             return
-        node.life.handle(Event.INSTALL)
+        node.life.handle(Trigger.INSTALL)
         self._store_loaded()
         node.trace("snapshot_loaded", {"term": meta.last.term, "index": meta.last.index})
         # The reset of the log was queued earlier, so it is durable when a later empty save completes.
@@ -266,7 +266,7 @@ class SnapshotReceiver:
                 self._node.fail_job(error, "a snapshot could not be loaded")
                 return
             self._received = None
-            self._node.life.handle(Event.END_LOAD)
+            self._node.life.handle(Trigger.END_LOAD)
             self._node.wake()
 
         self._node.worker.submit(job, finished)

@@ -18,7 +18,7 @@ from kvnode.errors import CorruptLog, DiskNearlyFull, KvnodeError, Overloaded
 from kvnode.features import Feature
 from kvnode.ports import Done, Hello, SnapshotStore
 from kvnode.raft.types import Index, LogId, NodeId, SnapshotMeta, Term
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
@@ -121,14 +121,14 @@ class SnapshotSpace:
         if term != node.raft.term or not self.is_useful(last) or not node.life.may_load:
             done(None, Overloaded("not accepting a snapshot now"))
             return
-        node.life.handle(Event.BEGIN_LOAD)
+        node.life.handle(Trigger.BEGIN_LOAD)
         self._mark_level(OFFER_SNAPSHOT.level)
         self._restorer.discard()
         decide = partial(self._decide, last, size, partial(self._respond, term, done))
         node.worker.submit(node.volume.free_bytes, decide)
 
     def _respond(self, term: int, done: Done[None], error: KvnodeError | None) -> None:
-        self._node.life.handle(Event.END_LOAD)
+        self._node.life.handle(Trigger.END_LOAD)
         self._node.wake()
         if error is None:
             self.offered_term, self._shortage = term, ("", Index(0))
@@ -174,7 +174,7 @@ class SnapshotSpace:
     ) -> None:
         node = self._node
         self.awaited = meta
-        node.life.handle(Event.DISCARD)
+        node.life.handle(Trigger.DISCARD)
         node.store.mark_discarded()
         self._applier.abandon()
 

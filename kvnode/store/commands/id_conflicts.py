@@ -21,7 +21,7 @@ from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
 from kvnode.store.engine import RowSource
 
 
-class Conflict(NamedTuple):
+class IdConflict(NamedTuple):
     """An ID of a registration that a stored record has too."""
 
     kind: str
@@ -32,14 +32,14 @@ class Conflict(NamedTuple):
     is_at_cluster_address: bool
 
 
-def conflicts_of(command: Register, source: RowSource) -> Iterator[Conflict]:
+def conflicts_of(command: Register, source: RowSource) -> Iterator[IdConflict]:
     """Yield the conflicts of a registration, including those with its own earlier records."""
     catalog = CatalogReader(source)
     nodes = [CLUSTER_NODE, *read_front_nodes(source.get)]
     service, checks = command.service, list(command.checks)
     if service is not None:
         for owner in _service_owners(catalog, nodes, service):
-            yield Conflict(
+            yield IdConflict(
                 "service", service.service_id, owner, _is_at_cluster_address(service.node, service)
             )
         if service.via_cluster:  # the checks that it keeps come to the cluster's address with it
@@ -50,7 +50,7 @@ def conflicts_of(command: Register, source: RowSource) -> Iterator[Conflict]:
         if parent is None or fold(parent.service_id) != fold(check.service_id):
             parent = catalog.service(check.node, check.service_id)
         for owner in _check_owners(source, nodes, check, parent):
-            yield Conflict(
+            yield IdConflict(
                 "check", check.check_id, owner, _is_at_cluster_address(check.node, parent)
             )
 

@@ -85,7 +85,7 @@ def run_txn(batch: Batch, index: int, command: Txn) -> Steps[Result]:
 
 def evaluate(batch: Batch, index: int, command: Txn) -> Steps[TxnOutcome]:
     """Run the operations on ``batch``. The caller decides whether to commit the writes."""
-    run = _Run(batch, index, command)
+    run = _Transaction(batch, index, command)
     for position, op in enumerate(command.ops):
         if op[0] == _DELETE_TREE:
             yield from delete_tree(batch, index, KvDeleteTree(op.key))
@@ -114,7 +114,7 @@ def _fail(reason: TxnErrorReason, detail: int | str = 0) -> _Failure:
     return int(reason), detail
 
 
-class _Run:
+class _Transaction:
     """The state of a running transaction."""
 
     __slots__ = (
@@ -165,7 +165,7 @@ class _Run:
         return None
 
 
-def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | None]:
+def _catalog_operation(run: _Transaction, op: TxnOp, wanted: AnyRecord) -> Steps[_Failure | None]:
     """Set, get or delete a node, service or check."""
     batch, verb = run.batch, op.verb
     if verb != Verb.GET:
@@ -196,7 +196,7 @@ def _catalog_operation(run: _Run, op: TxnOp, wanted: AnyRecord) -> Steps[_Failur
             return _fail(TxnErrorReason.UNKNOWN_VERB)
 
 
-def _set(run: _Run, op: TxnOp) -> _Failure | None:
+def _set(run: _Transaction, op: TxnOp) -> _Failure | None:
     verb, key, value, flags, known, _, _ = op
     cas = known if verb == _CAS else None
     if not put(run.batch, run.index, (key, value, flags, cas)).value:
@@ -205,7 +205,7 @@ def _set(run: _Run, op: TxnOp) -> _Failure | None:
     return None
 
 
-def _lock(run: _Run, op: TxnOp) -> _Failure | None:
+def _lock(run: _Transaction, op: TxnOp) -> _Failure | None:
     batch = run.batch
     if not op.session:
         return _fail(TxnErrorReason.MISSING_SESSION)
@@ -221,7 +221,7 @@ def _lock(run: _Run, op: TxnOp) -> _Failure | None:
     return _fail(TxnErrorReason.LOCK_HELD if held else TxnErrorReason.LOCK_DELAY)
 
 
-def _unlock(run: _Run, op: TxnOp) -> _Failure | None:
+def _unlock(run: _Transaction, op: TxnOp) -> _Failure | None:
     if not op.session:
         return _fail(TxnErrorReason.MISSING_SESSION)
     command = (op.key, op.value, op.session, op.flags)
@@ -231,16 +231,16 @@ def _unlock(run: _Run, op: TxnOp) -> _Failure | None:
     return None
 
 
-def _get(run: _Run, op: TxnOp) -> _Failure | None:
+def _get(run: _Transaction, op: TxnOp) -> _Failure | None:
     pair = run.batch.pair(op.key)[1]
     return _fail(TxnErrorReason.NO_KEY) if pair is None else run.read(pair)
 
 
-def _get_or_empty(run: _Run, op: TxnOp) -> _Failure | None:
+def _get_or_empty(run: _Transaction, op: TxnOp) -> _Failure | None:
     return run.read(run.batch.pair(op.key)[1] or KVPair(op.key, b"", 0, 0, 0, 0, ""))
 
 
-def _get_tree(run: _Run, op: TxnOp) -> Steps[_Failure | None]:
+def _get_tree(run: _Transaction, op: TxnOp) -> Steps[_Failure | None]:
     found = []
     for start, stop in _visible_ranges(op.key, run.hidden):
         with closing(run.batch.scan(start, stop)) as rows:
@@ -274,7 +274,7 @@ def _visible_ranges(
         yield start, stop
 
 
-def _check(run: _Run, op: TxnOp) -> _Failure | None:
+def _check(run: _Transaction, op: TxnOp) -> _Failure | None:
     pair = run.batch.pair(op.key)[1]
     if pair is None:
         return _fail(TxnErrorReason.NO_KEY)
@@ -286,18 +286,18 @@ def _check(run: _Run, op: TxnOp) -> _Failure | None:
     return None
 
 
-def _check_not_exists(run: _Run, op: TxnOp) -> _Failure | None:
+def _check_not_exists(run: _Transaction, op: TxnOp) -> _Failure | None:
     return None if run.batch.pair(op.key)[1] is None else _fail(TxnErrorReason.KEY_EXISTS)
 
 
-def _delete(run: _Run, op: TxnOp) -> _Failure | None:
+def _delete(run: _Transaction, op: TxnOp) -> _Failure | None:
     cas = op.index if op.verb == Verb.DELETE_CAS else None
     if not delete_key(run.batch, run.index, KvDelete(op.key, cas)).value:
         return _fail(TxnErrorReason.STALE_DELETE)
     return None
 
 
-_VERB_HANDLERS: Final[dict[int, Callable[[_Run, TxnOp], _Failure | None]]] = {
+_VERB_HANDLERS: Final[dict[int, Callable[[_Transaction, TxnOp], _Failure | None]]] = {
     Verb.SET: _set,
     Verb.CAS: _set,
     Verb.LOCK: _lock,

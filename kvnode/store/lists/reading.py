@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvnode.scheduling.steps import Steps
 from kvnode.store.cache.read_cache import PART_BYTES_MAX, CacheEntry, DataVersion, ListItems
 from kvnode.store.cache.watches import PREFIX_BYTES_MAX
-from kvnode.store.lists.sources import Sized, Source
+from kvnode.store.lists.sources import ItemSource, Sized
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
@@ -24,7 +24,7 @@ Take = Callable[[Any], None]
 TakeAll = Callable[[list[Any]], None]
 
 
-def list_version(store: ReadableStore, viewer: Hashable, source: Source) -> DataVersion:
+def list_version(store: ReadableStore, viewer: Hashable, source: ItemSource) -> DataVersion:
     """Return the version of a list and of its index. Equal values of ``viewer`` must see the same rows."""
     entry = _entry(store, viewer, source)
     if entry is None or entry.watch is None:
@@ -38,7 +38,7 @@ def list_version(store: ReadableStore, viewer: Hashable, source: Source) -> Data
 
 
 def read_list(
-    view: View, viewer: Hashable, source: Source, take: Take, take_all: TakeAll | None = None
+    view: View, viewer: Hashable, source: ItemSource, take: Take, take_all: TakeAll | None = None
 ) -> Steps[int]:
     """Pass the items of a list to ``take`` in order, and return ``ListItems.index``.
 
@@ -52,7 +52,7 @@ def read_list(
     return _refreshing(view, source, entry, entry.items, changed, take, take_all)
 
 
-def _entry(at: ReadableStore | View, viewer: Hashable, source: Source) -> CacheEntry | None:
+def _entry(at: ReadableStore | View, viewer: Hashable, source: ItemSource) -> CacheEntry | None:
     prefix = source.watched()
     if len(prefix) > PREFIX_BYTES_MAX:
         return None
@@ -73,7 +73,7 @@ def _collect(found: ListItems, take: Take, key: bytes, sized: Sized) -> None:
     take(sized[0])
 
 
-def _loading(view: View, source: Source, entry: CacheEntry | None, take: Take) -> Steps[int]:
+def _loading(view: View, source: ItemSource, entry: CacheEntry | None, take: Take) -> Steps[int]:
     """Read all rows. Items above the cache's limit are only passed on."""
     found = ListItems(view.meta.data_index)
     steps = source.load(view, lambda key, sized: _collect(found, take, key, sized))
@@ -95,7 +95,7 @@ def _loading(view: View, source: Source, entry: CacheEntry | None, take: Take) -
 
 
 def _refreshing(
-    view: View, source: Source, entry: CacheEntry, found: ListItems, changed: list[bytes],
+    view: View, source: ItemSource, entry: CacheEntry, found: ListItems, changed: list[bytes],
     take: Take, take_all: TakeAll | None,
 ) -> Steps[int]:  # fmt: skip
     if changed:
@@ -114,7 +114,9 @@ def _refreshing(
     return found.index
 
 
-def _merging(view: View, source: Source, old: ListItems, changed: list[bytes]) -> Steps[ListItems]:
+def _merging(
+    view: View, source: ItemSource, old: ListItems, changed: list[bytes]
+) -> Steps[ListItems]:
     """Return a copy of ``old`` in which the items of the sorted raw keys ``changed`` are up to date."""
     new = ListItems(view.meta.data_index)
     new.bytes, new.rows = old.bytes, old.rows

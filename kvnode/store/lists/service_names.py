@@ -55,15 +55,15 @@ class ServiceNames(NamedTuple):
     """Filters the instances; None includes all of them. A hidden node is passed to the filter as None."""
 
     def watched(self) -> bytes:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return SERVICE_NAMES
 
     def table_index(self, store: ReadableStore) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return store.services_version.index
 
     def load(self, view: View, add: Add) -> Steps[int]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         services = _distinct_services(view) if self.takes is None else view.catalog().each_service()
         items = yield from self._collecting(view, services)
         for key in sorted(items):
@@ -72,7 +72,7 @@ class ServiceNames(NamedTuple):
         return 0
 
     def reread(self, view: View, raw: bytes) -> Steps[Reread]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         yield
         key = raw[len(SERVICE_NAMES) :]
         services = view.catalog().each_service_named(None, key.decode("utf-8", "surrogateescape"))
@@ -80,7 +80,7 @@ class ServiceNames(NamedTuple):
         return key, _sized(items[key]) if key in items else None, 0
 
     def own_index(self, view: View, highest: int) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return 0
 
     def _collecting(

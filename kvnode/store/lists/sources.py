@@ -34,7 +34,7 @@ Reread = tuple[bytes, Sized | None, int]
 _NO_INDEX: Final = 0
 
 
-class Source(Protocol):
+class ItemSource(Protocol):
     """Reads the items of a list."""
 
     def watched(self) -> bytes:
@@ -60,7 +60,7 @@ class Source(Protocol):
     def __hash__(self) -> int: ...
 
 
-class Keys(NamedTuple):
+class PrefixKeys(NamedTuple):
     """The keys under a prefix."""
 
     prefix: bytes
@@ -72,19 +72,19 @@ class Keys(NamedTuple):
     """
 
     def watched(self) -> bytes:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return KV + self.prefix
 
     def table_index(self, store: ReadableStore) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return store.kv_index()
 
     def load(self, view: View, add: Add) -> Steps[int]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return view.walk_own(self.prefix, _KeyLoader(self, add).visit)
 
     def reread(self, view: View, raw: bytes) -> Steps[Reread]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         yield
         record, index = view.get(raw), _NO_INDEX
         if record is not None:
@@ -101,14 +101,14 @@ class Keys(NamedTuple):
         return name, (item, len(item)), index
 
     def own_index(self, view: View, highest: int) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return highest if self.prefix else _NO_INDEX
 
 
 class _KeyLoader:
-    """Turns the rows of a scan into the items of ``Keys``."""
+    """Turns the rows of a scan into the items of ``PrefixKeys``."""
 
-    def __init__(self, keys: Keys, add: Add) -> None:
+    def __init__(self, keys: PrefixKeys, add: Add) -> None:
         self._encode = keys.encode
         self._separator = keys.separator
         self._cut_from = len(keys.prefix) + 1
@@ -134,15 +134,15 @@ class Instances(NamedTuple):
     options: Hashable = None
 
     def watched(self) -> bytes:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return BY_NAME + fold(self.name) + b"\0"
 
     def table_index(self, store: ReadableStore) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return store.catalog_version.index
 
     def load(self, view: View, add: Add) -> Steps[int]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         for instance in view.catalog().each_instance(self.name, checks=self.checks):
             if instance is not None and (item := self.convert(instance, self.options)) is not None:
                 add(fold(instance.service.node, instance.service.service_id), item)
@@ -150,14 +150,14 @@ class Instances(NamedTuple):
         return _NO_INDEX
 
     def reread(self, view: View, raw: bytes) -> Steps[Reread]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         yield
         key = raw[len(self.watched()) :]
         instance = view.catalog().instance(self.name, key, checks=self.checks)
         return key, None if instance is None else self.convert(instance, self.options), _NO_INDEX
 
     def own_index(self, view: View, highest: int) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return view.catalog().own_service_index(self.name)
 
 
@@ -183,15 +183,15 @@ class Records(NamedTuple):
     """If not empty, every listed record has one of these in a field. Other records need not be decoded."""
 
     def watched(self) -> bytes:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return self.prefix
 
     def table_index(self, store: ReadableStore) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return store.catalog_version.index
 
     def load(self, view: View, add: Add) -> Steps[int]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         start, stop = key_range(self.prefix[:1], self.prefix[1:])
         if self.strings:
             rows = view.each_candidate(start, stop, _Strings(self.strings).occur_in)
@@ -207,12 +207,12 @@ class Records(NamedTuple):
         return _NO_INDEX
 
     def reread(self, view: View, raw: bytes) -> Steps[Reread]:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         yield
         record = view.get(raw)
         item = None if record is None else self.convert(self.decode(raw, record), self.options)
         return raw, item, _NO_INDEX
 
     def own_index(self, view: View, highest: int) -> int:
-        """See ``Source``."""
+        """See ``ItemSource``."""
         return _NO_INDEX

@@ -43,7 +43,7 @@ from kvnode.store.encoding.retention import Worth
 from kvnode.store.engine import Engine, Row, scan_in_chunks
 from kvnode.store.retention.samples import Samples
 from kvnode.store.retention.share import Share
-from kvnode.store.retention.subtrees import Write, first_to_give_way
+from kvnode.store.retention.subtrees import EntryChanges, first_to_give_way
 from kvnode.store.revisions import RevisionReader, trim_bound
 
 _DROPPED: Final = -1
@@ -125,7 +125,7 @@ class Allowances:
         return granted
 
 
-class Admission:
+class TrimmedChanges:
     """Reads the changes that one trim removes from the window, and samples their times."""
 
     def __init__(
@@ -152,7 +152,7 @@ class Admission:
         self._streams: dict[int, _Stream] = {}
         """The stream of each entry that is rated as churn, by index."""
 
-    def choose(self, oldest: list[Row], decided: int) -> Steps[list[Write]]:
+    def choose(self, oldest: list[Row], decided: int) -> Steps[list[EntryChanges]]:
         """Return the writes to retain among ``oldest_changes``, except the entry at the index ``decided``."""
         if not oldest:
             return []
@@ -164,7 +164,7 @@ class Admission:
         writes = [_write_at(rows, index, worth) for index, worth in worths.items()]
         if len(rows) == TRIM_ROWS_MAX and writes and writes[-1].index == trim_bound(rows):
             yield from self._count_rest(writes[-1], rows[-1][0])
-        by_worth: list[list[Write]] = [[] for _ in Worth]
+        by_worth: list[list[EntryChanges]] = [[] for _ in Worth]
         for write in writes:
             if write.index in self._deletes and self._exceeds(write, _LARGE_DIVISOR):
                 write.worth = LARGE_DELETE
@@ -181,10 +181,12 @@ class Admission:
             chosen += allowed
         return chosen
 
-    def _exceeds(self, write: Write, divisor: int) -> bool:
+    def _exceeds(self, write: EntryChanges, divisor: int) -> bool:
         return write.rows * divisor > self._share.rows or write.size * divisor > self._share.size
 
-    def _within_allowance(self, worth: int, writes: list[Write]) -> Steps[list[Write]]:
+    def _within_allowance(
+        self, worth: int, writes: list[EntryChanges]
+    ) -> Steps[list[EntryChanges]]:
         rows = sum([write.rows for write in writes])
         excess = rows - self._allowances.take(worth, rows) - _ROWS_PER_TRIM_MIN
         surplus = yield from first_to_give_way(writes, excess, by_size=False)
@@ -276,7 +278,7 @@ class Admission:
             row = next(rows, None)
         return 0 if row is None else decode_revision_key(row[0])[1]
 
-    def _count_rest(self, write: Write, after: bytes) -> Steps[None]:
+    def _count_rest(self, write: EntryChanges, after: bytes) -> Steps[None]:
         """Count the rest of a write that takes several trims, until it exceeds the share."""
         for raw, row in scan_in_chunks(self._engine.scan, after + b"\0", change_stop(write.index)):
             _count(write, raw, row)
@@ -286,15 +288,15 @@ class Admission:
                 yield
 
 
-def _write_at(rows: list[Row], index: int, worth: int) -> Write:
+def _write_at(rows: list[Row], index: int, worth: int) -> EntryChanges:
     """Return the write that consists of the rows with an index."""
     first = bisect_left(rows, (change_key(index, b""), b""))
     stop = bisect_left(rows, (change_stop(index), b""), first)
-    write = Write(index, decode_change_key(rows[first][0])[1], worth)
+    write = EntryChanges(index, decode_change_key(rows[first][0])[1], worth)
     for raw, row in rows[first:stop]:
         _count(write, raw, row)
     return write
 
 
-def _count(write: Write, raw: bytes, row: bytes) -> None:
+def _count(write: EntryChanges, raw: bytes, row: bytes) -> None:
     write.add(decode_change_key(raw)[1], change_bytes(raw, decode_change(raw, row)))

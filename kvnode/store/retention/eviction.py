@@ -35,7 +35,7 @@ from kvnode.store.encoding.retention import (
 from kvnode.store.engine import Engine, Rows, scan_in_chunks
 from kvnode.store.retention.admission import LARGE_DELETE, LASTING
 from kvnode.store.retention.share import Share
-from kvnode.store.retention.subtrees import Write, first_to_give_way
+from kvnode.store.retention.subtrees import EntryChanges, first_to_give_way
 
 _FREED_DIVISOR: Final = 8
 _SPARED_DIVISOR: Final = 8
@@ -48,7 +48,7 @@ _OTHERS: Final = 2
 
 def by_subtree(
     engine: Engine, state: Retention, gaps: GapTree, share: Share, excess_bytes: int
-) -> Steps[list[Write]]:
+) -> Steps[list[EntryChanges]]:
     """Return the next writes to evict. A shortage of ``excess_bytes`` frees no more than it needs."""
     by_size = sum(state.rows) <= share.rows
     usages = state.sizes if by_size else state.rows
@@ -73,21 +73,21 @@ def by_subtree(
     return chosen + further
 
 
-def _usage(writes: list[Write], by_size: bool) -> int:
+def _usage(writes: list[EntryChanges], by_size: bool) -> int:
     return sum([write.usage(by_size) for write in writes])
 
 
 def _read(
     engine: Engine, state: Retention, gaps: GapTree, worths: Iterable[int]
-) -> Steps[list[list[Write]]]:
+) -> Steps[list[list[EntryChanges]]]:
     """Return the retained writes of some worths in three groups: creations, churn and the others."""
-    writes: list[Write] = []
+    writes: list[EntryChanges] = []
     ranks: list[int] = []
     for worth in worths:
         for number, (raw, row) in enumerate(_rows(engine, state, worth)):
             _, index, key = decode_retained_key(raw)
             if not writes or writes[-1].index != index:
-                writes.append(Write(index, key, worth))
+                writes.append(EntryChanges(index, key, worth))
                 ranks.append(_CREATIONS)
             size = decode_retained(raw, row)[0]
             writes[-1].add(key, _size(index, key, size))
@@ -98,7 +98,7 @@ def _read(
                 ranks[-1] = max(ranks[-1], _CHURN)
             if not number % _ROWS_PER_STEP:
                 yield
-    groups: list[list[Write]] = [[], [], []]
+    groups: list[list[EntryChanges]] = [[], [], []]
     for write, rank in zip(writes, ranks, strict=True):
         groups[rank].append(write)
     return groups

@@ -14,10 +14,10 @@ from kvnode.store.encoding.gaps import GapTree
 from kvnode.store.encoding.retention import CHANGE_GAPS_KEY, Retention, Worth, read_coverage
 from kvnode.store.engine import Engine, Row
 from kvnode.store.retention import eviction
-from kvnode.store.retention.admission import Admission, Allowances
+from kvnode.store.retention.admission import Allowances, TrimmedChanges
 from kvnode.store.retention.samples import Samples
 from kvnode.store.retention.share import Share
-from kvnode.store.retention.subtrees import Write
+from kvnode.store.retention.subtrees import EntryChanges
 
 
 class RetentionPolicy:
@@ -26,7 +26,7 @@ class RetentionPolicy:
     def __init__(self) -> None:
         self._allowances = Allowances()
         self._superseded_below: dict[bytes, int] = {}
-        self._to_evict: deque[Write] = deque()
+        self._to_evict: deque[EntryChanges] = deque()
         """The chosen writes that did not fit into the previous trims."""
 
     def needs_eviction(self, engine: Engine, state: Retention, share: Share) -> bool:
@@ -60,7 +60,7 @@ class RetentionPolicy:
         level = read_level(engine.get)
         gaps = GapTree(engine.get, CHANGE_GAPS_KEY, state.reach, level)
         samples = Samples(engine.get)
-        admission = Admission(
+        admission = TrimmedChanges(
             engine, share, gaps, samples, self._allowances, self._superseded_below
         )
         writes = yield from admission.choose(oldest, decided=state.split[0])

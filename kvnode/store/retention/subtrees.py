@@ -2,7 +2,7 @@
 
 A subtree is the set of keys with a common prefix, which can end at any byte. For each write to remove, the
 search starts at the root and enters the largest subtree at each fork, until all remaining writes have the
-same ``Write.prefix``. Of those it takes the one with the lowest ``Worth``, and then the oldest.
+same ``EntryChanges.prefix``. Of those it takes the one with the lowest ``Worth``, and then the oldest.
 
 Invariant: a subtree loses nothing while a sibling uses more. With 900 writes in ``shop/jobs/``, 40 in
 ``shop/config/`` and 60 in ``mail/``, the first 860 to give way are all jobs. A subtree's usage includes its
@@ -26,7 +26,7 @@ _LENGTHS: Final = [bytes((length + 1,)) for length in range(GAP_BYTES_MAX + 1)]
 """A nonzero byte for each length of a name."""
 
 
-class Write:
+class EntryChanges:
     """The changes of one entry, which are retained or dropped together.
 
     Attributes:
@@ -66,16 +66,16 @@ class Write:
 class _Subtree:
     """Writes with a common prefix. Its children are built only when one of them must give way."""
 
-    def __init__(self, first: Write) -> None:
+    def __init__(self, first: EntryChanges) -> None:
         self.prefix = first.path()
         self.first_index = first.index
         self.usage = 0
-        self.writes: list[Write] = []
+        self.writes: list[EntryChanges] = []
         self.children: list[tuple[int, int, _Subtree]] = []
         """A heap that has the largest subtree first, and among equal ones the oldest."""
         self.is_divided = False
 
-    def add(self, write: Write, by_size: bool) -> None:
+    def add(self, write: EntryChanges, by_size: bool) -> None:
         if not write.path().startswith(self.prefix):
             self.prefix = common_prefix(self.prefix, write.path())
         self.first_index = min(self.first_index, write.index)
@@ -97,7 +97,7 @@ class _Subtree:
             self.adopt(child)
 
 
-def _group(writes: list[Write], length: int, by_size: bool) -> Steps[list[_Subtree]]:
+def _group(writes: list[EntryChanges], length: int, by_size: bool) -> Steps[list[_Subtree]]:
     """Return a subtree for each prefix of a length."""
     found: dict[bytes, _Subtree] = {}
     for number, write in enumerate(writes, 1):
@@ -111,9 +111,11 @@ def _group(writes: list[Write], length: int, by_size: bool) -> Steps[list[_Subtr
     return list(found.values())
 
 
-def first_to_give_way(writes: list[Write], amount: int, *, by_size: bool) -> Steps[list[Write]]:
+def first_to_give_way(
+    writes: list[EntryChanges], amount: int, *, by_size: bool
+) -> Steps[list[EntryChanges]]:
     """Return the writes that give way until an amount of bytes or rows is free, or none is left."""
-    chosen: list[Write] = []
+    chosen: list[EntryChanges] = []
     if amount <= 0 or not writes:
         return chosen
     roots = yield from _group(writes, 0, by_size)

@@ -16,7 +16,7 @@ from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, CheckDefinition, Service
 from kvnode.store.encoding.records import RELEASE
 from tests.support.clock import LoopWorld
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.waiting import until
 
 INTERVAL_S = 2
@@ -28,7 +28,7 @@ class ProbedCluster:
 
     def __init__(self, count=3, *, old=(), probes_max=64):
         """``old`` has the numbers of the servers that announce the feature level of 0.5.0."""
-        self.cluster = Cluster(count, world=LoopWorld())
+        self.cluster = SimulatedCluster(count, world=LoopWorld())
         self.machines = self.cluster.machines
         for number in old:
             self.machines[number].level = 4

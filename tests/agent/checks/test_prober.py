@@ -51,7 +51,7 @@ async def test_every_address_of_a_name_is_tried(
     async def resolve(_dialer: object, address: Address) -> list[Address]:
         return [Address(host, address.port) for host in ("127.0.0.2", "127.0.0.1")]
 
-    monkeypatch.setattr(dialer.Dialer, "resolve", resolve)
+    monkeypatch.setattr(dialer.ProbeDialer, "resolve", resolve)
     with socket.socket() as closed:
         closed.bind(("127.0.0.2", target.port))
         address = f"{'http://' if kind == 'http' else ''}db.test:{target.port}"

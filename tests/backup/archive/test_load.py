@@ -15,7 +15,7 @@ import pytest
 
 from kvnode.backup.archive import ArchiveMeta, LoadedArchive, load, state_chunks, write_container
 from kvnode.backup.archive.load import PIECE_BYTES
-from kvnode.backup.archive.scratch import Scratch
+from kvnode.backup.archive.scratch import ScratchRows
 from kvnode.backup.archive.state import Reader
 from kvnode.errors import BadArchive
 from kvnode.store.commands.base import Command
@@ -351,7 +351,7 @@ def test_records_are_not_held_in_memory(tmp_path, monkeypatch: pytest.MonkeyPatc
     reserved: list[int] = []
     tracemalloc.start()
     try:
-        found = load(content, scratch=Scratch(str(tmp_path), reserved.append))
+        found = load(content, scratch=ScratchRows(str(tmp_path), reserved.append))
         assert sum(1 for node in found.catalog for _ in node.services) == 300
         assert tracemalloc.get_traced_memory()[1] < 3_000_000 < sum(reserved)
     finally:

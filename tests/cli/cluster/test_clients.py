@@ -14,7 +14,7 @@ from typer.testing import CliRunner, Result
 
 from kvnode.cli.app import app
 from kvnode.cli.cluster.address_users import confirm_address
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.client.tls import ClientTls
 from tests.cli.shared_nodes import MANAGEMENT, Run
 from tests.support import released
@@ -30,8 +30,8 @@ async def usage(node: Node, *flags: str) -> Result:
     )
 
 
-def connection(url: str, token: str = "") -> Cluster:
-    return Cluster(addresses=[url], timeout_s=HANG_S, tls=ClientTls(), token=token)
+def connection(url: str, token: str = "") -> ClusterAccess:
+    return ClusterAccess(addresses=[url], timeout_s=HANG_S, tls=ClientTls(), token=token)
 
 
 async def test_members_are_summed_and_missing_ones_are_named(

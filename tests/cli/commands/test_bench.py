@@ -14,7 +14,7 @@ import pytest
 from yarl import URL
 
 from kvnode import __version__
-from kvnode.bench.load import Load
+from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.plan import Operation
 from kvnode.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
@@ -198,7 +198,7 @@ def test_threshold_sets_the_exit_code(run: Run, threshold: str, code: int) -> No
 
 @pytest.mark.slow
 def test_clean_removes_only_the_data_of_one_run(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Load, "clean", AsyncMock(return_value=[]))
+    monkeypatch.setattr(BenchmarkRun, "clean", AsyncMock(return_value=[]))
     monkeypatch.setattr("kvnode.cli.commands.bench_clean.sleep", lambda _: None)
     words = ("bench", "-d", "0.1", "-c", "2", "-o", "json")
     first = json.loads(run(*words, "--keys=6", "--mix=production").stdout)["run_id"]
@@ -230,7 +230,7 @@ def test_clean_spares_a_run_that_is_still_writing(
 def test_keys_are_deleted_after_a_snapshot_restore(tmp_path: Path) -> None:
     with Agent("-dev", "--http-port=0", "--peer-port=0", cwd=tmp_path) as node:
         url = node.ready()
-        load = Load(plan(URL(url), "put", value_bytes=5000))
+        load = BenchmarkRun(plan(URL(url), "put", value_bytes=5000))
         asyncio.run(load.fill())
         with urlopen(f"{url}/v1/snapshot", timeout=HANG_S) as saved:
             restore = Request(f"{url}/v1/snapshot", saved.read(), method="PUT")

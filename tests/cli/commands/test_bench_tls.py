@@ -9,11 +9,11 @@ from typer.testing import CliRunner
 
 from kvnode.cli.app import app
 from kvnode.cli.benchmarking.preflight import check_tls_options
-from kvnode.cli.connection import Cluster
+from kvnode.cli.connection import ClusterAccess
 from kvnode.client.tls import ClientTls
 from tests.support.certificates import Files, files
 from tests.support.ports import free_ports
-from tests.support.server import Node
+from tests.support.server import HttpNode
 from tests.support.waiting import HANG_S
 
 __all__ = ["files"]
@@ -25,7 +25,7 @@ async def test_wrong_tls_option_gets_one_line(
     files: Files, scheme: str, advice: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvnode.cli.benchmarking.preflight._TIMEOUT_S", HANG_S)
-    async with Node(tls=files) as node:
+    async with HttpNode(tls=files) as node:
         words = ["bench", "--http-addr", node.url.replace("https://", scheme)]
         done = await asyncio.to_thread(CliRunner().invoke, app, words)
     assert done.exit_code == 1
@@ -41,7 +41,7 @@ async def test_closed_port_and_empty_balancer_are_left_to_the_retries() -> None:
     ports = free_ports(2)
     async with await asyncio.start_server(close, "127.0.0.1", ports[0]):
         for port in ports:
-            cluster = Cluster(
+            cluster = ClusterAccess(
                 addresses=[f"https://127.0.0.1:{port}"], timeout_s=HANG_S, tls=ClientTls()
             )
             await asyncio.to_thread(check_tls_options, cluster)

@@ -16,7 +16,7 @@ from kvnode.store.commands.kv import KvSet
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 
 def test_recursive_delete_is_previewed_confirmed_and_counted(
@@ -91,7 +91,7 @@ async def test_warning_follows_the_limits_of_the_history(
 ) -> None:
     replica = ObservedReplica(history_entries_max=40, history_bytes_max=8000)
     replica.apply(*[KvSet(f"a/{name}{number}".encode(), value.encode()) for number in range(count)])
-    async with Node(replica, history_entries_max=40) as node, KvnodeClient(node.address) as kv:
+    async with HttpNode(replica, history_entries_max=40) as node, KvnodeClient(node.address) as kv:
         assert await undo_warning(kv, "a/", count) == warning
 
 

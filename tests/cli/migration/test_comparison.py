@@ -18,11 +18,11 @@ from kvnode.cli.migration.inventory import (
     ConsulInventory,
     Grantee,
     Instance,
+    InstanceRecords,
     KvnodeInventory,
     Labeled,
     Member,
     Policy,
-    Registration,
 )
 from kvnode.cli.migration.setting_rules import NOT_COMPARED, RULES
 from kvnode.client import KVPair, Source
@@ -64,8 +64,8 @@ def check(check_id: str, kind: str = "", node: str = "web1", **fields: str) -> d
 
 def on(
     *nodes: str, instance: Instance = WEB, checks: tuple = (), **fields: Any
-) -> list[Registration]:
-    return [Registration(instance, node, {"ID": "web-1", **fields}, [*checks]) for node in nodes]
+) -> list[InstanceRecords]:
+    return [InstanceRecords(instance, node, {"ID": "web-1", **fields}, [*checks]) for node in nodes]
 
 
 def members(name: str = "n1", **settings: Any) -> list[Member]:

@@ -21,7 +21,7 @@ import pytest
 from kvnode.client import KvnodeClient, LiveConfig, SyncKvnodeClient, locks
 from kvnode.client.concurrency import background, runtime
 from kvnode.client.upkeep import loop_monitor
-from kvnode.client.upkeep.loop_monitor import LoopMonitor
+from kvnode.client.upkeep.loop_monitor import LoopProbe
 from kvnode.errors import LockLost, NotNow
 from tests.support.waiting import HANG_S, block_until
 
@@ -247,7 +247,7 @@ async def test_blocked_loop_stops_renewals_only_with_a_limit(
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
-    monitor = LoopMonitor("the lock a", limit_s)
+    monitor = LoopProbe("the lock a", limit_s)
     assert monitor.may_renew()
     await asyncio.sleep(31)  # a loop that is merely idle
     assert monitor.may_renew()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvnode.client.upkeep.shared_instance import Heartbeat, SharedInstance
+from kvnode.client.upkeep.shared_instance import AcknowledgedHeartbeat, SharedInstance
 
 
 @pytest.mark.parametrize("problem", ["missing directory", "file of another user"])
@@ -21,7 +21,7 @@ async def test_worker_without_a_usable_file_warns_and_acts_alone(
         monkeypatch.setattr("os.geteuid", lambda: -1)
     with closing(SharedInstance()) as instance:
         await instance.join(["web"])
-        instance.record(Heartbeat("worker", 1.0, "passing", ["n0"]))
+        instance.record(AcknowledgedHeartbeat("worker", 1.0, "passing", ["n0"]))
         assert instance.latest() is None
         assert instance.leave()
     assert "set TMPDIR" in caplog.text
@@ -31,7 +31,7 @@ async def test_workers_share_one_token_that_heartbeats_leave_intact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    heartbeat = Heartbeat("worker", 1.0, "passing", ["n0"])
+    heartbeat = AcknowledgedHeartbeat("worker", 1.0, "passing", ["n0"])
     with closing(SharedInstance()) as first, closing(SharedInstance()) as second:
         await first.join(["web"])
         await second.join(["web"])

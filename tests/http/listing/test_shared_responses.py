@@ -37,13 +37,13 @@ def session(number: int) -> Command:
     return SessionCreate(f"{number:08d}-" + "0" * 27, "", "n1", 0, RELEASE, "", 0, (), ())
 
 
-async def write(node: server.Node, command: Command) -> int:
+async def write(node: server.HttpNode, command: Command) -> int:
     future: asyncio.Future[int] = asyncio.get_running_loop().create_future()
     node.replica.write(command, lambda result, _error: future.set_result(result.index))
     return await future
 
 
-async def write_keys(node: server.Node) -> None:
+async def write_keys(node: server.HttpNode) -> None:
     for number in count():
         node.replica.write(KvSet(b"k", b"%d" % number), lambda *_: None)
         await asyncio.sleep(0)

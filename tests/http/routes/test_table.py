@@ -11,7 +11,7 @@ from kvnode.http.messages import Response
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
 from scripts.route_docs import lines
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 DOCS = Path(__file__).parents[3] / "docs/reference/api.md"
 
@@ -20,7 +20,7 @@ async def nothing(request: Request) -> Response:
     return Response(200)
 
 
-async def test_openapi_describes_every_route_and_no_other(node: Node) -> None:
+async def test_openapi_describes_every_route_and_no_other(node: HttpNode) -> None:
     document = (await node.request("GET", "/openapi.json")).json
     described = {
         (re.sub(r"\{\w+\}", "", path), method.upper())
@@ -38,7 +38,7 @@ def test_generated_route_reference_is_up_to_date() -> None:
     assert DOCS.with_name("routes.md").read_text(encoding="utf-8").splitlines() == list(lines())
 
 
-async def test_the_manual_names_every_own_route(node: Node) -> None:
+async def test_the_manual_names_every_own_route(node: HttpNode) -> None:
     pages = [DOCS, *DOCS.with_suffix("").glob("*.md")]
     text = "\n".join(page.read_text(encoding="utf-8") for page in pages)
     for route in node.server.router.routes:
@@ -108,7 +108,7 @@ async def test_reload_and_leave_call_the_agents_hooks(start: Start) -> None:
     assert (await node.request("PUT", "/v1/agent/leave")).status == 500
 
 
-async def test_metrics_have_bounded_labels(node: Node) -> None:
+async def test_metrics_have_bounded_labels(node: HttpNode) -> None:
     """A client's path, key or invented method must never become a label (RC-67)."""
     for i in range(20):
         await node.request("GET", f"/x{i}")

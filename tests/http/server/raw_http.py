@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.support.http.wire import Response, read_response
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 HOST = b"Host: x\r\n"
 
@@ -19,7 +19,7 @@ def request(method: str, path: str, body: bytes | None = None, extra: bytes = b"
 STATUS = request("GET", "/v1/status/leader")
 
 
-async def talk(node: Node, data: bytes, responses: int = 1) -> list[Response]:
+async def talk(node: HttpNode, data: bytes, responses: int = 1) -> list[Response]:
     reader, writer = await node.connect()
     writer.write(data)
     read = [await read_response(reader) for _ in range(responses)]

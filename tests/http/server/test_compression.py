@@ -13,7 +13,7 @@ import pytest
 from kvnode.http.server import compression
 from kvnode.http.server.compression import INLINE_BYTES_MAX, accepts_gzip
 from tests.support.http.wire import Wire
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import HANG_S, until
 
 GZIP = {"Accept-Encoding": "gzip"}
@@ -66,7 +66,7 @@ async def test_large_response_is_compressed(start: Start, fast_path: bool, size:
 
 
 @pytest.mark.parametrize("target", ["/v1/kv/small", "/v1/kv/a?raw", "/v1/kv/a?pretty", "/metrics"])
-async def test_other_responses_are_not_compressed(node: Node, target: str) -> None:
+async def test_other_responses_are_not_compressed(node: HttpNode, target: str) -> None:
     await node.request("PUT", "/v1/kv/a", b"v" * SIZES[0])
     await node.request("PUT", "/v1/kv/small", b"v" * 1000)
     response = await node.request("GET", target, headers=GZIP)
@@ -76,7 +76,7 @@ async def test_other_responses_are_not_compressed(node: Node, target: str) -> No
 
 @pytest.mark.parametrize("size", SIZES)
 async def test_list_is_compressed_once_per_change(
-    node: Node, compressions: Compressions, size: int
+    node: HttpNode, compressions: Compressions, size: int
 ) -> None:
     for number in (1, 2):
         await node.request("PUT", "/v1/kv/a", b"%d" % number * size)

@@ -7,7 +7,7 @@ import asyncio
 from kvnode.http.server.delegation import _ChunkedBody
 from tests.http.server.raw_http import request, talk, until_closed
 from tests.support.http.wire import read_response
-from tests.support.server import Node
+from tests.support.server import HttpNode
 from tests.support.waiting import until
 
 HEAD = request("PUT", "/v1/kv/a", None, b"Transfer-Encoding: chunked\r\n")
@@ -23,7 +23,7 @@ def test_end_of_a_chunked_body_is_found_wherever_it_is_split() -> None:
             assert chunks.is_complete
 
 
-async def test_body_that_turns_out_malformed_is_rejected_immediately(node: Node) -> None:
+async def test_body_that_turns_out_malformed_is_rejected_immediately(node: HttpNode) -> None:
     reader, writer = await node.connect()
     writer.write(HEAD + b"1\r\nv\r\n")
     await until(lambda: node.server.admission_control.body_bytes)
@@ -35,14 +35,14 @@ async def test_body_that_turns_out_malformed_is_rejected_immediately(node: Node)
     assert node.replica.commands == []
 
 
-async def test_unread_body_is_not_taken_for_a_request(node: Node) -> None:
+async def test_unread_body_is_not_taken_for_a_request(node: HttpNode) -> None:
     inner = request("PUT", "/v1/kv/a", b"1")
     responses = await talk(node, request("PUT", "/nothing", inner) + request("GET", "/kv/a"), 2)
     assert [response.status for response in responses] == [404, 404]
     assert node.replica.commands == []
 
 
-async def test_http10_connection_stays_open_only_on_request(node: Node) -> None:
+async def test_http10_connection_stays_open_only_on_request(node: HttpNode) -> None:
     reader, writer = await node.connect()
     get = b"GET /v1/status/leader HTTP/1.0\r\n%b\r\n"
     writer.write(get % b"Connection: Keep-Alive\r\n" + get % b"" * 2)

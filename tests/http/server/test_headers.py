@@ -9,7 +9,7 @@ from kvnode.http.router import Router
 from kvnode.http.server.headers import HeadParser, RequestHead
 from tests.http.server.raw_http import request, talk
 from tests.support.http.wire import read_response
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 LINE = b"PUT /v1/kv/a HTTP/1.1"
 
@@ -127,7 +127,7 @@ HOST = b" HTTP/1.1\r\nHost: x\r\n"
 
 
 @pytest.mark.parametrize("server", BODIES)
-async def test_both_servers_accept_the_same_heads(node: Node, server: str) -> None:
+async def test_both_servers_accept_the_same_heads(node: HttpNode, server: str) -> None:
     """Consul accepts these too."""
     heads = {
         "café/日本": "PUT /v1/kv/café/日本?x=é".encode() + HOST,
@@ -146,7 +146,7 @@ async def test_both_servers_accept_the_same_heads(node: Node, server: str) -> No
 
 
 @pytest.mark.parametrize("server", BODIES)
-async def test_both_servers_reject_the_same_heads(node: Node, server: str) -> None:
+async def test_both_servers_reject_the_same_heads(node: HttpNode, server: str) -> None:
     heads = {
         **{b"PUT /v1/kv/a%cb" % byte + HOST: "url" for byte in b"\x00\x01\t\x7f"},
         b"PUT /v1/kv/a?x=\x01" + HOST: "url",
@@ -166,7 +166,7 @@ async def test_both_servers_reject_the_same_heads(node: Node, server: str) -> No
     [(b"GET /v1/kv/a HTTP/1.1\nHost: x\n\n", "CRLF"), (b"\x16\x03\x01\x02\x00", "HTTPS")],
 )
 async def test_head_that_can_never_end_is_rejected_immediately(
-    node: Node, data: bytes, cause: str
+    node: HttpNode, data: bytes, cause: str
 ) -> None:
     reader, writer = await node.connect()
     writer.write(data)

@@ -12,7 +12,7 @@ from kvnode.errors import BadRequest, PeerUnreachable
 from tests.support.certificates import Files, files
 from tests.support.consul import find_consul
 from tests.support.http.half_open import CLOSINGS, HalfOpen
-from tests.support.server import Node
+from tests.support.server import HttpNode
 from tests.support.waiting import HANG_S, until
 
 __all__ = ["files"]
@@ -27,7 +27,7 @@ def alice(tmp_path):
     return found
 
 
-class Secure(Node):
+class Secure(HttpNode):
     """An HTTPS server that records its failed handshakes."""
 
     def __init__(self, files, **settings):

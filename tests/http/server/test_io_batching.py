@@ -15,7 +15,7 @@ from kvnode.http.server.fast_path.connection import FastPathConnection
 from kvnode.http.server.io_batching import SMALL_BYTES, STEPS_MAX, TURN_STEPS, IoBatcher, StartQueue
 from tests.support.http.wire import Wire, read_response
 from tests.support.loops import Loop
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 
@@ -151,7 +151,7 @@ async def test_concurrent_clients_get_their_own_responses(start: Start) -> None:
 
 
 async def _connect(
-    node: Node,
+    node: HttpNode,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, FastPathConnection]:
     """Return the client's and the server's end of a new connection."""
     connections = node.server._fast_server.connections
@@ -242,7 +242,7 @@ async def test_later_response_never_replaces_one_that_failed_to_send(
     writer.close()
 
 
-async def _closed_per_iteration(node: Node) -> list[int]:
+async def _closed_per_iteration(node: HttpNode) -> list[int]:
     """Return the number of connections closed in each iteration, until none is left."""
     admission_control = node.server.admission_control
     closed = []
@@ -254,7 +254,7 @@ async def _closed_per_iteration(node: Node) -> list[int]:
 
 
 @pytest.mark.parametrize("how", ["hang up", "are idle"])
-async def test_many_connections_are_closed_a_batch_at_a_time(node: Node, how: str) -> None:
+async def test_many_connections_are_closed_a_batch_at_a_time(node: HttpNode, how: str) -> None:
     count, fast_server, admission_control = (
         2 * STEPS_MAX + 10,
         node.server._fast_server,
@@ -301,7 +301,7 @@ async def test_delegated_requests_are_canceled_a_batch_at_a_time(
         "/v1/kv/a HTTP/1.1\r\nExpect: x",
     ]
 )
-async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tuple[Node, bytes]:
+async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tuple[HttpNode, bytes]:
     """A node, and a request that succeeds on it: immediately, after a read, with a close, or in aiohttp."""
     node = await start()
     await node.request("PUT", "/v1/kv/a", "v")
@@ -310,7 +310,7 @@ async def node_and_request(request: pytest.FixtureRequest, start: Start) -> tupl
 
 
 async def test_request_burst_is_served_across_iterations_and_probes_go_first(
-    node_and_request: tuple[Node, bytes],
+    node_and_request: tuple[HttpNode, bytes],
 ) -> None:
     """This holds on both paths, even if the burst is the node's first traffic."""
     node, get = node_and_request
@@ -331,7 +331,7 @@ async def test_request_burst_is_served_across_iterations_and_probes_go_first(
 
 
 async def test_waiting_request_is_served_after_its_client_half_closes(
-    node_and_request: tuple[Node, bytes],
+    node_and_request: tuple[HttpNode, bytes],
 ) -> None:
     node, get = node_and_request
     context = node.server._fast_server.context
@@ -345,7 +345,7 @@ async def test_waiting_request_is_served_after_its_client_half_closes(
 
 
 @pytest.mark.parametrize("path", [b"/v1/status/leader", b"/health/ready"])
-async def test_long_pipeline_is_served_across_iterations(node: Node, path: bytes) -> None:
+async def test_long_pipeline_is_served_across_iterations(node: HttpNode, path: bytes) -> None:
     count = 2 * STEPS_MAX
     reader, _, connection = await _connect(node)
     connection.data_received(b"GET %b HTTP/1.1\r\nHost: h\r\n\r\n" % path * count)
@@ -355,7 +355,9 @@ async def test_long_pipeline_is_served_across_iterations(node: Node, path: bytes
             assert (await read_response(reader)).status == 200
 
 
-async def test_request_is_rejected_instead_of_queued_if_the_buffers_are_full(node: Node) -> None:
+async def test_request_is_rejected_instead_of_queued_if_the_buffers_are_full(
+    node: HttpNode,
+) -> None:
     reader, _, connection = await _connect(node)
     admission = node.server.admission_control
     admission.body_bytes += admission.bytes_max

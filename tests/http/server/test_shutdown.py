@@ -8,11 +8,11 @@ import socket
 import pytest
 
 from kvnode.store.commands.kv import KvSet
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/kv/a", "/v1/status/leader", "/health/live"])
-async def test_draining_node_closes_connections_after_responding(node: Node, path: str) -> None:
+async def test_draining_node_closes_connections_after_responding(node: HttpNode, path: str) -> None:
     """Otherwise a keep-alive client would keep using a pod that has left the Service."""
     reader, writer = await asyncio.open_connection("127.0.0.1", node.server.port)
     request = f"GET {path} HTTP/1.1\r\nHost: a\r\n\r\n".encode()
@@ -31,7 +31,7 @@ async def test_draining_node_closes_connections_after_responding(node: Node, pat
     writer.close()
 
 
-async def test_request_in_flight_at_shutdown_is_served(node: Node) -> None:
+async def test_request_in_flight_at_shutdown_is_served(node: HttpNode) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", node.server.port)
     node.server.start_draining()
     closing = asyncio.create_task(node.server.close())
@@ -43,7 +43,7 @@ async def test_request_in_flight_at_shutdown_is_served(node: Node) -> None:
 
 
 async def request_large_value(
-    node: Node,
+    node: HttpNode,
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter, bytes]:
     """Return a connection whose response exceeds the socket buffers, and the expected body."""
     value = b"v" * 8_000_000

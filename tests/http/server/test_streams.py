@@ -15,7 +15,7 @@ from kvnode.http.messages import Response, text
 from kvnode.http.operations import Request
 from kvnode.http.router import Route, Router
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 
@@ -44,7 +44,7 @@ class Source:
         return Stream(200, b"Content-Type: text/event-stream\r\n", self.chunks(), endless)
 
 
-def serve(node: Node, *routes: Route) -> None:
+def serve(node: HttpNode, *routes: Route) -> None:
     """Add routes to a running server."""
     node.server._fast_server.context.parser.router = Router((*node.server.router.routes, *routes))
 
@@ -59,13 +59,13 @@ def stream_route(source: Source, *, endless: bool) -> Route:
 GET = b"GET /flow HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-async def open_stream(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def open_stream(node: HttpNode) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     reader, writer = await node.connect()
     writer.write(GET)
     return reader, writer
 
 
-async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: Node) -> None:
+async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: HttpNode) -> None:
     source = Source()
     serve(node, stream_route(source, endless=False))
     reader, writer = await open_stream(node)
@@ -81,7 +81,7 @@ async def test_a_finite_stream_arrives_whole_and_the_connection_is_kept(node: No
     assert node.server.recorder.counts["/flow", "GET", 200] == 1
 
 
-async def test_stream_headers_are_sent_before_the_first_chunk(node: Node) -> None:
+async def test_stream_headers_are_sent_before_the_first_chunk(node: HttpNode) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     reader, _ = await open_stream(node)
@@ -92,7 +92,7 @@ async def test_stream_headers_are_sent_before_the_first_chunk(node: Node) -> Non
 
 
 @pytest.mark.usefixtures("short_linger")
-async def test_disconnect_ends_the_stream(node: Node) -> None:
+async def test_disconnect_ends_the_stream(node: HttpNode) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     _, writer = await open_stream(node)
@@ -105,7 +105,7 @@ async def test_disconnect_ends_the_stream(node: Node) -> None:
     assert admission_control.requests == 0
 
 
-async def test_failing_stream_aborts_the_connection(node: Node) -> None:
+async def test_failing_stream_aborts_the_connection(node: HttpNode) -> None:
     """The client must not mistake a truncated response for a complete one."""
     source = Source()
     serve(node, stream_route(source, endless=False))
@@ -181,14 +181,14 @@ async def test_shutdown_ends_an_endless_stream_cleanly_and_immediately(start: St
     assert source.ended == "cancelled"
 
 
-async def test_head_request_for_a_stream_gets_no_body(node: Node) -> None:
+async def test_head_request_for_a_stream_gets_no_body(node: HttpNode) -> None:
     source = Source()
     serve(node, stream_route(source, endless=True))
     response = await node.request("HEAD", "/flow")
     assert (response.status, response.body, source.made) == (200, b"", 0)
 
 
-async def test_an_http_1_0_client_gets_the_stream_and_a_closed_connection(node: Node) -> None:
+async def test_an_http_1_0_client_gets_the_stream_and_a_closed_connection(node: HttpNode) -> None:
     source = Source()
     serve(node, stream_route(source, endless=False))
     reader, writer = await node.connect()
@@ -222,7 +222,7 @@ class Sink:
 CHUNKED = {"Transfer-Encoding": "chunked", "Content-Length": ""}
 
 
-async def put_chunked(node: Node, chunks: list[bytes], *, end: bool = True) -> Any:
+async def put_chunked(node: HttpNode, chunks: list[bytes], *, end: bool = True) -> Any:
     reader, writer = await node.connect()
     writer.write(b"PUT /v1/sink HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
     for chunk in chunks:

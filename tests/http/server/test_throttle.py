@@ -14,7 +14,7 @@ from tests.http.server.raw_http import request
 from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, prepare, signed
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 LOCAL = "127.0.0.1"
@@ -22,7 +22,7 @@ WRITER = 'key_prefix "" { policy = "write" }'
 
 
 @pytest.fixture(params=[True, False], ids=["fast", "aiohttp"])
-async def node(start: Start, request: pytest.FixtureRequest) -> Node:
+async def node(start: Start, request: pytest.FixtureRequest) -> HttpNode:
     """A node whose queues hold 4 requests each, 8 plus 2 in total, and 50 kB."""
     return await start(
         acls=True, fast_path=request.param, requests_max=8, pending_bytes_max=100_000
@@ -30,21 +30,21 @@ async def node(start: Start, request: pytest.FixtureRequest) -> Node:
 
 
 async def exhaust(
-    node: Node, client: str = LOCAL, token: str | None = None, flag: str = ""
+    node: HttpNode, client: str = LOCAL, token: str | None = None, flag: str = ""
 ) -> None:
     """Limit a client and use up its burst, so that its next request waits for 1,000 s."""
     assert await node.request_json("PUT", f"/limits/{client}?rate=0.001{flag}") is True
     await node.request("GET", "/v1/kv/first", token=token)
 
 
-async def send(node: Node, method: str, path: str, body: bytes = b"", token: str | None = None):
+async def send(node: HttpNode, method: str, path: str, body: bytes = b"", token: str | None = None):
     """Send a request on a new connection, and return its streams."""
     reader, writer = await node.connect()
     writer.write(request(method, path, body, f"X-Consul-Token: {token or node.token}\r\n".encode()))
     return reader, writer
 
 
-async def delayed(node: Node, *arguments, **options):
+async def delayed(node: HttpNode, *arguments, **options):
     """Send a request like ``send``, and wait until it is in a queue."""
     admission = node.server.admission_control
     before = admission.delayed
@@ -53,7 +53,7 @@ async def delayed(node: Node, *arguments, **options):
     return streams
 
 
-async def status(node: Node, *arguments, **options) -> int:
+async def status(node: HttpNode, *arguments, **options) -> int:
     """Send a request like ``send``, and return its status. It must not wait for an exhausted limit."""
     reader, _ = await send(node, *arguments, **options)
     return (await asyncio.wait_for(read_response(reader), 100)).status
@@ -66,7 +66,7 @@ def transaction(*verbs_and_keys: str, session: str) -> bytes:
     ).encode()
 
 
-async def test_requests_are_served_in_order_at_the_rate(node: Node) -> None:
+async def test_requests_are_served_in_order_at_the_rate(node: HttpNode) -> None:
     await node.request_json("PUT", f"/limits/{LOCAL}?rate=0.05")
     time = asyncio.get_running_loop().time
     reader, writer = await node.connect()
@@ -77,7 +77,7 @@ async def test_requests_are_served_in_order_at_the_rate(node: Node) -> None:
     assert node.replica.store.get(b"a").value == b"3"
 
 
-async def test_limit_of_a_token_spares_others_and_ends_when_lifted(node: Node) -> None:
+async def test_limit_of_a_token_spares_others_and_ends_when_lifted(node: HttpNode) -> None:
     token = await AclClient(node).token(WRITER)
     await exhaust(node, token["AccessorID"], token["SecretID"])
     await node.request_json("PUT", "/limits/192.0.2.1?rate=0.001")
@@ -88,7 +88,7 @@ async def test_limit_of_a_token_spares_others_and_ends_when_lifted(node: Node) -
     assert (await asyncio.wait_for(read_response(reader), 100)).json is True
 
 
-async def test_limit_of_a_token_takes_precedence_over_its_address(node: Node) -> None:
+async def test_limit_of_a_token_takes_precedence_over_its_address(node: HttpNode) -> None:
     token = await AclClient(node).token(WRITER)
     await exhaust(node)
     await node.request_json("PUT", f"/limits/{token['AccessorID']}?rate=100")
@@ -96,7 +96,7 @@ async def test_limit_of_a_token_takes_precedence_over_its_address(node: Node) ->
     await delayed(node, "PUT", "/v1/kv/a", token="made-up")
 
 
-async def test_limit_survives_a_new_login(node: Node) -> None:
+async def test_limit_survives_a_new_login(node: HttpNode) -> None:
     client = AclClient(node)
     await prepare(client, CONFIG)
     first = (await login(client, signed())).json
@@ -110,7 +110,7 @@ async def test_limit_survives_a_new_login(node: Node) -> None:
     assert await node.request_json("DELETE", f"/limits/{first['AccessorID']}") is True
 
 
-async def test_deleted_token_can_be_limited(node: Node) -> None:
+async def test_deleted_token_can_be_limited(node: HttpNode) -> None:
     token = await AclClient(node).token(WRITER)
     assert await status(node, "PUT", "/v1/kv/a", token=token["SecretID"]) == 200
     await node.request_json("DELETE", f"/v1/acl/token/{token['AccessorID']}")
@@ -119,7 +119,7 @@ async def test_deleted_token_can_be_limited(node: Node) -> None:
     assert await status(node, "PUT", "/v1/kv/a", token="made-up") == 403
 
 
-async def test_renewals_and_releases_never_wait(node: Node) -> None:
+async def test_renewals_and_releases_never_wait(node: HttpNode) -> None:
     session = (await node.request_json("PUT", "/v1/session/create", {"TTL": "1h"}))["ID"]
     for key in "abc":
         assert await node.request_json("PUT", f"/v1/kv/{key}?acquire={session}") is True
@@ -140,7 +140,7 @@ async def test_renewals_and_releases_never_wait(node: Node) -> None:
         assert await status(node, "PUT", path, body) == 200, path
 
 
-async def test_only_unchanged_heartbeats_never_wait(node: Node) -> None:
+async def test_only_unchanged_heartbeats_never_wait(node: HttpNode) -> None:
     check = "/v1/agent/check/"
     await node.request_json("PUT", check + "register", {"Name": "beat", "TTL": "1h"})
     await node.request_json("PUT", check + "pass/beat?note=ok")
@@ -154,14 +154,14 @@ async def test_only_unchanged_heartbeats_never_wait(node: Node) -> None:
     assert await status(node, "PUT", check + "update/beat", update) == 200
 
 
-async def test_probes_and_lifting_never_wait(node: Node) -> None:
+async def test_probes_and_lifting_never_wait(node: HttpNode) -> None:
     await exhaust(node)
     for path in ("/health/live", "/metrics", "/v1/status/leader", "/pods", "/limits"):
         assert await status(node, "GET", path) == 200, path
     assert await status(node, "DELETE", f"/limits/{LOCAL}") == 200
 
 
-async def test_full_queue_rejects_only_its_own_kind(node: Node) -> None:
+async def test_full_queue_rejects_only_its_own_kind(node: HttpNode) -> None:
     await exhaust(node)
     for _ in range(4):
         await delayed(node, "GET", "/v1/kv/a")
@@ -169,7 +169,7 @@ async def test_full_queue_rejects_only_its_own_kind(node: Node) -> None:
     await delayed(node, "GET", "/v1/kv/a?index=1")
 
 
-async def test_full_queues_leave_the_capacity_to_others(node: Node) -> None:
+async def test_full_queues_leave_the_capacity_to_others(node: HttpNode) -> None:
     token = await AclClient(node).token(WRITER)
     secret = token["SecretID"]
     await exhaust(node, token["AccessorID"], secret)
@@ -181,7 +181,7 @@ async def test_full_queues_leave_the_capacity_to_others(node: Node) -> None:
     assert await status(node, "PUT", "/kv/b", bytes(30_000)) == 200
 
 
-async def test_large_bodies_leave_space_for_another_limited_client(node: Node) -> None:
+async def test_large_bodies_leave_space_for_another_limited_client(node: HttpNode) -> None:
     token = await AclClient(node).token(WRITER)
     await exhaust(node, token["AccessorID"], token["SecretID"])
     await exhaust(node)
@@ -209,7 +209,7 @@ async def test_long_queues_leave_space_for_another_limited_client(start: Start) 
     assert accepted == [128, 64, 32]
 
 
-async def test_release_parameter_exempts_no_other_write(node: Node) -> None:
+async def test_release_parameter_exempts_no_other_write(node: HttpNode) -> None:
     session = (await node.request_json("PUT", "/v1/session/create", {"TTL": "1h"}))["ID"]
     await node.request_json("PUT", "/v1/kv/source")
     await exhaust(node)
@@ -218,7 +218,7 @@ async def test_release_parameter_exempts_no_other_write(node: Node) -> None:
         assert node.replica.store.get(b"a") is None, other
 
 
-async def test_exempt_request_does_not_overtake_on_its_connection(node: Node) -> None:
+async def test_exempt_request_does_not_overtake_on_its_connection(node: HttpNode) -> None:
     session = (await node.request_json("PUT", "/v1/session/create", {"TTL": "1h"}))["ID"]
     await exhaust(node)
     reader, writer = await delayed(node, "PUT", f"/v1/kv/a?acquire={session}")
@@ -227,7 +227,7 @@ async def test_exempt_request_does_not_overtake_on_its_connection(node: Node) ->
     assert [(await read_response(reader)).json for _ in range(2)] == [True, True]
 
 
-async def test_kinds_of_requests_take_turns(node: Node) -> None:
+async def test_kinds_of_requests_take_turns(node: HttpNode) -> None:
     await exhaust(node)
     for value in (b"1", b"2", b"3"):
         await delayed(node, "PUT", "/kv/a", value)
@@ -236,7 +236,7 @@ async def test_kinds_of_requests_take_turns(node: Node) -> None:
     assert (await read_response(reader)).body == b"1"
 
 
-async def test_request_of_a_client_that_gave_up_has_no_effect(node: Node) -> None:
+async def test_request_of_a_client_that_gave_up_has_no_effect(node: HttpNode) -> None:
     admission = node.server.admission_control
     await exhaust(node)
     _, writer = await delayed(node, "PUT", "/v1/kv/a", b"1")
@@ -247,7 +247,7 @@ async def test_request_of_a_client_that_gave_up_has_no_effect(node: Node) -> Non
     assert await status(node, "GET", "/v1/kv/a") == 404
 
 
-async def test_shutdown_serves_the_waiting_requests(node: Node) -> None:
+async def test_shutdown_serves_the_waiting_requests(node: HttpNode) -> None:
     await exhaust(node)
     reader, _ = await delayed(node, "PUT", "/v1/kv/a", b"1")
     await node.server.close()

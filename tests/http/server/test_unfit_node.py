@@ -8,7 +8,7 @@ import json
 import pytest
 
 from tests.support.clock import LoopWorld
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.waiting import until
 
 PAUSE_MAX_S = 20
@@ -24,7 +24,7 @@ FAULTS = {
 
 @pytest.fixture
 async def cluster(virtual_time):
-    cluster = Cluster(3, world=LoopWorld()).found()
+    cluster = SimulatedCluster(3, world=LoopWorld()).found()
     cluster.network.weather.silence = 8
     cluster.led_by(0)
     cluster.run(1)

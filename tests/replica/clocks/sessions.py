@@ -6,7 +6,7 @@ from typing import Any
 
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 A = "aaaaaaaa-0c4d-4a44-8e0e-5d6f3f1f0a77"
 B = "bbbbbbbb-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -23,13 +23,13 @@ def create(
     return command._replace(**members)
 
 
-def done(cluster: Cluster, responses: Completion) -> Any:
+def done(cluster: SimulatedCluster, responses: Completion) -> Any:
     cluster.until(lambda: responses.calls)
     assert responses.error is None, responses.error
     return responses.value
 
 
-def submit(cluster: Cluster, machine: Machine, command: Any) -> Any:
+def submit(cluster: SimulatedCluster, machine: Machine, command: Any) -> Any:
     return done(cluster, machine.submit(command)).value
 
 

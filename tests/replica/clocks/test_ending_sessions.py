@@ -19,7 +19,7 @@ from kvnode.store.encoding.catalog import CRITICAL, AnyRecord, Check, Node, Serv
 from kvnode.store.store import Store
 from tests.replica.clocks.sessions import A, B, create, renew, submit
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.applying import apply
 
 pytestmark = pytest.mark.slow
@@ -31,9 +31,9 @@ CHECK = Check("host", "a", "a", "passing", service_id="web", type="ttl", is_loca
 FAILED = CHECK._replace(check_id="A", status="critical")
 
 
-def stall(monkeypatch: pytest.MonkeyPatch, command: Command) -> tuple[Cluster, Machine]:
+def stall(monkeypatch: pytest.MonkeyPatch, command: Command) -> tuple[SimulatedCluster, Machine]:
     """Commit a command behind a slow entry. Session A depends on ``CHECK``, and B on the node alone."""
-    cluster = Cluster(3, apply_steps_max=1).found()
+    cluster = SimulatedCluster(3, apply_steps_max=1).found()
     leader = cluster.led_by(0)
     submit(cluster, leader, Register("host", NODE, SERVICE, (CHECK,)))
     submit(cluster, leader, create(A, node="host", node_checks=("a",)))
@@ -49,7 +49,7 @@ def stall(monkeypatch: pytest.MonkeyPatch, command: Command) -> tuple[Cluster, M
     return cluster, leader
 
 
-def release(cluster: Cluster, leader: Machine) -> None:
+def release(cluster: SimulatedCluster, leader: Machine) -> None:
     leader.worker.hold = False
     leader.worker.release()
     cluster.run(2.0)

@@ -34,7 +34,7 @@ from kvnode.store.encoding.catalog import (
     Service,
 )
 from tests.replica.clocks.sessions import SECOND, done, submit
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
 from tests.support.store.restores import key_row, pieces
 
@@ -58,9 +58,9 @@ def registration(node: str = "n0", service: str = "web", check_id: str = "c") ->
     return Register(node, service=Service(node, service, service), checks=(check,))
 
 
-def started(count: int = 3, owner: str = "n0", **settings: Any) -> tuple[Cluster, Machine]:
+def started(count: int = 3, owner: str = "n0", **settings: Any) -> tuple[SimulatedCluster, Machine]:
     """Return an idle cluster in which every node has the check, and its leader."""
-    cluster = Cluster(count, **settings).found()
+    cluster = SimulatedCluster(count, **settings).found()
     leader = cluster.led_by(0)
     cluster.run(2)
     submit(cluster, leader, registration(owner))
@@ -76,7 +76,7 @@ def last_index(machine: Machine) -> int:
     return machine.replica.raft.log.last_index
 
 
-def hang_disks(cluster: Cluster) -> None:
+def hang_disks(cluster: SimulatedCluster) -> None:
     """Keep new entries uncommitted, while the leader can still be confirmed."""
     for machine in cluster.machines:
         machine.is_disk_hung = True

@@ -18,7 +18,7 @@ from kvnode.store.results import Result
 from kvnode.store.store import Store
 from tests.replica.fake_leader_clock import FakeLeaderClock
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.store.checks import check
 
 SECOND = 10**9
@@ -199,15 +199,15 @@ def test_no_key_expires_early_under_random_writes(leader: Leader) -> None:
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> SimulatedCluster:
     """Three nodes, led by the first."""
-    found = Cluster(3).found()
+    found = SimulatedCluster(3).found()
     found.led_by(0)
     found.run(0.1)
     return found
 
 
-def test_key_written_through_any_node_expires_on_all_nodes(cluster: Cluster) -> None:
+def test_key_written_through_any_node_expires_on_all_nodes(cluster: SimulatedCluster) -> None:
     cluster.submit(cluster.machines[2], put(b"a", 3))
     cluster.run(2.9)
     assert all(m.replica.store.get(b"a") is not None for m in cluster.machines)
@@ -215,7 +215,7 @@ def test_key_written_through_any_node_expires_on_all_nodes(cluster: Cluster) -> 
     assert all(m.replica.store.get(b"a") is None for m in cluster.machines)
 
 
-def test_leader_change_restarts_the_ttl(cluster: Cluster) -> None:
+def test_leader_change_restarts_the_ttl(cluster: SimulatedCluster) -> None:
     cluster.submit(cluster.machines[0], put(b"a", 5))
     cluster.run(4)
     successor = cluster.transfer_leadership_to(1)

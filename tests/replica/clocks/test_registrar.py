@@ -17,7 +17,7 @@ from kvnode.store.commands.sessions import KvLock, SessionCreate
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, CheckDefinition, Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.results import Refused
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
 from tests.support.store.checks import check as audit
 
@@ -36,7 +36,7 @@ def status(machine: Machine, node: str, check_id: str = "serfHealth") -> str:
     return found.status if found is not None else ""
 
 
-def submit(cluster: Cluster, machine: Machine, command: Any) -> Any:
+def submit(cluster: SimulatedCluster, machine: Machine, command: Any) -> Any:
     completion = machine.submit(command)
     cluster.until(lambda: completion.calls)
     assert completion.error is None, completion.error
@@ -61,12 +61,12 @@ def service(node: str = "n0", **definition: int) -> Register:
     return Register(node, service=Service(node, "web", "web"), checks=(check,))
 
 
-def start_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings).found()
+def start_cluster(count: int = 3, **settings: Any) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **settings).found()
     return cluster, cluster.led_by(0)
 
 
-def assert_consistent(cluster: Cluster) -> None:
+def assert_consistent(cluster: SimulatedCluster) -> None:
     for machine in cluster.machines:
         if not machine.replica.stopped:
             assert audit(machine.replica.store) == []
@@ -77,7 +77,7 @@ def assert_consistent(cluster: Cluster) -> None:
 
 def test_members_are_registered_as_healthy_immediately() -> None:
     """A client of a new cluster may create a session right away."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.until(cluster.leader)
     leader = cluster.leader()
     assert leader is not None
@@ -169,8 +169,8 @@ def is_unreachable(machine: Machine, node: str) -> bool:
     return status(machine, node, UNREACHABLE_CHECK) == "critical"
 
 
-def settled_cluster(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings)
+def settled_cluster(count: int = 3, **settings: Any) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **settings)
     leader = cluster.found().led_by(0)
     cluster.run(1.0)
     return cluster, leader
@@ -240,7 +240,7 @@ def test_stopped_member_becomes_unhealthy_unless_it_is_a_pod(statefulset: str) -
 
 
 def test_unreachable_check_is_not_used_before_the_upgrade_is_finalized() -> None:
-    cluster = Cluster(3, finalize_after_s=0).found(level=1)
+    cluster = SimulatedCluster(3, finalize_after_s=0).found(level=1)
     leader = cluster.led_by(0)
     assert leader.replica.store.level() < LEVEL
     cluster.machines[2].kill()

@@ -12,29 +12,29 @@ import pytest
 from kvnode.errors import BadRequest, DiskNearlyFull, NoLeader, NotLeader, Overloaded, Timeout
 from kvnode.replica.clocks.renewals import RENEWALS_PER_REQUEST_MAX, RETRY_LATER
 from kvnode.replica.codec import decode
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.sessions import KvLock, KvUnlock, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import DELETE, RELEASE, Session
 from kvnode.store.results import Result, TxnError, TxnErrorReason, TxnOutcome
 from tests.replica.clocks.sessions import A, B, create, done, renew, submit
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.store.checks import check
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
-def cluster() -> Cluster:
+def cluster() -> SimulatedCluster:
     """Three nodes, led by the first."""
-    found = Cluster(3).found()
+    found = SimulatedCluster(3).found()
     found.led_by(0)
     found.run(0.1)
     return found
 
 
-def assert_consistent(cluster: Cluster) -> None:
+def assert_consistent(cluster: SimulatedCluster) -> None:
     """Check that all running nodes have the same, valid state."""
     cluster.run(0.5)
     running = [m for m in cluster.machines if not m.replica.stopped]
@@ -48,7 +48,7 @@ def assert_consistent(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("number", [0, 1])
 def test_session_expires_between_its_ttl_and_twice_its_ttl_plus_a_second(
-    cluster: Cluster, number: int
+    cluster: SimulatedCluster, number: int
 ) -> None:
     machine = cluster.machines[number]
     assert submit(cluster, machine, create(A)) is True
@@ -64,7 +64,7 @@ def test_session_expires_between_its_ttl_and_twice_its_ttl_plus_a_second(
     assert_consistent(cluster)
 
 
-def test_renewal_sends_no_creator_to_a_peer(cluster: Cluster) -> None:
+def test_renewal_sends_no_creator_to_a_peer(cluster: SimulatedCluster) -> None:
     follower = cluster.machines[1]
     submit(cluster, follower, create(A, via="n1", address="10.0.0.1", accessor=B))
     renewed = done(cluster, renew(follower, A))
@@ -74,7 +74,7 @@ def test_renewal_sends_no_creator_to_a_peer(cluster: Cluster) -> None:
 
 def test_session_created_during_bootstrap_survives() -> None:
     """Its entry may be applied in the same batch as the first membership, which defines its node."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     machine = cluster.machines[0]
     completion = machine.submit(create(A))
     machine.replica.raft.campaign()
@@ -94,7 +94,9 @@ def test_session_created_during_bootstrap_survives() -> None:
 
 @pytest.mark.integration
 @pytest.mark.parametrize("number", [0, 1])
-def test_renewals_through_any_node_keep_a_session_alive(cluster: Cluster, number: int) -> None:
+def test_renewals_through_any_node_keep_a_session_alive(
+    cluster: SimulatedCluster, number: int
+) -> None:
     machine = cluster.machines[number]
     submit(cluster, machine, create(A, node="n1", name="ç", service_checks=(("web", "ns"),)))
     last = machine.replica.raft.log.last_index
@@ -112,7 +114,7 @@ def test_renewals_through_any_node_keep_a_session_alive(cluster: Cluster, number
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_an_unknown_session_cannot_be_renewed(cluster: Cluster, number: int) -> None:
+def test_an_unknown_session_cannot_be_renewed(cluster: SimulatedCluster, number: int) -> None:
     machine = cluster.machines[number]
     assert done(cluster, renew(machine, A)) is None
     short = renew(machine, "short")
@@ -121,7 +123,7 @@ def test_an_unknown_session_cannot_be_renewed(cluster: Cluster, number: int) -> 
 
 
 def test_new_session_can_be_renewed_through_a_lagging_node(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     """The leader's response contains the whole session."""
     submit(cluster, cluster.machines[0], create(A))
@@ -133,7 +135,7 @@ def test_new_session_can_be_renewed_through_a_lagging_node(
     assert session == cluster.machines[0].replica.store.session(B)
 
 
-def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
+def test_new_leader_restarts_every_ttl(cluster: SimulatedCluster) -> None:
     submit(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
     cluster.transfer_leadership_to(1)
@@ -145,7 +147,7 @@ def test_new_leader_restarts_every_ttl(cluster: Cluster) -> None:
     assert_consistent(cluster)
 
 
-def test_cluster_restart_restarts_every_ttl(cluster: Cluster) -> None:
+def test_cluster_restart_restarts_every_ttl(cluster: SimulatedCluster) -> None:
     submit(cluster, cluster.machines[0], create(A))
     cluster.run(19.0)
     for machine in cluster.machines:
@@ -161,7 +163,7 @@ def test_cluster_restart_restarts_every_ttl(cluster: Cluster) -> None:
     assert leader.replica.store.session(A) is None
 
 
-def test_partitioned_leader_cannot_expire_a_session(cluster: Cluster) -> None:
+def test_partitioned_leader_cannot_expire_a_session(cluster: SimulatedCluster) -> None:
     """RC-61: its timers may keep running, but it cannot commit an expiry."""
     old = cluster.machines[0]
     submit(cluster, old, create(A))
@@ -178,7 +180,7 @@ def test_partitioned_leader_cannot_expire_a_session(cluster: Cluster) -> None:
     assert_consistent(cluster)
 
 
-def test_expiry_is_not_forwarded_to_the_next_leader(cluster: Cluster) -> None:
+def test_expiry_is_not_forwarded_to_the_next_leader(cluster: SimulatedCluster) -> None:
     """RC-61: the next leader has just restarted the TTL."""
     old = cluster.machines[0]
     submit(cluster, old, create(A))
@@ -190,7 +192,7 @@ def test_expiry_is_not_forwarded_to_the_next_leader(cluster: Cluster) -> None:
     assert old.replica.store.session(A) is not None
 
 
-def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
+def test_unconfirmed_leader_does_not_renew(cluster: SimulatedCluster) -> None:
     """RC-61: another node may be the leader by now."""
     old = cluster.machines[0]
     submit(cluster, old, create(A))
@@ -203,7 +205,7 @@ def test_unconfirmed_leader_does_not_renew(cluster: Cluster) -> None:
     assert completion.effect == "no"
 
 
-def test_renewal_during_a_leadership_transfer_succeeds(cluster: Cluster) -> None:
+def test_renewal_during_a_leadership_transfer_succeeds(cluster: SimulatedCluster) -> None:
     old, new, _ = cluster.machines
     submit(cluster, old, create(A))
     old.replica.transfer_leadership(new.record.node_id, Completion())
@@ -212,7 +214,7 @@ def test_renewal_during_a_leadership_transfer_succeeds(cluster: Cluster) -> None
     assert cluster.leader() is new
 
 
-def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
+def test_a_renewal_waits_for_the_next_leader(cluster: SimulatedCluster) -> None:
     """It waits for up to seven seconds."""
     submit(cluster, cluster.machines[0], create(A, node="n1"))
     cluster.machines[0].kill()
@@ -223,7 +225,9 @@ def test_a_renewal_waits_for_the_next_leader(cluster: Cluster) -> None:
         assert isinstance(responses.value, Session)
 
 
-def test_renewal_without_a_leader_eventually_fails_with_no_leader(cluster: Cluster) -> None:
+def test_renewal_without_a_leader_eventually_fails_with_no_leader(
+    cluster: SimulatedCluster,
+) -> None:
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     began = cluster.world.now
@@ -235,22 +239,22 @@ def test_renewal_without_a_leader_eventually_fails_with_no_leader(cluster: Clust
 
 
 def test_renewal_at_a_busy_leader_fails_with_timeout(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     leader = cluster.machines[0]
     submit(cluster, leader, create(A))
-    leader.replica.node.life.handle(Event.BEGIN_LOAD)
+    leader.replica.node.life.handle(Trigger.BEGIN_LOAD)
     leader.write(b"k")
     cluster.run(0.1)
     waiting = [renew(machine, A) for machine in cluster.machines[:2]]
     cluster.until(lambda: all(completion.calls for completion in waiting))
-    leader.replica.node.life.handle(Event.END_LOAD)
+    leader.replica.node.life.handle(Trigger.END_LOAD)
     assert [type(completion.error) for completion in waiting] == [Timeout, Timeout]
     assert [completion.effect for completion in waiting] == ["no", "no"]
     done(cluster, renew(leader, A))
 
 
-def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
+def test_many_renewals_share_rounds_and_frames(cluster: SimulatedCluster) -> None:
     ids = [f"{number:08d}{A[8:]}" for number in range(RENEWALS_PER_REQUEST_MAX + 40)]
     leader, follower = cluster.machines[:2]
     for who in ids:
@@ -274,16 +278,16 @@ def test_many_renewals_share_rounds_and_frames(cluster: Cluster) -> None:
     assert follower.replica.timers.renewals.count == 0
 
 
-def test_pending_renewals_are_limited(cluster: Cluster) -> None:
+def test_pending_renewals_are_limited(cluster: SimulatedCluster) -> None:
     """RC-67."""
-    small = Cluster(1, waiting_requests_max=3).found()
+    small = SimulatedCluster(1, waiting_requests_max=3).found()
     machine = small.machines[0]
     waiting = [renew(machine, A) for _ in range(4)]
     small.until(lambda: all(completion.calls for completion in waiting))
     assert [type(completion.error) for completion in waiting] == [*[type(None)] * 3, Overloaded]
 
 
-def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
+def test_large_sessions_are_split_across_responses(cluster: SimulatedCluster) -> None:
     """Renewals that do not fit in one response are retried."""
     leader, follower = cluster.machines[:2]
     ids = [f"{number:08d}{A[8:]}" for number in range(5)]
@@ -298,7 +302,7 @@ def test_large_sessions_are_split_across_responses(cluster: Cluster) -> None:
     assert [completion.value.session_id for completion in waiting] == ids
 
 
-def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
+def test_stopping_node_fails_all_pending_renewals(cluster: SimulatedCluster) -> None:
     cluster.machines[0].kill()
     cluster.machines[1].kill()
     machine = cluster.machines[2]
@@ -315,7 +319,7 @@ def test_stopping_node_fails_all_pending_renewals(cluster: Cluster) -> None:
 @pytest.mark.parametrize(
     "payload", [None, [], "text", ["short"], [A, 5], [A] * (RENEWALS_PER_REQUEST_MAX + 1)]
 )
-def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: Any) -> None:
+def test_malformed_forwarded_renewals_are_rejected(cluster: SimulatedCluster, payload: Any) -> None:
     sender = cluster.machines[2].transport.hello
     assert cluster.machines[0].serve(sender, "renew", payload).error is not None
     assert isinstance(cluster.machines[1].serve(sender, "renew", [A]).error, NotLeader)
@@ -324,7 +328,9 @@ def test_malformed_forwarded_renewals_are_rejected(cluster: Cluster, payload: An
 @pytest.mark.parametrize(
     "item", [5, "text", [A], [A, *[None] * 10], [A, "", "", 0, 0, "", 0, [], [], "1", 1]]
 )
-def test_invalid_session_in_a_response_fails_only_its_renewal(cluster: Cluster, item: Any) -> None:
+def test_invalid_session_in_a_response_fails_only_its_renewal(
+    cluster: SimulatedCluster, item: Any
+) -> None:
     follower = cluster.machines[1]
     good = [A, "", "n", 0, 0, "", 0, ["c"], [["s", ""]], 4, 4]
     responded: list[Any] = []
@@ -349,7 +355,9 @@ def test_invalid_session_in_a_response_fails_only_its_renewal(cluster: Cluster, 
 # --- sessions and their nodes
 
 
-def test_session_survives_a_short_outage_of_its_node_but_not_its_removal(cluster: Cluster) -> None:
+def test_session_survives_a_short_outage_of_its_node_but_not_its_removal(
+    cluster: SimulatedCluster,
+) -> None:
     """The removal comes well before ``node_failure_s``, which would invalidate the session too."""
     leader = cluster.machines[0]
     submit(cluster, leader, create(A, 0.0, node="n2"))
@@ -369,7 +377,9 @@ def test_session_survives_a_short_outage_of_its_node_but_not_its_removal(cluster
 # --- lock-delay
 
 
-def start_lock_delay(cluster: Cluster, delay_s: float = 15.0, behavior: int = RELEASE) -> float:
+def start_lock_delay(
+    cluster: SimulatedCluster, delay_s: float = 15.0, behavior: int = RELEASE
+) -> float:
     """Lock ``k`` with session A, create B, and destroy A. Return the time of the destruction."""
     leader = cluster.leader()
     assert leader is not None
@@ -384,7 +394,7 @@ def start_lock_delay(cluster: Cluster, delay_s: float = 15.0, behavior: int = RE
 @pytest.mark.parametrize("behavior", [RELEASE, DELETE])
 @pytest.mark.parametrize("number", [0, 1])
 def test_key_cannot_be_locked_during_its_lock_delay(
-    cluster: Cluster, number: int, behavior: int
+    cluster: SimulatedCluster, number: int, behavior: int
 ) -> None:
     """This holds through any node, and also if the key was deleted with its session."""
     ended = start_lock_delay(cluster, behavior=behavior)
@@ -401,7 +411,7 @@ def test_key_cannot_be_locked_during_its_lock_delay(
     assert_consistent(cluster)
 
 
-def test_plain_write_ignores_the_delay_and_a_release_starts_none(cluster: Cluster) -> None:
+def test_plain_write_ignores_the_delay_and_a_release_starts_none(cluster: SimulatedCluster) -> None:
     start_lock_delay(cluster)
     machine = cluster.machines[1]
     assert submit(cluster, machine, KvSet(b"k", b"x")) is True
@@ -412,7 +422,7 @@ def test_plain_write_ignores_the_delay_and_a_release_starts_none(cluster: Cluste
     assert submit(cluster, machine, KvLock(b"other", b"", A)) is True
 
 
-def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
+def test_a_lock_delay_survives_leader_changes(cluster: SimulatedCluster) -> None:
     """RC-62: leader changes do not restart it either, because every node tracks it."""
     ended = start_lock_delay(cluster)
     cluster.run(5.0)
@@ -426,7 +436,7 @@ def test_a_lock_delay_survives_leader_changes(cluster: Cluster) -> None:
     assert submit(cluster, cluster.machines[0], KvLock(b"k", b"b", B)) is True
 
 
-def test_restart_extends_a_lock_delay_and_never_shortens_it(cluster: Cluster) -> None:
+def test_restart_extends_a_lock_delay_and_never_shortens_it(cluster: SimulatedCluster) -> None:
     """Consul loses the lock-delay in this case."""
     ended = start_lock_delay(cluster)
     cluster.run(10.0)
@@ -446,7 +456,7 @@ def test_restart_extends_a_lock_delay_and_never_shortens_it(cluster: Cluster) ->
 
 def test_a_lock_delay_survives_a_snapshot() -> None:
     """RC-62: a node that received its state as a snapshot later becomes the leader."""
-    cluster = Cluster(3, log_entries_max=10).found()
+    cluster = SimulatedCluster(3, log_entries_max=10).found()
     leader, late = cluster.led_by(0), cluster.machines[2]
     cluster.run(0.1)
     cluster.isolate(late)
@@ -467,7 +477,7 @@ def test_a_lock_delay_survives_a_snapshot() -> None:
     assert_consistent(cluster)
 
 
-def test_lock_proposed_right_after_a_session_end_is_rejected(cluster: Cluster) -> None:
+def test_lock_proposed_right_after_a_session_end_is_rejected(cluster: SimulatedCluster) -> None:
     """The leader checks delays when it proposes the lock, while the session's end is still unapplied."""
     leader = cluster.machines[0]
     submit(cluster, leader, create(A, 3600.0))
@@ -481,7 +491,7 @@ def test_lock_proposed_right_after_a_session_end_is_rejected(cluster: Cluster) -
     assert (pair.session, pair.value) == ("", b"a")
 
 
-def test_leader_ignores_the_stamp_of_a_forwarded_lock(cluster: Cluster) -> None:
+def test_leader_ignores_the_stamp_of_a_forwarded_lock(cluster: SimulatedCluster) -> None:
     """The leader that proposes a lock sets ``as_of``, whatever value the follower sent."""
     start_lock_delay(cluster)
     follower = cluster.machines[1]
@@ -495,7 +505,7 @@ def test_leader_ignores_the_stamp_of_a_forwarded_lock(cluster: Cluster) -> None:
 
 
 @pytest.mark.integration
-def test_elapsed_lock_delays_are_reaped(cluster: Cluster) -> None:
+def test_elapsed_lock_delays_are_reaped(cluster: SimulatedCluster) -> None:
     start_lock_delay(cluster, 0.5)
     cluster.run(0.5)
     store = cluster.machines[2].replica.store
@@ -509,7 +519,9 @@ def test_elapsed_lock_delays_are_reaped(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_transaction_has_the_same_result_through_every_node(cluster: Cluster, number: int) -> None:
+def test_transaction_has_the_same_result_through_every_node(
+    cluster: SimulatedCluster, number: int
+) -> None:
     machine = cluster.machines[number]
     submit(cluster, machine, KvSet(b"a", b"1"))
     ops = (TxnOp(Verb.SET, b"b", b"2"), TxnOp(Verb.GET_TREE, b""))
@@ -525,7 +537,9 @@ def test_transaction_has_the_same_result_through_every_node(cluster: Cluster, nu
     assert failed == TxnOutcome((), (TxnError(2, TxnErrorReason.KEY_EXISTS),))
 
 
-def test_large_results_of_forwarded_transactions_do_not_share_a_frame(cluster: Cluster) -> None:
+def test_large_results_of_forwarded_transactions_do_not_share_a_frame(
+    cluster: SimulatedCluster,
+) -> None:
     """Each result may fill most of a frame."""
     follower = cluster.machines[1]
     for number in range(8):
@@ -537,7 +551,7 @@ def test_large_results_of_forwarded_transactions_do_not_share_a_frame(cluster: C
 
 
 def test_nearly_full_disk_rejects_new_locks_and_sessions_but_releases_them(
-    cluster: Cluster,
+    cluster: SimulatedCluster,
 ) -> None:
     """RC-70."""
     leader = cluster.machines[0]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.replica.clocks.wall_clock import WallClock
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.machine import EPOCH
 from tests.support.planted import fails_with
 
@@ -13,7 +13,7 @@ from tests.support.planted import fails_with
 @pytest.mark.parametrize("error_s", [-7200, 7200])
 @pytest.mark.parametrize(("count", "wrong"), [(2, 0), (3, 0), (3, 1), (4, 0)])
 def test_wrong_clock_is_reported_and_outvoted(count: int, wrong: int, error_s: int) -> None:
-    cluster = Cluster(count)
+    cluster = SimulatedCluster(count)
     cluster.machines[wrong].clock_error_s = error_s
     cluster.found().led_by(0)
     cluster.run(2)
@@ -32,7 +32,7 @@ def test_wrong_clock_is_reported_and_outvoted(count: int, wrong: int, error_s: i
 
 
 def test_no_deadline_passes_while_older_members_report_no_time() -> None:
-    cluster = Cluster(3, level=2)
+    cluster = SimulatedCluster(3, level=2)
     cluster.machines[0].level = 3
     leader = cluster.found().led_by(0)
     cluster.run(2)
@@ -41,7 +41,7 @@ def test_no_deadline_passes_while_older_members_report_no_time() -> None:
 
 @fails_with(WallClock._steady_s, "self._steady_since = now", "pass")
 def test_single_node_measures_the_lifetime_again_after_a_jump() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     machine = cluster.led_by(0)
     cluster.run(11)
     deadline = machine.wall_clock() + 10

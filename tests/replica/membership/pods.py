@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.errors import ApiServerFailed
 from kvnode.ports import Done, Scale
 from kvnode.raft.types import NodeId
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 
 def stop(*machines: Machine) -> list[str]:
@@ -24,7 +24,7 @@ def stop(*machines: Machine) -> list[str]:
 class StatefulSet:
     """A fake StatefulSet that all nodes query. Queries fail while ``failure`` is set."""
 
-    def __init__(self, cluster: Cluster, replicas: int) -> None:
+    def __init__(self, cluster: SimulatedCluster, replicas: int) -> None:
         self.cluster = cluster
         self.replicas = replicas
         self.failure = ""
@@ -43,9 +43,9 @@ class StatefulSet:
             done(Scale("kv", self.replicas, 0), None)
 
 
-def start(count: int, **settings: float) -> tuple[Cluster, StatefulSet, Machine]:
+def start(count: int, **settings: float) -> tuple[SimulatedCluster, StatefulSet, Machine]:
     """Start the pods ``kv-0``, ``kv-1``, …, with the first as the leader."""
-    cluster = Cluster(count, **settings)
+    cluster = SimulatedCluster(count, **settings)
     statefulset = StatefulSet(cluster, count)
     for number, machine in enumerate(cluster.machines):
         machine.name = f"kv-{number}"

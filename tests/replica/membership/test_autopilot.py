@@ -17,7 +17,7 @@ from kvnode.replica.facade import ClusterHealth, ServerHealth
 from kvnode.replica.membership.joining.manual_joins import MANUAL_JOINS_MAX
 from kvnode.replica.membership.operation.autopilot import decode_health
 from kvnode.store.commands.cluster import AutopilotSet
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.network import over_the_wire
 
 pytestmark = pytest.mark.slow
@@ -25,12 +25,12 @@ pytestmark = pytest.mark.slow
 NS = 10**9
 
 
-def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings).found()
+def start(count: int = 3, **settings: float) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **settings).found()
     return cluster, cluster.led_by(0)
 
 
-def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
+def apply(cluster: SimulatedCluster, machine: Machine, **changes: object) -> None:
     """Change the given autopilot parameters and keep the others."""
     command = AutopilotSet(*machine.replica.autopilot_configuration()[:8])._replace(**changes)
     completion = machine.submit(command)
@@ -39,7 +39,7 @@ def apply(cluster: Cluster, machine: Machine, **changes: object) -> None:
     cluster.run(1.0)
 
 
-def health(cluster: Cluster, machine: Machine) -> ClusterHealth:
+def health(cluster: SimulatedCluster, machine: Machine) -> ClusterHealth:
     completion = Completion()
     machine.replica.health(completion)
     cluster.until(lambda: completion.calls)
@@ -258,7 +258,7 @@ def test_malformed_health_report_is_rejected(value: object) -> None:
 # -- join
 
 
-def start_undiscovered(cluster: Cluster, name: str) -> Machine:
+def start_undiscovered(cluster: SimulatedCluster, name: str) -> Machine:
     """Start a new node for which discovery returns no addresses."""
     machine = cluster.add(name)
     machine.seeds = []
@@ -268,7 +268,7 @@ def start_undiscovered(cluster: Cluster, name: str) -> Machine:
     return machine
 
 
-def join(cluster: Cluster, machine: Machine, address: str) -> Completion:
+def join(cluster: SimulatedCluster, machine: Machine, address: str) -> Completion:
     completion = Completion()
     machine.replica.join(address, completion)
     cluster.until(lambda: completion.calls)
@@ -322,7 +322,7 @@ def test_settings_become_the_configuration_of_every_node() -> None:
     )
     loaded = load(["--data-dir=/d", f"--hcl={text}"], {})
     assert not loaded.notices
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     own = {
         name: getattr(loaded.config, name) for name in loaded.given if name.startswith("autopilot")
     }

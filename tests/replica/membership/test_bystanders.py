@@ -18,7 +18,7 @@ from kvnode.store.commands.sessions import KvPut
 from kvnode.store.encoding.catalog import Service
 from kvnode.transport.admission import BootTracker, obey_rejection
 from tests.support.bystanders import staging, unrelated
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.mistakes import (
     bootstrap_alone,
     established,
@@ -162,7 +162,7 @@ def test_unrelated_cluster_at_outdated_addresses_is_reported_by_both() -> None:
 
 @fails_with(must_yield, " and not has_agents", "")
 def test_server_with_agents_does_not_yield_to_a_wrong_address() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     n0, agent = cluster.led_by(0), cluster.add("agent")
     agent.settings = replace(agent.settings, bootstrap_expect=0, read_replica=True)
     agent.start()
@@ -249,7 +249,7 @@ def test_only_a_service_of_a_client_counts_as_use(by_client: bool) -> None:
     assert serving(cluster) == (others if by_client else [n0])
 
 
-def partitioned_recovery() -> Cluster:
+def partitioned_recovery() -> SimulatedCluster:
     """Recover ``n2`` behind a partition, with a key whose TTL passes there."""
     cluster = established()
     n0, _, n2 = cluster.machines

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from kvnode.errors import KvnodeError, LeadershipLost, Timeout
 from kvnode.raft.types import Index, LogId, Term
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 
 def test_change_succeeds_only_if_its_own_entry_is_committed() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     replica = cluster.led_by(0).replica
     log = replica.raft.log
     seen: dict[str, list[KvnodeError | None]] = {name: [] for name in ("same", "other", "never")}
@@ -28,7 +28,7 @@ def test_change_succeeds_only_if_its_own_entry_is_committed() -> None:
 
 
 def test_shutdown_fails_all_waiters() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.isolate(leader)
     seen: list[KvnodeError | None] = []

@@ -14,21 +14,21 @@ from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.joining.bootstrap import Pledge, WhoResponse, by_ordinal
 from kvnode.replica.membership.joining.formation import Formation
 from kvnode.transport.handshake import PROTOCOL
-from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
+from tests.support.cluster import CLUSTER, Completion, Machine, SimulatedCluster
 from tests.support.disk import SimCrash
 from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
 
 
-def start(count: int = 3, **settings: Any) -> Cluster:
-    cluster = Cluster(count, **settings)
+def start(count: int = 3, **settings: Any) -> SimulatedCluster:
+    cluster = SimulatedCluster(count, **settings)
     for machine in cluster.machines:
         machine.start()
     return cluster
 
 
-def formed(cluster: Cluster) -> bool:
+def formed(cluster: SimulatedCluster) -> bool:
     """Whether all nodes belong to a cluster that has a leader and accepts writes."""
     leader = cluster.leader()
     return (
@@ -38,7 +38,7 @@ def formed(cluster: Cluster) -> bool:
     )
 
 
-def check_one_cluster(cluster: Cluster) -> None:
+def check_one_cluster(cluster: SimulatedCluster) -> None:
     assert len({machine.record.cluster_id for machine in cluster.machines}) == 1
     completions = [machine.write(machine.name.encode()) for machine in cluster.machines]
     cluster.until(lambda: all(found.calls for found in completions))
@@ -59,7 +59,7 @@ def request_pledge(machine: Machine, sender: Hello, pledge: str | Pledge) -> lis
     return completions
 
 
-def pledge_of(cluster: Cluster, bootstrapper: int, name: str = "c1") -> Pledge:
+def pledge_of(cluster: SimulatedCluster, bootstrapper: int, name: str = "c1") -> Pledge:
     members = tuple(machine.member() for machine in cluster.machines)
     return Pledge(name, members[bootstrapper].node_id, members)
 
@@ -78,7 +78,7 @@ def test_expected_nodes_bootstrap_one_cluster(count: int) -> None:
 
 
 def test_bootstrap_waits_until_all_expected_nodes_respond() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     for machine in cluster.machines[:2]:
         machine.start()
     cluster.run(30.0)
@@ -104,8 +104,8 @@ def test_empty_node_joins_a_reachable_cluster_instead_of_bootstrapping() -> None
 
 
 def test_nodes_that_expect_different_sizes_wait_and_report_why() -> None:
-    cluster = Cluster(3)
-    cluster.machines[1].settings = Cluster(2).settings
+    cluster = SimulatedCluster(3)
+    cluster.machines[1].settings = SimulatedCluster(2).settings
     for machine in cluster.machines:
         machine.start()
     cluster.run(20.0)
@@ -114,7 +114,7 @@ def test_nodes_that_expect_different_sizes_wait_and_report_why() -> None:
 
 
 def test_nodes_with_the_same_name_wait_and_report_why() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[2].record = cluster.machines[2].record._replace(name="n1")
     cluster.machines[2].name = "n1"
     for machine in cluster.machines:
@@ -125,7 +125,7 @@ def test_nodes_with_the_same_name_wait_and_report_why() -> None:
 
 
 def test_node_without_bootstrap_expect_never_bootstraps() -> None:
-    cluster = Cluster(0)
+    cluster = SimulatedCluster(0)
     alone = cluster.add("n0")
     alone.start()
     cluster.run(20.0)
@@ -135,7 +135,7 @@ def test_node_without_bootstrap_expect_never_bootstraps() -> None:
 
 def test_failed_or_empty_discovery_is_retried() -> None:
     """RC-56."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[0].seeds = []
     for machine in cluster.machines:
         machine.start()
@@ -175,7 +175,7 @@ def crash_after_write(machine: Machine, number: int) -> None:
     )
 
 
-def run_with_crashes(cluster: Cluster, *, wipe: bool = False) -> bool:
+def run_with_crashes(cluster: SimulatedCluster, *, wipe: bool = False) -> bool:
     """Run until a cluster forms, restarting any node that crashes. Return whether one did."""
     died = False
     for _ in range(3):
@@ -251,7 +251,7 @@ def test_bootstrap_survives_a_crash_of_all_nodes_at_any_time() -> None:
 def test_overlapping_groups_of_nodes_bootstrap_only_one_cluster() -> None:
     """RC-55: a node is pledged to only one group at a time."""
     for seed in range(10):
-        cluster = Cluster(3)
+        cluster = SimulatedCluster(3)
         extra = cluster.add("n3")
         names = cluster.addresses()
         cluster.machines[0].seeds = names[:3]
@@ -268,9 +268,9 @@ def test_overlapping_groups_of_nodes_bootstrap_only_one_cluster() -> None:
 # -- pledges ------------------------------------------------------------------------------------------
 
 
-def idle(count: int = 3) -> Cluster:
+def idle(count: int = 3) -> SimulatedCluster:
     """Return nodes that discover no peers and therefore stay idle."""
-    cluster = Cluster(count)
+    cluster = SimulatedCluster(count)
     for machine in cluster.machines:
         machine.seeds = []
         machine.start()
@@ -327,7 +327,7 @@ def test_every_bootstrap_attempt_uses_the_same_cluster_id() -> None:
 
 def test_stale_response_does_not_release_a_newer_pledge() -> None:
     """The node sends ``who``, then pledges again, and only then receives the response."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     n0, n1, n2 = cluster.machines
     n0.seeds = n2.seeds = []
     n1.seeds = [n0.address]
@@ -434,7 +434,7 @@ def test_invalid_pledge_request_is_rejected(change: str) -> None:
 
 
 def test_cluster_member_gives_no_pledge() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     completion = request_pledge(
         cluster.machines[1], hello(cluster.machines[0]), pledge_of(cluster, 0)
@@ -487,7 +487,7 @@ def test_bootstrapper_does_not_adopt_its_cluster_before_creating_it() -> None:
 
 def test_voter_that_missed_the_bootstrap_can_join_without_a_leader() -> None:
     """The others may need its vote to elect a leader, so no leader could admit it."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     members = tuple(machine.member() for machine in cluster.machines)
     for machine in cluster.machines[:2]:
         machine.belongs(members)
@@ -501,7 +501,7 @@ def test_voter_that_missed_the_bootstrap_can_join_without_a_leader() -> None:
 
 
 def test_rejected_join_is_retried() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     new = cluster.add("n3")
     new.start()
     for machine in cluster.machines[:3]:
@@ -514,7 +514,7 @@ def test_rejected_join_is_retried() -> None:
 
 
 def test_join_request_with_another_nodes_identity_is_rejected() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     errors: list[KvnodeError | None] = []
     for payload in (
@@ -546,7 +546,7 @@ def test_names_are_sorted_by_ordinal() -> None:
 @fails_with(Formation.may_start_over, "pledge is None or", "pledge is not None and")
 def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_over() -> None:
     """Its node id can never rejoin, and it has no data to lose (RC-47)."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     new = cluster.add("n3")
     for step in ("join", "remove"):
@@ -567,8 +567,8 @@ def test_empty_node_that_was_removed_before_it_learned_of_its_admission_starts_o
     cluster.until(lambda: "n3-2" in leader.replica.raft.membership.voters, 30.0)
 
 
-def pledged_to(cluster_id: str) -> tuple[Cluster, Machine]:
-    cluster = Cluster(3)
+def pledged_to(cluster_id: str) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(3)
     machine = cluster.machines[1]
     members = tuple(m.member() for m in cluster.machines)
     pledge = Pledge(cluster_id, members[0].node_id, members).encode()

@@ -9,14 +9,14 @@ import pytest
 
 from kvnode.store.commands.kv import KvSet
 from tests.replica.membership.pods import StatefulSet, start, stop, voters
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
 
 def scaled(
     count: int, replicas: int, leader: int, **settings: float
-) -> tuple[Cluster, StatefulSet]:
+) -> tuple[SimulatedCluster, StatefulSet]:
     cluster, statefulset, first = start(count, **settings)
     if leader:
         target = cluster.machines[leader]

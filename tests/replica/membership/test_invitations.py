@@ -9,7 +9,7 @@ import pytest
 from kvnode.replica.membership.joining.invitations import NEW_CLUSTER_S, Invitations
 from kvnode.replica.membership.joining.join_graph import JoinGraph
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.join_graphs import is_complete, join_graph, start_empty
 from tests.support.mistakes import recover
 from tests.support.planted import fails_with
@@ -19,7 +19,9 @@ pytestmark = pytest.mark.slow
 NEIGHBORS = dict.fromkeys("xyz", "x")
 
 
-def production(others: dict[str, str], age_s: float = NEW_CLUSTER_S, **roles: str) -> Cluster:
+def production(
+    others: dict[str, str], age_s: float = NEW_CLUSTER_S, **roles: str
+) -> SimulatedCluster:
     """Form a cluster of ``a``, ``b`` and ``c``, which also list ``x``. The others have not started."""
     cluster = join_graph(dict.fromkeys("abc", "abcx") | others, **roles)
     for machine in cluster.machines[:3]:
@@ -30,12 +32,12 @@ def production(others: dict[str, str], age_s: float = NEW_CLUSTER_S, **roles: st
     return cluster
 
 
-def start_others(cluster: Cluster) -> None:
+def start_others(cluster: SimulatedCluster) -> None:
     for machine in cluster.machines[3:]:
         machine.start()
 
 
-def assert_separate(cluster: Cluster) -> None:
+def assert_separate(cluster: SimulatedCluster) -> None:
     a, _, _, x, _, _ = cluster.machines
     cluster.until(lambda: all(m.replica.raft.leader_id for m in cluster.machines), 60.0)
     cluster.submit(x, KvSet(b"k", b"test"))

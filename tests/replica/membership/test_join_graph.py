@@ -17,7 +17,7 @@ from kvnode.replica.membership.joining.bootstrap import (
 from kvnode.replica.membership.joining.invitations import Invitations
 from kvnode.replica.membership.joining.join_graph import JoinGraph
 from tests.support.builds import released
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.join_graphs import founders, is_complete, join_graph, start_empty
 from tests.support.planted import fails_with
 
@@ -27,20 +27,20 @@ STAR = {"a": "", "b": "a", "c": "a"}
 WAIT_S = 15.0
 
 
-def start(lists: dict[str, Any], **options: Any) -> Cluster:
+def start(lists: dict[str, Any], **options: Any) -> SimulatedCluster:
     cluster = join_graph(lists, **options)
     for machine in cluster.machines:
         machine.start()
     return cluster
 
 
-def form(cluster: Cluster) -> Cluster:
+def form(cluster: SimulatedCluster) -> SimulatedCluster:
     cluster.until(lambda: is_complete(cluster))
     assert len(founders(cluster)) == 1
     return cluster
 
 
-def reason_of_waiting(cluster: Cluster) -> str:
+def reason_of_waiting(cluster: SimulatedCluster) -> str:
     """Require that the first machine gets no cluster, and return its reason."""
     cluster.run(WAIT_S)
     assert not cluster.machines[0].record.cluster_id
@@ -182,7 +182,7 @@ def test_surviving_server_prevents_a_second_bootstrap() -> None:
     assert "a was contacted by d, which has a cluster" in reason_of_waiting(cluster)
 
 
-def stranger_lists(lists: dict[str, str], **settings: Any) -> Cluster:
+def stranger_lists(lists: dict[str, str], **settings: Any) -> SimulatedCluster:
     """Return the new node ``a``, whose address the unrelated cluster ``z`` has in its configuration."""
     cluster = join_graph({**lists, "z": "a"})
     stranger = cluster.machines[-1]

@@ -17,7 +17,7 @@ from kvnode.replica.membership.operation.lag import (
     CommitProgress,
     Lag,
 )
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -58,7 +58,7 @@ def test_node_that_gains_is_never_stuck(behind: int, gain: int) -> None:
 
 @pytest.mark.interpreted
 def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     follower = cluster.machines[2]
     cluster.until(lambda: all(m.replica.members.lag.start_index for m in cluster.machines))
@@ -92,7 +92,7 @@ def test_follower_without_entries_is_reported_by_itself_and_the_leader() -> None
 
 
 def test_process_pause_does_not_count_as_lag() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     follower = cluster.machines[2]
     cluster.run(2 * CHECK_INTERVAL_S)
@@ -113,7 +113,7 @@ def test_process_pause_does_not_count_as_lag() -> None:
 
 
 def test_leader_reports_that_nothing_commits() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader, followers = cluster.led_by(0), cluster.machines[1:]
     long_enough_s = (STUCK_CHECKS + 2) * CHECK_INTERVAL_S
     cluster.run(long_enough_s)

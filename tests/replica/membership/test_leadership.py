@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader, Timeout
 from kvnode.raft.types import NodeId
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 
-def start(count: int = 3) -> tuple[Cluster, list[Machine]]:
-    cluster = Cluster(count).found()
+def start(count: int = 3) -> tuple[SimulatedCluster, list[Machine]]:
+    cluster = SimulatedCluster(count).found()
     cluster.led_by(0)
     return cluster, cluster.machines
 

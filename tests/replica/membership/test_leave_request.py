@@ -9,13 +9,13 @@ from kvnode.replica.membership.operation.leadership import Leadership
 from kvnode.replica.membership.operation.manager import MembershipManager
 from kvnode.store.commands.kv import KvSet
 from tests.replica.membership.pods import stop, voters
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    cluster = Cluster(3).found()
+def cluster() -> SimulatedCluster:
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     return cluster
 
@@ -29,7 +29,7 @@ def leave(*machines: Machine) -> list[Completion]:
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_leave_succeeds_only_after_the_removal(cluster: Cluster, number: int) -> None:
+def test_leave_succeeds_only_after_the_removal(cluster: SimulatedCluster, number: int) -> None:
     machine = cluster.machines[number]
     assert leave(machine)[0].value is True
     assert machine.name not in voters(cluster.machines[2])
@@ -40,7 +40,9 @@ def test_leave_succeeds_only_after_the_removal(cluster: Cluster, number: int) ->
 
 
 @pytest.mark.parametrize("number", [0, 1])
-def test_leave_that_would_cost_the_quorum_changes_nothing(cluster: Cluster, number: int) -> None:
+def test_leave_that_would_cost_the_quorum_changes_nothing(
+    cluster: SimulatedCluster, number: int
+) -> None:
     cluster.machines[2].kill()
     cluster.run(0.1)
     machine = cluster.machines[number]
@@ -53,20 +55,20 @@ def test_leave_that_would_cost_the_quorum_changes_nothing(cluster: Cluster, numb
     assert leave(machine)[0].value is True
 
 
-def test_uncommitted_leave_has_an_unknown_outcome(cluster: Cluster) -> None:
+def test_uncommitted_leave_has_an_unknown_outcome(cluster: SimulatedCluster) -> None:
     cluster.run(1)
     cluster.machines[2].journal.hold = True
     assert leave(cluster.machines[1])[0].effect == "unknown"
     assert cluster.machines[1].replica.state == "running"
 
 
-def test_last_voter_keeps_its_data_when_all_leave(cluster: Cluster) -> None:
+def test_last_voter_keeps_its_data_when_all_leave(cluster: SimulatedCluster) -> None:
     assert sorted(outcome.value for outcome in leave(*cluster.machines)) == [False, True, True]
     assert sum(machine.stored_identity.set_aside for machine in cluster.machines) == 2
 
 
 @fails_with(MembershipManager._remove_when_safe, ">= committed", ">= 0")
-def test_removal_does_not_rely_on_a_voter_that_stores_nothing(cluster: Cluster) -> None:
+def test_removal_does_not_rely_on_a_voter_that_stores_nothing(cluster: SimulatedCluster) -> None:
     leader, follower, full = cluster.machines
     cluster.fill(full, completely=True)
     cluster.submit(leader, KvSet(b"a", b"1"))
@@ -77,7 +79,7 @@ def test_removal_does_not_rely_on_a_voter_that_stores_nothing(cluster: Cluster) 
 
 
 @fails_with(Leadership.transfer_here, "target not in others", "False")
-def test_transfer_to_a_dead_voter_does_not_block_writes(cluster: Cluster) -> None:
+def test_transfer_to_a_dead_voter_does_not_block_writes(cluster: SimulatedCluster) -> None:
     leader, _, dead = cluster.machines
     dead.kill()
     cluster.run(3)

@@ -7,13 +7,13 @@ import pytest
 from kvnode.errors import MembershipRefused, NoLeader, NotLeader
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.operation.manager import MembershipManager
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
 
-def start(count: int = 3, **settings: float) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings).found()
+def start(count: int = 3, **settings: float) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **settings).found()
     return cluster, cluster.led_by(0)
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -19,7 +19,7 @@ def start_as_implied_agent(machine: Machine) -> None:
 
 
 def test_new_name_joins_as_an_agent_and_stays_one_after_losing_its_data() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     leader, client = cluster.led_by(0), cluster.add("client")
     for _ in range(2):
         start_as_implied_agent(client)
@@ -37,7 +37,7 @@ def test_new_name_joins_as_an_agent_and_stays_one_after_losing_its_data() -> Non
 
 @pytest.mark.parametrize("is_wiped", [False, True])
 def test_voter_stays_a_voter(is_wiped: bool) -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader, voter = cluster.led_by(0), cluster.machines[2]
     voter.kill()
     if is_wiped:
@@ -51,7 +51,7 @@ def test_voter_stays_a_voter(is_wiped: bool) -> None:
 
 
 def test_cluster_of_an_earlier_version_admits_a_server_as_before() -> None:
-    cluster = Cluster(1, level=3).found()
+    cluster = SimulatedCluster(1, level=3).found()
     leader, node = cluster.led_by(0), cluster.add("new")
     start_as_implied_agent(node)
     cluster.until(lambda: len(leader.replica.raft.membership.voters) == 2)

@@ -10,7 +10,7 @@ from kvnode.errors import RemoteProtocolError
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.joining.peers import WHERE, PeerFinder, _learn_addresses
 from kvnode.replica.node import NodeContext
-from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
+from tests.support.cluster import CLUSTER, Completion, Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
@@ -34,7 +34,7 @@ def count_discoveries(machine: Machine) -> list[int]:
 
 
 def test_members_stay_connected_and_a_removed_one_does_not() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     assert peers(leader) == ["n1", "n2"]
     done: list[object] = []
@@ -45,7 +45,7 @@ def test_members_stay_connected_and_a_removed_one_does_not() -> None:
 
 
 def test_discovery_is_idle_while_all_peers_are_connected() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(3.0)
     count = count_discoveries(leader)
@@ -57,7 +57,7 @@ def test_discovery_is_idle_while_all_peers_are_connected() -> None:
 
 
 def test_a_member_at_a_new_address_is_found_by_discovery() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     moved = cluster.machines[2]
     moved.kill()
@@ -68,7 +68,7 @@ def test_a_member_at_a_new_address_is_found_by_discovery() -> None:
 
 
 def test_node_without_discovery_never_queries_it() -> None:
-    cluster = Cluster(3, retry_join=()).found()
+    cluster = SimulatedCluster(3, retry_join=()).found()
     leader = cluster.led_by(0)
     count = count_discoveries(leader)
     cluster.machines[2].kill()
@@ -79,7 +79,7 @@ def test_node_without_discovery_never_queries_it() -> None:
 @fails_with(PeerFinder.refresh, "self._book.recently_seen(node.cluster_id)", "set()")
 def test_learner_responds_before_it_knows_the_membership() -> None:
     """It has no log yet, but its responses must reach the leader."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     new = cluster.add("n3")
     new.start()
@@ -89,7 +89,7 @@ def test_learner_responds_before_it_knows_the_membership() -> None:
 
 
 def test_pledged_node_stays_connected_to_the_other_initial_members() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     for machine in cluster.machines:
         machine.start()
     cluster.machines[2].worker.hold = True
@@ -108,7 +108,7 @@ def test_two_nodes_that_moved_find_each_other_through_a_third(
     retry_join: tuple[str, ...],
 ) -> None:
     """Discovery has only the old addresses, but the third node has received both new ones."""
-    cluster = Cluster(3, retry_join=retry_join).found()
+    cluster = SimulatedCluster(3, retry_join=retry_join).found()
     cluster.led_by(2)
     for machine in cluster.machines:
         machine.seeds = ["n0:1", "n1:1", "n2:1"]
@@ -126,7 +126,7 @@ def test_two_nodes_that_moved_find_each_other_through_a_third(
     "response", [None, 3, [3], [["n1"]], [["n1", "1", "x:1"]], [["n9", 9, "x:1"]], [["n1", 9, ""]]]
 )
 def test_malformed_where_response_changes_nothing(response: object) -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     machine = cluster.led_by(0)
     book = machine.replica.members.book
     before = book.candidates(NodeId("n1"), machine.replica.raft.membership, "")
@@ -135,9 +135,9 @@ def test_malformed_where_response_changes_nothing(response: object) -> None:
     assert book.candidates(NodeId("n1"), machine.replica.raft.membership, "") == before
 
 
-def with_uncommitted_removal() -> tuple[Cluster, Machine]:
+def with_uncommitted_removal() -> tuple[SimulatedCluster, Machine]:
     """Return a cluster and its isolated leader, whose log alone contains the removal of n2."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     lonely = cluster.led_by(0)
     cluster.isolate(lonely)
     raft = lonely.replica.raft
@@ -168,7 +168,7 @@ def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
     This happens to a pod that is added, scaled away immediately, and later restarted on the same
     volume.
     """
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     new = cluster.add("n3")
     new.start()
@@ -186,7 +186,7 @@ def test_learner_removed_before_any_contact_learns_of_its_removal() -> None:
 @fails_with(PeerFinder.poll, "self._repeat_join_request(addresses)", "pass")
 def test_learner_whose_admission_was_rolled_back_joins_again() -> None:
     """The leader that admitted it was replaced, and the entry was overwritten (thesis §4.1)."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     new = cluster.add("n3")
     new.record = new.record._replace(cluster_id=CLUSTER)

@@ -7,7 +7,7 @@ import pytest
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.leaving.quorum_check import missing_voters
 from tests.replica.membership.pods import stop
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 
 def nodes(letters: str) -> frozenset[NodeId]:
@@ -39,8 +39,8 @@ def test_missing_voters_lists_the_nodes_to_wait_for(
     assert found == nodes(waits_for)
 
 
-def led(count: int, leader: int = 0, **settings: float) -> Cluster:
-    cluster = Cluster(count, **{"majority_wait_s": 30.0, **settings}).found()
+def led(count: int, leader: int = 0, **settings: float) -> SimulatedCluster:
+    cluster = SimulatedCluster(count, **{"majority_wait_s": 30.0, **settings}).found()
     cluster.led_by(leader)
     cluster.run(1.0)
     return cluster

@@ -11,7 +11,7 @@ from kvnode.errors import Removed
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.membership.leaving.removal_check import INTERVAL_S, IS_MEMBER, RemovalCheck
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.machine import DATA
 from tests.support.mistakes import established, image, kill, restart, restore, write_many
 from tests.support.planted import fails_with
@@ -39,7 +39,7 @@ def remove_and_forget(leader: Machine, machine: Machine) -> None:
     assert machine.record.node_id not in leader.replica.raft.membership.removed
 
 
-def add_agent(cluster: Cluster) -> Machine:
+def add_agent(cluster: SimulatedCluster) -> Machine:
     agent = cluster.add("agent")
     agent.settings = replace(agent.settings, bootstrap_expect=0, read_replica=True)
     agent.start()

@@ -12,33 +12,33 @@ from kvnode.disk.quarantine import check_corruption_marker
 from kvnode.errors import CorruptLog, VolumeRolledBack
 from kvnode.replica.facade import Consistency
 from kvnode.replica.membership.joining.rollback import KNOWN_MAX
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import DATA
 from tests.support.mistakes import image, restore
 
 
-def restart(cluster: Cluster, machine: Machine) -> None:
+def restart(cluster: SimulatedCluster, machine: Machine) -> None:
     machine.kill()
     machine.start()
     cluster.run(3.0)
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    found = Cluster(3).found()
+def cluster() -> SimulatedCluster:
+    found = SimulatedCluster(3).found()
     found.led_by(0)
     found.run(1.0)
     return found
 
 
-def assert_stopped(cluster: Cluster, machine: Machine) -> None:
+def assert_stopped(cluster: SimulatedCluster, machine: Machine) -> None:
     cluster.until(lambda: machine.fatal)
     assert isinstance(machine.fatal, VolumeRolledBack)
     with pytest.raises(CorruptLog, match="old copy"):
         check_corruption_marker(machine.disk, DATA)
 
 
-def test_a_volume_from_before_a_restart_is_stopped(cluster: Cluster) -> None:
+def test_a_volume_from_before_a_restart_is_stopped(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
@@ -46,7 +46,7 @@ def test_a_volume_from_before_a_restart_is_stopped(cluster: Cluster) -> None:
     assert_stopped(cluster, machine)
 
 
-def test_old_volume_is_detected_after_all_other_nodes_restarted(cluster: Cluster) -> None:
+def test_old_volume_is_detected_after_all_other_nodes_restarted(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
@@ -59,7 +59,7 @@ def test_old_volume_is_detected_after_all_other_nodes_restarted(cluster: Cluster
     assert_stopped(cluster, machine)
 
 
-def test_old_volume_is_detected_however_often_it_is_restarted(cluster: Cluster) -> None:
+def test_old_volume_is_detected_however_often_it_is_restarted(cluster: SimulatedCluster) -> None:
     """Its boot number then exceeds the known one, but it still lacks the known run."""
     machine = cluster.machines[2]
     old = image(machine)
@@ -71,7 +71,7 @@ def test_old_volume_is_detected_however_often_it_is_restarted(cluster: Cluster) 
     assert_stopped(cluster, machine)
 
 
-def test_leader_detects_a_copy_from_the_latest_run(cluster: Cluster) -> None:
+def test_leader_detects_a_copy_from_the_latest_run(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     completion = cluster.machines[0].write(b"k")
@@ -81,7 +81,7 @@ def test_leader_detects_a_copy_from_the_latest_run(cluster: Cluster) -> None:
     assert_stopped(cluster, machine)
 
 
-def test_normal_restarts_are_accepted(cluster: Cluster) -> None:
+def test_normal_restarts_are_accepted(cluster: SimulatedCluster) -> None:
     for machine in (*cluster.machines, *cluster.machines):
         completion = machine.write(b"k")
         cluster.until(lambda: completion.calls)  # noqa: B023  # called immediately
@@ -94,7 +94,7 @@ def test_normal_restarts_are_accepted(cluster: Cluster) -> None:
     assert known == {"n1": 3, "n2": 3}
 
 
-def test_a_removed_member_is_not_remembered(cluster: Cluster) -> None:
+def test_a_removed_member_is_not_remembered(cluster: SimulatedCluster) -> None:
     leader = cluster.leader()
     assert leader is not None
     done: list[Any] = []
@@ -104,7 +104,7 @@ def test_a_removed_member_is_not_remembered(cluster: Cluster) -> None:
     assert [peer.node_id for peer in leader.record.peers] == ["n1"]
 
 
-def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: Cluster) -> None:
+def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)
@@ -115,7 +115,7 @@ def test_node_stops_when_it_is_rejected_as_rolled_back(cluster: Cluster) -> None
     assert machine.replica.stopped
 
 
-def test_many_strangers_do_not_displace_the_runs_of_members(cluster: Cluster) -> None:
+def test_many_strangers_do_not_displace_the_runs_of_members(cluster: SimulatedCluster) -> None:
     machine = cluster.machines[2]
     old = image(machine)
     restart(cluster, machine)

@@ -21,7 +21,7 @@ from kvnode.replica.requests.service import PeerService
 from kvnode.replica.requests.use import is_tentative
 from kvnode.replica.subsystems.membership import Members
 from kvnode.transport.admission import removal_applies
-from tests.support.cluster import CLUSTER, Cluster, Completion, Machine
+from tests.support.cluster import CLUSTER, Completion, Machine, SimulatedCluster
 from tests.support.mistakes import (
     bootstrap_alone,
     established,
@@ -38,7 +38,7 @@ from tests.support.planted import fails_with
 pytestmark = pytest.mark.slow
 
 
-def second_cluster(cluster: Cluster, size: int, writes: int) -> list[Machine]:
+def second_cluster(cluster: SimulatedCluster, size: int, writes: int) -> list[Machine]:
     """Bootstrap another cluster on the same network. Neither lists the other's addresses."""
     for machine in cluster.machines:
         machine.seeds = cluster.addresses()
@@ -119,7 +119,7 @@ def test_agent_follows_each_recovery_from_the_same_volume_snapshot() -> None:
         assert serving(cluster, 2.0) == [n0, agent]
 
 
-def with_standby() -> tuple[Cluster, list[Machine], list[Machine]]:
+def with_standby() -> tuple[SimulatedCluster, list[Machine], list[Machine]]:
     """Return a cluster, its three servers and its three read replicas. Each node lists all others."""
     cluster = established()
     standby = [cluster.add(f"s{number}") for number in range(3)]
@@ -269,7 +269,7 @@ def test_first_node_that_bootstrapped_again_yields_and_keeps_its_data(lists_othe
 
 @fails_with(yield_rule._is_outranked, "theirs.rank > ours.rank", "True")
 def test_nodes_that_ran_alone_leave_the_one_with_the_most_writes() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     for machine, writes in zip(cluster.machines, (5, 10, 1), strict=True):
         bootstrap_alone(machine, writes)
     restart_with_all_addresses(*cluster.machines)
@@ -307,7 +307,7 @@ def test_wrong_address_on_one_side_is_only_reported() -> None:
 
 @fails_with(SecondClusterSearch._is_listed, " and not _is_misdirected(address, hello.address)", "")
 def test_outdated_dns_record_stops_no_node() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     n0, (other,) = cluster.machines[0], second_cluster(cluster, 1, writes=9)
     cluster.network.endpoints["n1:1"], n0.seeds = other.transport, ["n1:1"]
     restart(n0)

@@ -9,13 +9,13 @@ import pytest
 from kvnode.feature_levels import LEVEL
 from kvnode.replica.membership.operation.unfit_leader import COOLDOWN_S
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
 
-def start(level: int = LEVEL) -> Cluster:
-    cluster = Cluster(3, level=level)
+def start(level: int = LEVEL) -> SimulatedCluster:
+    cluster = SimulatedCluster(3, level=level)
     cluster.found().led_by(0)
     return cluster
 
@@ -32,7 +32,7 @@ def set_sync_time(machine: Machine, seconds: Callable[[], float]) -> None:
     next_group(0)
 
 
-def write_for(cluster: Cluster, seconds: float, pause_s: float = 0.13) -> None:
+def write_for(cluster: SimulatedCluster, seconds: float, pause_s: float = 0.13) -> None:
     """Send overlapping writes, and check that all of them succeed."""
     writes = []
     for _ in range(round(seconds / pause_s)):
@@ -42,7 +42,7 @@ def write_for(cluster: Cluster, seconds: float, pause_s: float = 0.13) -> None:
     assert [write.error for write in writes if write.error] == []
 
 
-def transfers(cluster: Cluster) -> int:
+def transfers(cluster: SimulatedCluster) -> int:
     return sum(len(machine.events("transfer_started")) for machine in cluster.machines)
 
 

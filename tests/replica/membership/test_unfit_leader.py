@@ -9,16 +9,16 @@ from kvnode.replica.membership.operation.unfit_leader import POLL_INTERVAL_S, RE
 from kvnode.store.commands.catalog import Register, UpdateCheck
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.encoding.catalog import Check, CheckDefinition, Node
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
 TTL = CheckDefinition(ttl_ns=2 * 10**9)
 
 
-def start_cluster(**settings: object) -> Cluster:
+def start_cluster(**settings: object) -> SimulatedCluster:
     """Start three nodes of the current version."""
-    cluster = Cluster(3, **settings)
+    cluster = SimulatedCluster(3, **settings)
     return cluster.found()
 
 
@@ -108,7 +108,7 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
 
 def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
     """A lagging voter could not take over in time, and 0.1.0 cannot report its free space."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[2].level = 0
     cluster.found()
     leader, behind, _ = (cluster.led_by(0), *cluster.machines[1:])

@@ -15,7 +15,7 @@ from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -23,18 +23,18 @@ AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
 
-def cluster(*supported: int, **settings: Any) -> Cluster:
+def cluster(*supported: int, **settings: Any) -> SimulatedCluster:
     """Return a cluster bootstrapped by 0.1.0 whose nodes support the given levels. The first is the
     leader.
     """
-    found = Cluster(len(supported), level=0, **{"finalize_after_s": AFTER_S, **settings})
+    found = SimulatedCluster(len(supported), level=0, **{"finalize_after_s": AFTER_S, **settings})
     for machine, level in zip(found.machines, supported, strict=True):
         machine.level = level
     found.found(level=0).led_by(0)
     return found
 
 
-def cluster_levels(found: Cluster) -> list[int]:
+def cluster_levels(found: SimulatedCluster) -> list[int]:
     return [machine.replica.store.level() for machine in found.machines]
 
 
@@ -51,14 +51,14 @@ def finalize(machine: Machine) -> Completion:
     return completion
 
 
-def waits_for(found: Cluster, machine: Machine) -> Any:
+def waits_for(found: SimulatedCluster, machine: Machine) -> Any:
     completion = Completion()
     machine.replica.request_upgrade_status(completion)
     found.until(lambda: completion.calls)
     return completion.value
 
 
-def appended(found: Cluster) -> list[int]:
+def appended(found: SimulatedCluster) -> list[int]:
     return [machine.replica.raft.log.last_index for machine in found.machines]
 
 
@@ -182,7 +182,7 @@ def test_old_member_that_returns_after_finalization_gets_no_entries() -> None:
 
 def test_new_cluster_starts_at_the_level_of_its_initial_members() -> None:
     for supported, level in ((1, 1, 1), 1), ((1, 0, 1), 0):
-        found = Cluster(3)
+        found = SimulatedCluster(3)
         for machine, one in zip(found.machines, supported, strict=True):
             machine.level = one
             machine.start()

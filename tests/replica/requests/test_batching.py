@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("through", ["leader", "follower"])]
 
 STEP_S = 0.001
 
 
-def entry_node(through: str, **settings: int) -> tuple[Cluster, Machine]:
-    cluster = Cluster(3, long_write_bytes=100, **settings).found()
+def entry_node(through: str, **settings: int) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(3, long_write_bytes=100, **settings).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     return cluster, leader if through == "leader" else cluster.machines[1]
 
 
-def step(cluster: Cluster, machine: Machine, reads: int) -> None:
+def step(cluster: SimulatedCluster, machine: Machine, reads: int) -> None:
     """Start reads in one event-loop iteration, and let a millisecond pass."""
     for _ in range(reads):
         machine.read()
@@ -29,7 +29,7 @@ def is_held(machine: Machine) -> bool:
     return bool(machine.replica.requests.pending.writes)
 
 
-def hold_a_write(cluster: Cluster, machine: Machine) -> Completion:
+def hold_a_write(cluster: SimulatedCluster, machine: Machine) -> Completion:
     for _ in range(2):
         machine.write(b"concurrent")
     step(cluster, machine, reads=8)

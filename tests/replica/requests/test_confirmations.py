@@ -10,7 +10,7 @@ from kvnode.errors import RemoteProtocolError
 from kvnode.raft import read_index
 from kvnode.raft.rawnode import RawNode
 from tests.replica.clocks.sessions import create
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
@@ -19,7 +19,7 @@ SESSION = "00000000-0000-4000-8000-000000000001"
 ROUND_TRIP_S = 0.002
 
 
-def started(cluster: Cluster) -> Cluster:
+def started(cluster: SimulatedCluster) -> SimulatedCluster:
     """Let the first machine lead, and create a session."""
     leader = cluster.found().led_by(0)
     cluster.submit(leader, create(SESSION))
@@ -34,7 +34,7 @@ def request(machine: Machine, kind: str) -> Completion:
     return renewed
 
 
-def round_trips(cluster: Cluster, machine: Machine, kind: str) -> int:
+def round_trips(cluster: SimulatedCluster, machine: Machine, kind: str) -> int:
     began, completion = cluster.world.now, request(machine, kind)
     cluster.until(lambda: completion.calls)
     assert completion.value is not None
@@ -44,13 +44,13 @@ def round_trips(cluster: Cluster, machine: Machine, kind: str) -> int:
 @pytest.mark.parametrize("kind", ["read", "renewal"])
 @pytest.mark.parametrize(("voters", "expected"), [(3, 1), (5, 2)])
 def test_only_larger_clusters_need_a_read_round(voters: int, expected: int, kind: str) -> None:
-    cluster = started(Cluster(voters))
+    cluster = started(SimulatedCluster(voters))
     assert round_trips(cluster, cluster.machines[1], kind) == expected
 
 
 @pytest.mark.parametrize("kind", ["read", "renewal"])
 def test_older_leader_gets_requests_without_a_term(kind: str) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[0].level = 3
     assert round_trips(started(cluster), cluster.machines[1], kind) == 2
 
@@ -58,7 +58,7 @@ def test_older_leader_gets_requests_without_a_term(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["read", "renewal"])
 @fails_with(read_index.is_confirmed_by, "frozenset((core.id, follower))", "core.membership.voters")
 def test_leader_and_follower_in_a_minority_confirm_nothing(kind: str) -> None:
-    cluster = started(Cluster(5))
+    cluster = started(SimulatedCluster(5))
     for one in ("n0", "n1"):
         for other in ("n2", "n3", "n4"):
             cluster.network.cut(one, other)
@@ -70,7 +70,7 @@ def test_leader_and_follower_in_a_minority_confirm_nothing(kind: str) -> None:
 @pytest.mark.parametrize("kind", ["read", "renewal"])
 @fails_with(read_index.is_confirmed_by, "term == core.term", "True")
 def test_request_from_another_term_does_not_confirm_the_leader(kind: str) -> None:
-    cluster = started(Cluster(3))
+    cluster = started(SimulatedCluster(3))
     leader, sender = cluster.machines[0], cluster.machines[1].transport.hello
     cluster.isolate(leader)
 
@@ -87,7 +87,7 @@ def test_request_from_another_term_does_not_confirm_the_leader(kind: str) -> Non
 
 @fails_with(RawNode.report_committed, "self.log.commit_to(entry.index)", "pass")
 def test_follower_reads_its_write_without_waiting_for_a_heartbeat() -> None:
-    cluster = started(Cluster(3))
+    cluster = started(SimulatedCluster(3))
     follower = cluster.machines[1]
     written = follower.write(b"k")
     cluster.until(lambda: written.calls)
@@ -106,6 +106,6 @@ def test_follower_reads_its_write_without_waiting_for_a_heartbeat() -> None:
     ],
 )
 def test_malformed_request_is_rejected(method: str, payload: Any) -> None:
-    cluster = started(Cluster(3))
+    cluster = started(SimulatedCluster(3))
     completion = cluster.machines[0].serve(cluster.machines[1].transport.hello, method, payload)
     assert isinstance(completion.error, RemoteProtocolError)

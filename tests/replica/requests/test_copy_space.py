@@ -8,7 +8,7 @@ from kvnode.errors import DiskNearlyFull
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.results import RefusalReason, Refused
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -19,9 +19,9 @@ def copy(target: bytes, keys_max: int = 100) -> KvCopy:
     return KvCopy(b"tree/", target, True, False, False, None, keys_max, 1 << 20, 100)
 
 
-def with_tree(spare_bytes: int) -> tuple[Cluster, Machine]:
+def with_tree(spare_bytes: int) -> tuple[SimulatedCluster, Machine]:
     """Start a cluster whose leader has ``spare_bytes`` more than its compactions need."""
-    cluster = Cluster(3, precompute_keys_min=10)
+    cluster = SimulatedCluster(3, precompute_keys_min=10)
     leader = cluster.found().led_by(0)
     done = [leader.submit(KvSet(b"tree/%d" % number, VALUE)) for number in range(KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))

@@ -13,7 +13,7 @@ from kvnode.replica.facade import Consistency
 from kvnode.store.commands.handover import HandOver
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -30,7 +30,7 @@ def keys(machine: Machine) -> list[bytes]:
 
 def test_short_write_overtakes_queued_long_writes() -> None:
     """Only a limited amount of long writes is in the log, so a new write waits only for those."""
-    cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=900).found()
+    cluster = SimulatedCluster(3, long_write_bytes=100, unapplied_bytes_max=900).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)  # apply the new leader's own writes
     long = [leader.write(b"k-%02d" % number, LARGE) for number in range(10)]
@@ -42,7 +42,9 @@ def test_short_write_overtakes_queued_long_writes() -> None:
 
 
 def test_follower_forwards_short_writes_before_long_ones() -> None:
-    cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=900, forward_batch_bytes_max=1)
+    cluster = SimulatedCluster(
+        3, long_write_bytes=100, unapplied_bytes_max=900, forward_batch_bytes_max=1
+    )
     leader, follower = cluster.found().led_by(0), cluster.machines[1]
     long = [follower.write(b"k-%02d" % number, LARGE) for number in range(10)]
     cluster.until(lambda: keys(leader))
@@ -53,7 +55,7 @@ def test_follower_forwards_short_writes_before_long_ones() -> None:
 
 def test_short_writes_do_not_starve_long_writes() -> None:
     """Short writes alone may exceed the limit on unapplied bytes."""
-    cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=1).found()
+    cluster = SimulatedCluster(3, long_write_bytes=100, unapplied_bytes_max=1).found()
     leader = cluster.led_by(0)
     long = [leader.write(b"k-%02d" % number, LARGE) for number in range(3)]
     while not all(each.calls for each in long):
@@ -67,7 +69,7 @@ def test_short_write_overtakes_transactions_with_many_operations(
     operations: int, value: bytes
 ) -> None:
     """Their cost depends on the number of operations, not on their size."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     ops = tuple([TxnOp(Verb.SET, b"k-%03d" % number, value) for number in range(operations)])
@@ -80,7 +82,7 @@ def test_short_write_overtakes_transactions_with_many_operations(
 
 
 def test_writes_in_consecutive_iterations_form_one_batch() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     written = []
@@ -97,7 +99,7 @@ def test_writes_in_consecutive_iterations_form_one_batch() -> None:
 
 
 def test_reads_that_arrive_during_a_round_share_the_next_one() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     first = [leader.read() for _ in range(8)]
@@ -111,7 +113,7 @@ def test_reads_that_arrive_during_a_round_share_the_next_one() -> None:
 
 
 def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
-    cluster = Cluster(3, long_write_bytes=100, unapplied_bytes_max=900).found()
+    cluster = SimulatedCluster(3, long_write_bytes=100, unapplied_bytes_max=900).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     cluster.isolate(leader)
@@ -128,7 +130,7 @@ def test_truncated_long_writes_do_not_count_against_the_limit() -> None:
 @pytest.mark.parametrize("consistency", [Consistency.CONSISTENT, Consistency.STALE])
 def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consistency) -> None:
     """Each read may have to fetch its key from disk."""
-    cluster = Cluster(3, reads_budget_s=0.0).found()
+    cluster = SimulatedCluster(3, reads_budget_s=0.0).found()
     leader = cluster.led_by(0)
     cluster.run(0.5)
     reads, responded = [Completion() for _ in range(200)], [0]
@@ -142,7 +144,7 @@ def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consist
 
 
 def test_timer_of_the_leader_appends_no_entry_above_the_feature_level() -> None:
-    cluster = Cluster(3, level=3).found()
+    cluster = SimulatedCluster(3, level=3).found()
     leader = cluster.led_by(0)
     last_index = leader.replica.raft.log.last_index
     completion = Completion()

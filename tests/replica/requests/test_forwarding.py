@@ -25,7 +25,7 @@ from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.peer_client import PeerClient
 from kvnode.replica.requests.forwarding import (
     LONG_REQUESTS_MAX,
@@ -41,7 +41,7 @@ from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.results import Result
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.planted import fails_with
 
 
@@ -399,7 +399,9 @@ def test_delete_returned_by_the_leader_is_resent_alone(setup: Setup) -> None:
 # -- both ends together ---------------------------------------------------------------------------
 
 
-def submit(cluster: Cluster, sender: int, to: int, method: str, payload: Any) -> Completion:
+def submit(
+    cluster: SimulatedCluster, sender: int, to: int, method: str, payload: Any
+) -> Completion:
     completion = Completion()
     machines = cluster.machines
     machines[sender].transport.request(
@@ -409,7 +411,7 @@ def submit(cluster: Cluster, sender: int, to: int, method: str, payload: Any) ->
 
 
 def test_write_through_a_follower_is_applied_once_and_completes() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     completion = cluster.machines[1].write(b"k")
     cluster.until(lambda: completion.calls)
@@ -421,7 +423,7 @@ def test_write_through_a_follower_is_applied_once_and_completes() -> None:
 def test_write_is_executed_once_when_the_leaders_host_is_lost() -> None:
     """This holds whether the lost leader had committed the write or never received it."""
     for delay_s in (0.0, 0.0015, 0.003, 0.01):
-        cluster = Cluster(3).found()
+        cluster = SimulatedCluster(3).found()
         cluster.led_by(0)
         began = cluster.world.now
         completion = cluster.machines[1].submit(once())
@@ -435,9 +437,9 @@ def test_write_is_executed_once_when_the_leaders_host_is_lost() -> None:
 
 def test_write_without_a_result_is_not_retried_forever() -> None:
     """Otherwise its client would wait forever, and its idempotency key would eventually expire."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
-    leader.replica.node.life.handle(Event.BEGIN_LOAD)
+    leader.replica.node.life.handle(Trigger.BEGIN_LOAD)
     last = leader.replica.raft.log.last_index
     waiting = []
     for number in range(5):
@@ -450,7 +452,7 @@ def test_write_without_a_result_is_not_retried_forever() -> None:
 
 def test_a_forwarded_write_is_not_forwarded_again() -> None:
     """RC-59: the write is returned, and the node that forwarded it decides what to do."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     completion = submit(cluster, 1, 2, "write", [encode(KvSet(b"k", b"v"))])
     cluster.until(lambda: completion.calls)
@@ -463,7 +465,7 @@ def test_a_forwarded_write_is_not_forwarded_again() -> None:
 
 def test_invalid_write_is_rejected_without_affecting_its_batch() -> None:
     """The writes come from different clients, and a rejected one is definitely not appended."""
-    cluster = Cluster(3, command_bytes_max=1000).found()
+    cluster = SimulatedCluster(3, command_bytes_max=1000).found()
     cluster.led_by(0)
     good = encode(KvSet(b"k", b"v"))
     unknown, bad_type = msgpack.packb((99,)), msgpack.packb((1, "text", b"", 0, None))
@@ -477,7 +479,7 @@ def test_invalid_write_is_rejected_without_affecting_its_batch() -> None:
 
 
 def test_rejected_write_fails_with_bad_request() -> None:
-    cluster = Cluster(3, command_bytes_max=1000).found()
+    cluster = SimulatedCluster(3, command_bytes_max=1000).found()
     cluster.led_by(0)
     completion = cluster.machines[1].write(b"k", bytes(2000))
     cluster.until(lambda: completion.calls)
@@ -486,7 +488,7 @@ def test_rejected_write_fails_with_bad_request() -> None:
 
 @pytest.mark.parametrize("payload", [None, [], "text", {}, [b"x"] * 1025])
 def test_malformed_batch_is_rejected(payload: Any) -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     completion = submit(cluster, 1, 0, "write", payload)
     cluster.until(lambda: completion.calls)
@@ -495,7 +497,7 @@ def test_malformed_batch_is_rejected(payload: Any) -> None:
 
 
 def test_writes_held_back_by_a_transfer_reach_the_next_leader() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     n0, n1, n2 = cluster.machines
     n0.replica.transfer_leadership(n1.record.node_id, lambda _value, _error: None)
@@ -507,7 +509,7 @@ def test_writes_held_back_by_a_transfer_reach_the_next_leader() -> None:
 
 def test_paused_leader_delays_requests_only_until_the_election() -> None:
     """Its process is stopped but its connections stay open, so the transport reports no error."""
-    cluster = Cluster(3, forward_batch_bytes_max=100).found()
+    cluster = SimulatedCluster(3, forward_batch_bytes_max=100).found()
     n0 = cluster.led_by(0)
     n1 = cluster.machines[1]
     n0.clock.pause()
@@ -529,7 +531,7 @@ def test_paused_leader_delays_requests_only_until_the_election() -> None:
 
 def test_reads_sent_to_a_paused_leader_move_to_its_successor() -> None:
     """This also holds without other requests, and if the reading node itself becomes the leader."""
-    cluster = Cluster(3, read_index_timeout_s=100.0).found()
+    cluster = SimulatedCluster(3, read_index_timeout_s=100.0).found()
     n0 = cluster.led_by(0)
     n0.clock.pause()
     n1 = cluster.machines[1]
@@ -542,7 +544,7 @@ def test_reads_sent_to_a_paused_leader_move_to_its_successor() -> None:
 
 def test_queued_requests_fail_with_no_leader_after_the_wait() -> None:
     """Consul holds them for 7 s."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.run(0.1)
     n0 = cluster.machines[0]
     cluster.isolate(n0)
@@ -555,7 +557,7 @@ def test_queued_requests_fail_with_no_leader_after_the_wait() -> None:
 
 def test_follower_read_does_not_wait_for_the_commit_index_broadcast() -> None:
     """Its read index comes from a round that may have involved only other followers."""
-    cluster = Cluster(3, commit_spread_s=5.0, heartbeat_ms=500).found()
+    cluster = SimulatedCluster(3, commit_spread_s=5.0, heartbeat_ms=500).found()
     leader = cluster.led_by(0)
     for number in range(6):
         write = leader.write(b"k%d" % number)

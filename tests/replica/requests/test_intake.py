@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from kvnode.errors import DiskNearlyFull, Overloaded
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombstones
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 
 
 def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
     """RC-70: reads, deletes, votes and housekeeping continue, and writes resume once there is space."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader, follower, _ = (cluster.led_by(0), *cluster.machines[1:])
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
@@ -39,7 +39,7 @@ def test_nearly_full_node_rejects_only_writes_that_add_data() -> None:
 
 
 def test_nearly_full_follower_forwards_its_clients_writes() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     follower = cluster.machines[1]
     cluster.fill(follower)
@@ -49,7 +49,7 @@ def test_nearly_full_follower_forwards_its_clients_writes() -> None:
 
 def test_excess_requests_are_rejected_before_they_are_appended() -> None:
     """RC-67."""
-    cluster = Cluster(3, waiting_requests_max=10).found()
+    cluster = SimulatedCluster(3, waiting_requests_max=10).found()
     leader = cluster.led_by(0)
     # The new leader's own registrations count against the limit too.
     cluster.until(lambda: not leader.replica.requests.pending.count)
@@ -63,7 +63,7 @@ def test_excess_requests_are_rejected_before_they_are_appended() -> None:
 
 def test_leader_without_a_quorum_limits_its_pending_writes() -> None:
     """RC-67: loss of the quorum cannot exhaust memory."""
-    cluster = Cluster(3, uncommitted_bytes_max=10_000).found()
+    cluster = SimulatedCluster(3, uncommitted_bytes_max=10_000).found()
     leader = cluster.led_by(0)
     cluster.isolate(leader)
     completions = []
@@ -77,12 +77,12 @@ def test_leader_without_a_quorum_limits_its_pending_writes() -> None:
 
 
 def test_write_callback_is_never_called_synchronously() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     cluster.until(lambda: cluster.leader())
     node = cluster.machines[0]
     completion = node.write(b"k", bytes(cluster.settings.command_bytes_max))
     assert completion.calls == 0
-    node.replica.node.life.handle(Event.STOP)
+    node.replica.node.life.handle(Trigger.STOP)
     late = node.read()
     assert late.calls == 0
     cluster.run(0.01)

@@ -17,7 +17,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import Node, Service
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.precompute import PrecomputedCommand, PrecomputedTree
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.followers import assert_identical
 from tests.support.store.applying import record_validity
 from tests.support.store.reads import list_keys
@@ -28,10 +28,10 @@ KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
 
 
-def filled(*, level: int = LEVEL, **settings: int) -> tuple[Cluster, Machine]:
+def filled(*, level: int = LEVEL, **settings: int) -> tuple[SimulatedCluster, Machine]:
     """Start a cluster with a large tree. At feature level 0, only the leader precomputes."""
     settings = {"precompute_keys_min": 10, "apply_steps_max": 5, **settings}
-    cluster = Cluster(3, level=level, **settings)
+    cluster = SimulatedCluster(3, level=level, **settings)
     leader = cluster.found().led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))
@@ -50,7 +50,7 @@ def used(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
     return found
 
 
-def begin(cluster: Cluster, leader: Machine, via: Machine | None = None) -> Completion:
+def begin(cluster: SimulatedCluster, leader: Machine, via: Machine | None = None) -> Completion:
     """Start a delete, and run until the leader's held worker has to finish the precomputation."""
     leader.worker.hold = True
     completion = (via or leader).submit(KvDeleteTree(b"big/"))
@@ -363,7 +363,7 @@ def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
 @pytest.mark.parametrize("level", [0, 1])
 def test_delete_that_a_follower_considered_small_delays_no_other_write(level: int) -> None:
     """The follower's copy of the tree is outdated, and all writes in a batch share one response."""
-    cluster = Cluster(3, level=level, precompute_keys_min=10, apply_steps_max=5)
+    cluster = SimulatedCluster(3, level=level, precompute_keys_min=10, apply_steps_max=5)
     leader, behind = cluster.found().led_by(0), cluster.machines[1]
     cluster.run(0.5)
     behind.journal.hold = True

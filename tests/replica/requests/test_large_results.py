@@ -16,7 +16,7 @@ from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.catalog import AnyRecord, Node
 from kvnode.store.encoding.records import KVPair
 from kvnode.store.results import Result, TxnOutcome, TxnRecord
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 SLICE = 10
 KEYS = [b"tree/%02d" % number for number in range(45)]
@@ -33,7 +33,7 @@ def test_neither_node_handles_more_than_one_slice_per_iteration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The limit also holds with several concurrent results."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader, follower = cluster.led_by(0), cluster.machines[1]
     for key in KEYS:
         cluster.submit(leader, KvSet(key, b"v"))

@@ -7,12 +7,12 @@ from yarl import URL
 from kvnode.client.failures import error_from_response
 from kvnode.errors import NoLeader, Reason
 from kvnode.http.errors import error_response
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.transport.codec import decode_error, encode_error
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 
-def messages(cluster: Cluster, machine: Machine, *, renews: bool = True) -> set[str]:
+def messages(cluster: SimulatedCluster, machine: Machine, *, renews: bool = True) -> set[str]:
     """Return the HTTP responses to a write, a read and a renewal, which must be safe to retry."""
     completions = [machine.write(b"a"), machine.read()]
     if renews:
@@ -31,17 +31,17 @@ def messages(cluster: Cluster, machine: Machine, *, renews: bool = True) -> set[
 
 
 def test_node_without_its_data_reports_that() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     late = cluster.machines[1]
-    for event in (Event.BEGIN_LOAD, Event.DISCARD):
+    for event in (Trigger.BEGIN_LOAD, Trigger.DISCARD):
         late.replica.node.life.handle(event)
     (message,) = messages(cluster, late, renews=False)  # a renewal needs no local data
     assert message.startswith("this node has discarded its data")
 
 
 def test_suspended_node_reports_its_reason() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     cluster.machines[1].replica.node.suspend("a reason")
     (message,) = messages(cluster, cluster.machines[1])
@@ -49,7 +49,7 @@ def test_suspended_node_reports_its_reason() -> None:
 
 
 def test_node_that_has_not_joined_keeps_the_message_of_consul() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     new = cluster.add("new")
     new.level = 0
@@ -58,7 +58,7 @@ def test_node_that_has_not_joined_keeps_the_message_of_consul() -> None:
 
 
 def test_real_loss_of_the_leader_has_the_message_of_consul() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0).kill()
     cluster.machines[1].kill()
     cluster.until(lambda: cluster.machines[2].replica.raft.leader_id is None)
@@ -66,7 +66,7 @@ def test_real_loss_of_the_leader_has_the_message_of_consul() -> None:
 
 
 def test_reason_of_the_leader_reaches_a_follower() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     done = Completion()
     cluster.machines[1].replica.transfer_leadership(cluster.machines[0].replica.node.raft.id, done)

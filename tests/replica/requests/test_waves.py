@@ -6,7 +6,7 @@ import pytest
 
 from kvnode.replica.requests.batching import FEW
 from kvnode.replica.requests.waves import WAIT_MS_MAX
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -14,9 +14,11 @@ WAIT_S = WAIT_MS_MAX / 1000
 GAP_S = 0.0001
 
 
-def after_responses(count: int, *, number: int = 1, **settings: int) -> tuple[Cluster, Machine]:
+def after_responses(
+    count: int, *, number: int = 1, **settings: int
+) -> tuple[SimulatedCluster, Machine]:
     """Return a cluster right after a node, by default a follower, has completed concurrent reads."""
-    cluster = Cluster(3, **settings).found()
+    cluster = SimulatedCluster(3, **settings).found()
     cluster.led_by(0)
     cluster.run(0.52)
     machine = cluster.machines[number]
@@ -25,7 +27,7 @@ def after_responses(count: int, *, number: int = 1, **settings: int) -> tuple[Cl
     return cluster, machine
 
 
-def queued_after_read(cluster: Cluster, machine: Machine) -> int:
+def queued_after_read(cluster: SimulatedCluster, machine: Machine) -> int:
     machine.read()
     cluster.run(GAP_S)
     return len(machine.replica.requests.pending.reads)

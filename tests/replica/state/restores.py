@@ -8,7 +8,7 @@ from typing import Any
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.restores import key_row, session_row
 
 ROWS = [session_row(), *[key_row(b"new/%02d" % number) for number in range(9)]]
@@ -16,15 +16,15 @@ RESERVE = 16
 """With this reserve, each step moves one piece."""
 
 
-def used(count: int = 3, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings).found()
+def used(count: int = 3, **settings: Any) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **settings).found()
     leader = cluster.led_by(0)
     done = [leader.write(b"old/%d" % number) for number in range(5)]
     cluster.until(lambda: all(completion.calls for completion in done))
     return cluster, leader
 
 
-def submit(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[Any]:
+def submit(cluster: SimulatedCluster, machine: Machine, commands: list[Command]) -> list[Any]:
     values = []
     for command in commands:
         completion = machine.submit(command)
@@ -36,9 +36,9 @@ def submit(cluster: Cluster, machine: Machine, commands: list[Command]) -> list[
 
 def tight(
     free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE
-) -> tuple[Cluster, Machine, Machine]:
+) -> tuple[SimulatedCluster, Machine, Machine]:
     """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     follower = cluster.machines[2]
     follower.reserve_bytes = reserve
     leader = cluster.found().led_by(0)

@@ -8,13 +8,13 @@ from typing import Any
 
 from kvnode.agent.settings import fit_to_size
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 
 CAPACITY = 8 << 20
 VALUE = bytes(range(1, 256)) * 128
 
 
-class SmallCluster(Cluster):
+class SmallCluster(SimulatedCluster):
     """Three voters that ``n0`` leads, whose state takes the share ``full`` of each volume."""
 
     def __init__(self, full: float, voters: int = 3, **settings: Any) -> None:

@@ -7,13 +7,13 @@ import pytest
 from kvnode.errors import KvnodeError, Overloaded, Timeout
 from kvnode.raft.types import Index, SnapshotMeta
 from kvnode.replica.facade import Consistency
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.store import store as store_module
 from kvnode.store.commands.kv import KvDeleteTree
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.followers import assert_identical
 from tests.support.store.reads import list_keys
 
@@ -26,8 +26,8 @@ def every_batch_is_large(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
 
 
-def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
-    cluster = Cluster(3, apply_steps_max=1, **settings).found()
+def start_cluster(**settings: int) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(3, apply_steps_max=1, **settings).found()
     leader = cluster.led_by(0)
     done = [leader.write(b"big/%d" % number) for number in range(9)]
     cluster.until(lambda: all(completion.calls for completion in done))
@@ -35,7 +35,7 @@ def start_cluster(**settings: int) -> tuple[Cluster, Machine]:
     return cluster, leader
 
 
-def begin(cluster: Cluster, leader: Machine) -> Completion:
+def begin(cluster: SimulatedCluster, leader: Machine) -> Completion:
     """Run until every node is in the middle of deleting a tree, with no effect visible yet."""
     for machine in cluster.machines:
         machine.worker.hold = True
@@ -44,7 +44,7 @@ def begin(cluster: Cluster, leader: Machine) -> Completion:
     return completion
 
 
-def release(cluster: Cluster) -> None:
+def release(cluster: SimulatedCluster) -> None:
     for machine in cluster.machines:
         machine.worker.hold = False
         machine.worker.release()
@@ -118,12 +118,12 @@ def test_nothing_is_applied_while_a_snapshot_replaces_the_store() -> None:
     cluster, leader = start_cluster()
     begin(cluster, leader)
     follower = cluster.machines[1].replica
-    follower.node.life.handle(Event.BEGIN_LOAD)
+    follower.node.life.handle(Trigger.BEGIN_LOAD)
     release(cluster)
     cluster.until(lambda: not leader.replica.store.count())
     cluster.run(1.0)
     assert follower.store.count() == 9
-    follower.node.life.handle(Event.END_LOAD)
+    follower.node.life.handle(Trigger.END_LOAD)
     follower.wake()
     cluster.until(lambda: not follower.store.count())
     assert_identical(cluster)
@@ -238,7 +238,7 @@ def test_short_entries_that_write_many_rows_are_split_into_batches(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """In one batch, 256 history trims stall a node that is catching up for 0.7 s."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     sets = [TxnOp(Verb.SET, b"0/%d" % number) for number in range(400)]
     assert cluster.submit(leader, Txn(tuple(sets), 0))

@@ -6,20 +6,20 @@ import pytest
 
 from kvnode.replica.facade import Consistency
 from kvnode.replica.state.applier import DEFERRED_MAX
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 TICK_S = 1.0
 
 
 @pytest.fixture
-def cluster() -> Cluster:
-    found = Cluster(3, tick_ms=1000, heartbeat_ms=2000, election_timeout_ms=20_000).found()
+def cluster() -> SimulatedCluster:
+    found = SimulatedCluster(3, tick_ms=1000, heartbeat_ms=2000, election_timeout_ms=20_000).found()
     found.led_by(0)
     found.run(2 * TICK_S)
     return found
 
 
-def write(cluster: Cluster, count: int = 1) -> None:
+def write(cluster: SimulatedCluster, count: int = 1) -> None:
     """Write ``a0``, ``a1``, … in sequence, and wait until all nodes know that they are committed."""
     for number in range(count):
         responses = cluster.machines[0].write(b"a%d" % number)
@@ -31,7 +31,7 @@ def has_applied(machine: Machine, key: bytes = b"a0") -> bool:
     return machine.replica.store.get(key) is not None
 
 
-def test_follower_defers_entries_until_the_next_tick(cluster: Cluster) -> None:
+def test_follower_defers_entries_until_the_next_tick(cluster: SimulatedCluster) -> None:
     leader, follower, _ = cluster.machines
     write(cluster)
     log = follower.replica.raft.log
@@ -44,7 +44,7 @@ def test_follower_defers_entries_until_the_next_tick(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize("consistency", Consistency)
 def test_read_sees_all_entries_known_to_be_committed(
-    cluster: Cluster, consistency: Consistency
+    cluster: SimulatedCluster, consistency: Consistency
 ) -> None:
     follower = cluster.machines[1]
     write(cluster)
@@ -54,7 +54,7 @@ def test_read_sees_all_entries_known_to_be_committed(
     assert seen == [True]
 
 
-def test_follower_with_a_watch_applies_immediately(cluster: Cluster) -> None:
+def test_follower_with_a_watch_applies_immediately(cluster: SimulatedCluster) -> None:
     _, watched, other = cluster.machines
     replica = watched.replica
     for watches in (
@@ -72,14 +72,16 @@ def test_follower_with_a_watch_applies_immediately(cluster: Cluster) -> None:
         watches.cancel(watcher)
 
 
-def test_many_entries_are_not_deferred(cluster: Cluster) -> None:
+def test_many_entries_are_not_deferred(cluster: SimulatedCluster) -> None:
     """Applying them all together would stall the event loop."""
     follower = cluster.machines[1]
     write(cluster, DEFERRED_MAX + 1)
     assert has_applied(follower, b"a%d" % (DEFERRED_MAX // 2))
 
 
-def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster: Cluster) -> None:
+def test_new_leader_applies_deferred_entries_before_starting_its_timers(
+    cluster: SimulatedCluster,
+) -> None:
     """The timers must start from the newest sessions and checks that the node knows."""
     leader, follower, _ = cluster.machines
     write(cluster)
@@ -97,7 +99,7 @@ def test_new_leader_applies_deferred_entries_before_starting_its_timers(cluster:
     assert begun == [True]
 
 
-def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> None:
+def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: SimulatedCluster) -> None:
     write(cluster, 3)
     completion = Completion()
     cluster.machines[1].replica.pods((), completion)
@@ -105,7 +107,7 @@ def test_pod_listing_does_not_show_deferred_entries_as_lag(cluster: Cluster) -> 
     assert [row.lag for row in completion.value] == [0, 0, 0]
 
 
-def test_saving_new_entries_takes_priority_over_applying(cluster: Cluster) -> None:
+def test_saving_new_entries_takes_priority_over_applying(cluster: SimulatedCluster) -> None:
     """The leader is waiting for the save."""
     leader, follower, _ = cluster.machines
     many = [leader.write(b"a%d" % number) for number in range(DEFERRED_MAX + 1)]

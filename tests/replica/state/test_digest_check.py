@@ -11,14 +11,14 @@ from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.store.encoding.records import DIGEST_MASK
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
 
 
-def start(count: int = 3, **settings: Any) -> Cluster:
-    cluster = Cluster(count, compare_interval_s=1.0, **settings).found()
+def start(count: int = 3, **settings: Any) -> SimulatedCluster:
+    cluster = SimulatedCluster(count, compare_interval_s=1.0, **settings).found()
     cluster.led_by(0)
     return cluster
 
@@ -34,7 +34,7 @@ def diverge(machine: Machine) -> None:
     store.meta = meta._replace(digest=(meta.digest + 1) & DIGEST_MASK)
 
 
-def traffic(cluster: Cluster, seconds: float = 6.0) -> None:
+def traffic(cluster: SimulatedCluster, seconds: float = 6.0) -> None:
     leader = cluster.leader()
     assert leader is not None
     end = cluster.world.now + seconds

@@ -14,7 +14,7 @@ from kvnode.store.commands.kv import KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from tests.replica.state.restores import RESERVE, ROWS, submit, tight, used
 from tests.replica.state.volumes import cut_power, nearly_full
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.followers import assert_identical, behind
 from tests.support.mistakes import established, write_many
 from tests.support.store.restores import pieces
@@ -22,35 +22,35 @@ from tests.support.store.restores import pieces
 pytestmark = pytest.mark.slow
 
 FAILURE = DiskFailed("I/O error")
-Scenario = Callable[[], tuple[Cluster, Machine]]
+Scenario = Callable[[], tuple[SimulatedCluster, Machine]]
 """Returns a cluster, and a follower whose worker is about to get jobs."""
 
 
-def deleting_a_tree() -> tuple[Cluster, Machine]:
+def deleting_a_tree() -> tuple[SimulatedCluster, Machine]:
     cluster = established(apply_steps_max=1)
     cluster.machines[0].submit(KvDeleteTree(b"old"))
     return cluster, cluster.machines[2]
 
 
-def receiving_a_snapshot() -> tuple[Cluster, Machine]:
+def receiving_a_snapshot() -> tuple[SimulatedCluster, Machine]:
     cluster, _, late = behind()
     cluster.network.heal()
     return cluster, late
 
 
-def discarding_the_state_for_a_snapshot() -> tuple[Cluster, Machine]:
+def discarding_the_state_for_a_snapshot() -> tuple[SimulatedCluster, Machine]:
     cluster, _, late = nearly_full()
     return cluster, late
 
 
-def restoring() -> tuple[Cluster, Machine]:
+def restoring() -> tuple[SimulatedCluster, Machine]:
     cluster, leader, follower = tight(lambda: RESERVE)
     for piece in pieces(ROWS, 3):
         leader.submit(piece)
     return cluster, follower
 
 
-def fail_job(cluster: Cluster, machine: Machine, number: int) -> bool:
+def fail_job(cluster: SimulatedCluster, machine: Machine, number: int) -> bool:
     """Fail one job of a machine's worker after ``number`` others. Return False if it has no such job."""
     worker = machine.worker
     worker.hold = True

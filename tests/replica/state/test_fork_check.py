@@ -14,7 +14,7 @@ from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.state import fork_check
 from kvnode.replica.state.fork_check import ForkCheck, contradicts
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import DATA
 from tests.support.mistakes import established, image, kill, restart, restore, serving, write_many
 from tests.support.planted import fails_with
@@ -22,7 +22,9 @@ from tests.support.planted import fails_with
 pytestmark = pytest.mark.slow
 
 
-def rolled_back(elections: int, new_writes: int, **settings: Any) -> tuple[Cluster, Machine]:
+def rolled_back(
+    elections: int, new_writes: int, **settings: Any
+) -> tuple[SimulatedCluster, Machine]:
     """Undo some elections and writes on two of three servers. Return the third, which is stopped."""
     cluster = established(**settings)
     n0, n1, n2 = cluster.machines
@@ -38,7 +40,7 @@ def rolled_back(elections: int, new_writes: int, **settings: Any) -> tuple[Clust
     return cluster, n2
 
 
-def assert_only_the_minority_stops(cluster: Cluster, ahead: Machine) -> None:
+def assert_only_the_minority_stops(cluster: SimulatedCluster, ahead: Machine) -> None:
     ahead.start()
     read = ahead.read()
     assert serving(cluster, 3.0) == cluster.machines[:2]

@@ -6,17 +6,17 @@ from dataclasses import replace
 from typing import Any
 
 from kvnode.store.commands.kv import KvDelete
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.machine import EPOCH
 from tests.support.store.checks import check
 
 
-def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **settings).found()
+def start(count: int = 1, **settings: Any) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **settings).found()
     return cluster, cluster.led_by(0)
 
 
-def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
+def fill(cluster: SimulatedCluster, machine: Machine, count: int, size: int = 1) -> None:
     completions = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
     cluster.until(lambda: all(found.calls for found in completions))
     assert [found.error for found in completions] == [None] * count
@@ -34,7 +34,7 @@ def test_number_of_changes_is_limited_on_every_node() -> None:
 
 
 def test_every_node_has_the_leaders_time_of_a_change() -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     for machine in cluster.machines:
         machine.level = 2
         machine.start()

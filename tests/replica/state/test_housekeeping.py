@@ -8,12 +8,12 @@ import pytest
 
 from kvnode.errors import DiskFailed, Overloaded
 from kvnode.raft.types import Index
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
 from tests.support.store.reads import list_tombstones
 from tests.support.store.restores import key_row, pieces
@@ -21,12 +21,12 @@ from tests.support.store.restores import key_row, pieces
 pytestmark = pytest.mark.slow
 
 
-def start(count: int = 1, **settings: Any) -> tuple[Cluster, Machine]:
-    cluster = Cluster(count, **{"log_entries_max": 20, **settings}).found()
+def start(count: int = 1, **settings: Any) -> tuple[SimulatedCluster, Machine]:
+    cluster = SimulatedCluster(count, **{"log_entries_max": 20, **settings}).found()
     return cluster, cluster.led_by(0)
 
 
-def fill(cluster: Cluster, machine: Machine, count: int, size: int = 1) -> None:
+def fill(cluster: SimulatedCluster, machine: Machine, count: int, size: int = 1) -> None:
     completions = [machine.write(b"%d" % number, bytes(size)) for number in range(count)]
     cluster.until(lambda: all(found.calls for found in completions))
     assert [found.error for found in completions] == [None] * count
@@ -185,7 +185,7 @@ def test_nothing_is_compacted_while_a_snapshot_is_loaded() -> None:
     node.flusher.hold = True
     fill(cluster, node, 40)
     cluster.until(lambda: len(node.flusher.held))
-    node.replica.node.life.handle(Event.BEGIN_LOAD)
+    node.replica.node.life.handle(Trigger.BEGIN_LOAD)
     node.flusher.release()
     assert node.replica.raft.log.base.index == 0
     node.flusher.hold = False
@@ -207,7 +207,7 @@ def test_old_tombstones_are_reaped_by_the_leaders_clock_alone() -> None:
 @fails_with(Housekeeper.compact_log, "node.identity.record.level < node.store.level()", "False")
 def test_compaction_waits_for_the_marker_of_the_feature_level() -> None:
     """The marker and the flush are written by different threads."""
-    cluster = Cluster(1, log_entries_max=4).found()
+    cluster = SimulatedCluster(1, log_entries_max=4).found()
     (node,) = cluster.machines
     node.worker.hold = True
     cluster.led_by(0)

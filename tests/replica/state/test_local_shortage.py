@@ -21,16 +21,16 @@ from kvnode.space.reclaimer import Reclaimer
 from kvnode.store.commands.history import floor
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from tests.replica.state.small_cluster import CAPACITY, VALUE, SmallCluster
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 pytestmark = pytest.mark.slow
 REVISION_BYTES = 10_000
 
 
-def with_history(voters: int = 3) -> Cluster:
+def with_history(voters: int = 3) -> SimulatedCluster:
     """Return a cluster that ``n0`` leads, with 20 revisions of a key and no reclaimable space."""
-    cluster = Cluster(voters).found()
+    cluster = SimulatedCluster(voters).found()
     leader = cluster.led_by(0)
     for number in range(20):
         cluster.submit(leader, KvSet(b"config", bytes(REVISION_BYTES), number))
@@ -40,7 +40,7 @@ def with_history(voters: int = 3) -> Cluster:
     return cluster
 
 
-def floors(cluster: Cluster) -> set[int]:
+def floors(cluster: SimulatedCluster) -> set[int]:
     return {floor(machine.replica.store.meta) for machine in cluster.machines}
 
 
@@ -216,9 +216,9 @@ def test_follower_with_little_space_keeps_up_with_small_writes() -> None:
     assert not follower.events("replication_paused")
 
 
-def paused() -> tuple[Cluster, Machine]:
+def paused() -> tuple[SimulatedCluster, Machine]:
     """Return a cluster, and its last voter, which has just paused."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     small = cluster.machines[2]
     small.reserve_bytes = 16 << 20
     leader = cluster.found().led_by(0)

@@ -8,11 +8,11 @@ from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE
 from kvnode.store.migration import MIGRATION_KEY, MIGRATION_VALUE
 from tests.replica.state.restores import submit, used
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.restores import HOLDER, OTHER, key_row, pieces, session_row
 
 
-def restored(key: bytes = MIGRATION_KEY) -> tuple[Cluster, Machine]:
+def restored(key: bytes = MIGRATION_KEY) -> tuple[SimulatedCluster, Machine]:
     cluster, leader = used()
     rows = [header_row(1000), session_row(), key_row(key, MIGRATION_VALUE, index=1000)]
     submit(cluster, leader, pieces(rows))

@@ -17,14 +17,14 @@ from kvnode.replica.state.purged_entries import EntryEraser
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.purge import PurgeHistory
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import DATA, SimDisk
 from tests.support.planted import fails_with
 
 SECRET = b"a leaked secret"
 
 
-def purge(cluster: Cluster) -> None:
+def purge(cluster: SimulatedCluster) -> None:
     leader = cluster.led_by(0)
     for command in (KvSet(b"a", SECRET), KvSet(b"a", b"new"), PurgeHistory(b"a")):
         cluster.submit(leader, command)
@@ -37,7 +37,7 @@ def has_secret(machine: Machine) -> bool:
 
 @fails_with(SegmentedLog.roll, "self._roll(Index(self.last_index + 1), 0)", "pass")
 def test_value_leaves_every_log_and_reaches_no_new_node() -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     purge(cluster)
     for _ in range(30):
         cluster.machines[0].write(b"other")
@@ -52,7 +52,7 @@ def test_value_leaves_every_log_and_reaches_no_new_node() -> None:
 
 @pytest.mark.parametrize("after_s", [0.1, 1.5])
 def test_restarted_node_completes_the_compaction(after_s: float) -> None:
-    cluster = Cluster(1, log_entries_max=4).found()
+    cluster = SimulatedCluster(1, log_entries_max=4).found()
     purge(cluster)
     (machine,) = cluster.machines
     for _ in range(8):
@@ -80,7 +80,7 @@ def record(machine: Machine) -> bytes | None:
 
 
 def test_purge_is_reported_only_until_it_is_complete() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     (machine,) = cluster.machines
     assert not warning(machine)
     purge(cluster)
@@ -94,7 +94,7 @@ def test_purge_is_reported_only_until_it_is_complete() -> None:
 
 @pytest.mark.parametrize("is_record_corrupt", [False, True])
 def test_purge_without_space_is_retried_after_a_restart(is_record_corrupt: bool) -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     (machine,) = cluster.machines
     purge(cluster)
     with closing(machine.replica.store.view()):
@@ -118,7 +118,7 @@ def test_purge_without_space_is_retried_after_a_restart(is_record_corrupt: bool)
 
 @fails_with(Housekeeper._drop, "purge is not None and", "False and")
 def test_purge_stays_in_the_log_until_it_is_recorded() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     (machine,) = cluster.machines
     purge(cluster)
     with without_space_for(RECORD_NAME), closing(machine.replica.store.view()):
@@ -128,7 +128,7 @@ def test_purge_stays_in_the_log_until_it_is_recorded() -> None:
 
 @fails_with(EntryEraser._confirm, "not node.journal.is_compaction_postponed()", "True")
 def test_purge_is_not_complete_while_a_full_volume_postpones_the_deletion_of_segments() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     (machine,) = cluster.machines
     purge(cluster)
     with without_space_for("base"):
@@ -156,7 +156,7 @@ def failing_to_create(name: str, error: DiskFailed) -> AbstractContextManager[ob
 
 @fails_with(Housekeeper.compact_log, "self._flusher.submit", "node.worker.submit")
 def test_log_keeps_its_limit_during_a_purge_and_any_other_long_job() -> None:
-    cluster = Cluster(1, log_entries_max=20).found()
+    cluster = SimulatedCluster(1, log_entries_max=20).found()
     (machine,) = cluster.machines
     purge(cluster)
     cluster.until(lambda: machine.record.level)
@@ -170,7 +170,7 @@ def test_log_keeps_its_limit_during_a_purge_and_any_other_long_job() -> None:
 
 
 def test_disk_failure_while_recording_a_purge_stops_the_node() -> None:
-    cluster = Cluster(1).found()
+    cluster = SimulatedCluster(1).found()
     (machine,) = cluster.machines
     purge(cluster)
     failure = DiskFailed("I/O error")

@@ -30,7 +30,7 @@ from kvnode.replica.state.recovery import Recovery, recover
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine, MemoryEngineFactory
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.disk import SimCrash, SimDisk
 from tests.support.followers import behind, caught_up
 
@@ -279,7 +279,7 @@ def test_an_empty_disk_is_an_empty_node() -> None:
 # -- with the real replica ---------------------------------------------------------------------
 
 
-def step(cluster: Cluster, late: Machine, first: str) -> bool:
+def step(cluster: SimulatedCluster, late: Machine, first: str) -> bool:
     """Complete one disk operation, preferring the thread named by ``first``."""
     queues = [late.journal, late.worker]
     if first == "worker":

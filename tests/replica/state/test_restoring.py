@@ -9,14 +9,14 @@ import pytest
 from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.store.commands.restore import PIECES, PIECES_END, RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE, Session, encode_session
 from kvnode.store.snapshot import LOAD_ROWS_MAX
 from tests.replica.state.restores import RESERVE, ROWS, submit, tight, used
 from tests.store.memory import MemoryBulkWriter
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.disk import SimCrash
 from tests.support.store.checks import check
 from tests.support.store.reads import list_keys
@@ -36,7 +36,7 @@ def old(machine: Machine) -> bool:
     return machine.replica.store.get(b"old/4") is not None
 
 
-def assert_converged(cluster: Cluster) -> None:
+def assert_converged(cluster: SimulatedCluster) -> None:
     """Wait for equal applied indexes, and check that all stores are equal and consistent."""
     lengths = lambda: {m.replica.store.applied_index for m in cluster.machines}  # noqa: E731
     cluster.until(lambda: len(lengths()) == 1)
@@ -55,7 +55,7 @@ def test_restore_through_any_node_reaches_all_nodes(through: int) -> None:
     assert_converged(cluster)
 
 
-def staged() -> tuple[Cluster, Machine, RestoreFinish]:
+def staged() -> tuple[SimulatedCluster, Machine, RestoreFinish]:
     cluster, leader = used()
     commands = pieces(ROWS, 3)
     finish = commands.pop()
@@ -65,7 +65,7 @@ def staged() -> tuple[Cluster, Machine, RestoreFinish]:
     return cluster, leader, finish
 
 
-def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completion:
+def begin(cluster: SimulatedCluster, leader: Machine, finish: RestoreFinish) -> Completion:
     """Propose the final entry, and run until every node is about to build the new state."""
     for machine in cluster.machines:
         machine.worker.hold = True
@@ -74,7 +74,7 @@ def begin(cluster: Cluster, leader: Machine, finish: RestoreFinish) -> Completio
     return completion
 
 
-def release(cluster: Cluster) -> None:
+def release(cluster: SimulatedCluster) -> None:
     for machine in cluster.machines:
         machine.worker.hold = False
         machine.worker.release()
@@ -415,7 +415,7 @@ def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
     last = LogId(Index(log.last_index + 50), follower.replica.raft.term)
     meta = SnapshotMeta(last, log.membership_at(log.commit_index))
     assert receiver.begin(hello, follower.replica.raft.term, meta)
-    follower.replica.node.life.handle(Event.BEGIN_RESTORE)
+    follower.replica.node.life.handle(Trigger.BEGIN_RESTORE)
     received: list[KvnodeError | None] = []
     receiver.end(hello, True, received.append)
     cluster.run(0.2)
@@ -491,7 +491,7 @@ def test_a_restored_session_of_a_foreign_node_stays_for_a_minute() -> None:
 @pytest.mark.parametrize("recovers", [True, False])
 def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: bool) -> None:
     """Otherwise all writes, or one node's reads, would wait for that work. A stuck voter times out."""
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.found().led_by(0)
     queue = cluster.machines[slow].worker
     queue.hold = True
@@ -513,7 +513,7 @@ def test_a_voter_without_space_is_reported_before_the_final_entry(
     count: int, is_rejected: bool
 ) -> None:
     """A few pieces fit into the reserve, so a small archive can still free a nearly full volume."""
-    cluster = Cluster(3, level=1)  # from level 2 on, such a voter defers the keys instead
+    cluster = SimulatedCluster(3, level=1)  # from level 2 on, such a voter defers the keys instead
     leader = cluster.found().led_by(0)
     cluster.fill(cluster.machines[2])
     submit(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])

@@ -10,12 +10,12 @@ from kvnode.errors import CorruptLog, DiskFailed
 from kvnode.replica.membership.operation.unfit_leader import UnfitLeaderMonitor
 from kvnode.replica.state.scrubber import Scrubber
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
 
 
-def start(count: int = 3, *, heals: bool = True) -> Cluster:
-    cluster = Cluster(count, scrub_interval_s=0.5, heal_corruption=heals).found()
+def start(count: int = 3, *, heals: bool = True) -> SimulatedCluster:
+    cluster = SimulatedCluster(count, scrub_interval_s=0.5, heal_corruption=heals).found()
     cluster.led_by(0)
     return cluster
 

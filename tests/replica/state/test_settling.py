@@ -9,7 +9,7 @@ from kvnode.replica.facade import Consistency
 from kvnode.store.commands.sessions import SessionDestroy
 from tests.replica.clocks.sessions import A, B, create, done, renew, submit
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Cluster, Completion
+from tests.support.cluster import Completion, SimulatedCluster
 
 pytestmark = pytest.mark.slow
 
@@ -24,7 +24,7 @@ def steps_left(monkeypatch: pytest.MonkeyPatch) -> list[None]:
 
 
 def test_entries_wait_until_the_engine_has_settled(steps_left: list[None]) -> None:
-    cluster = Cluster(1)
+    cluster = SimulatedCluster(1)
     leader = cluster.found().led_by(0)
     leader.worker.hold = True
     steps_left += [None] * 3
@@ -38,7 +38,7 @@ def test_entries_wait_until_the_engine_has_settled(steps_left: list[None]) -> No
 
 
 def test_restarted_node_settles_without_a_new_entry(steps_left: list[None]) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.found().led_by(0)
     for machine in cluster.machines:
         machine.kill()
@@ -52,7 +52,7 @@ def test_restarted_node_settles_without_a_new_entry(steps_left: list[None]) -> N
 def test_sessions_are_renewed_while_the_leader_settles(
     steps_left: list[None], through: int
 ) -> None:
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     leader = cluster.found().led_by(0)
     for session in (A, B):
         submit(cluster, leader, create(session))
@@ -72,7 +72,7 @@ def test_sessions_are_renewed_while_the_leader_settles(
 
 @pytest.mark.parametrize("is_hung", [False, True])
 def test_read_waits_for_long_work_unless_it_hangs(steps_left: list[None], is_hung: bool) -> None:
-    cluster = Cluster(1)
+    cluster = SimulatedCluster(1)
     leader = cluster.found().led_by(0)
     leader.worker.hold = True
     steps_left += [None] * 20

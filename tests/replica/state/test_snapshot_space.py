@@ -19,7 +19,7 @@ from kvnode.replica.state import incoming_snapshot, recovery
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.store.commands.kv import KvSet
 from tests.replica.state.volumes import CAPACITY, cut_power, limit, nearly_full
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.followers import assert_identical, behind, caught_up
 from tests.support.planted import fails_with
 from tests.support.store.restores import key_row, pieces
@@ -27,7 +27,7 @@ from tests.support.store.restores import key_row, pieces
 pytestmark = pytest.mark.slow
 
 
-def discarded() -> tuple[Cluster, Machine, Machine]:
+def discarded() -> tuple[SimulatedCluster, Machine, Machine]:
     """Return a cluster and its two followers. The leader died when the second had discarded its state."""
     cluster, leader, late = nearly_full()
     cluster.until(lambda: not late.replica.store.applied_index)
@@ -205,7 +205,7 @@ def test_learner_is_not_promoted_before_it_has_loaded_its_snapshot(level: int) -
 
 @pytest.mark.parametrize("through", [0, 1, 2], ids=["leader", "follower", "other agent"])
 def test_restore_is_rejected_if_an_agent_lacks_space(through: int) -> None:
-    cluster = Cluster(2).found()
+    cluster = SimulatedCluster(2).found()
     leader = cluster.led_by(0)
     for name in ("spacious", "full"):
         agent = cluster.add(name)
@@ -255,7 +255,7 @@ def test_snapshot_that_is_not_installed_leaves_the_marker_of_the_discarded_state
 def test_only_a_request_of_the_current_term_commits_the_entry_that_it_names(
     terms_ago: int, commits: bool
 ) -> None:
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     cluster.run(1.0)
     cluster.isolate(leader)

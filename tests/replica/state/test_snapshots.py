@@ -21,9 +21,9 @@ from kvnode.ports import Hello
 from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.store.engine import Track
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.followers import behind, caught_up, store_snapshot
 
 
@@ -53,7 +53,7 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> SnapshotSteps:
     return spy
 
 
-def until_loading(cluster: Cluster, late: Machine) -> None:
+def until_loading(cluster: SimulatedCluster, late: Machine) -> None:
     """Run until the snapshot is complete on disk and the worker's next job would load it."""
     while late.snapshots.complete() is None:
         cluster.run(0.05)
@@ -268,7 +268,7 @@ def test_a_dump_is_closed_exactly_once_however_the_stream_ends(
     cluster.network.heal()
     cluster.until(lambda: dumps.open)
     if trouble == "refused":
-        late.replica.node.life.handle(Event.BEGIN_LOAD)
+        late.replica.node.life.handle(Trigger.BEGIN_LOAD)
     if trouble == "cut":
         cluster.isolate(late)
     cluster.until(lambda: dumps.closed)
@@ -306,7 +306,7 @@ class Receiving:
     """A follower that receives snapshot streams from two leaders."""
 
     def __init__(self) -> None:
-        self.cluster = Cluster(3).found()
+        self.cluster = SimulatedCluster(3).found()
         self.cluster.led_by(0)
         self.node = self.cluster.machines[2]
         self.cluster.isolate(self.node)
@@ -423,7 +423,7 @@ def test_the_hard_state_is_saved_before_the_log_is_reset(receiving: Receiving) -
 
 def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     """RC-58: this node cannot determine whether the snapshot includes them."""
-    cluster = Cluster(3).found()
+    cluster = SimulatedCluster(3).found()
     n0 = cluster.led_by(0)
     cluster.isolate(n0)
     completion = n0.write(b"k")
@@ -433,7 +433,7 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     n0.replica.members.commits.wait(raft.log.last, 100.0, lambda e: committed(None, e))
     term = Term(raft.term + 1)
     meta = SnapshotMeta(LogId(Index(50), term), raft.membership)
-    n0.replica.node.life.handle(Event.BEGIN_LOAD)
+    n0.replica.node.life.handle(Trigger.BEGIN_LOAD)
     n0.replica.consensus.driver.step_snapshot(InstallSnapshot(NodeId("n1"), raft.id, term, meta))
     assert completion.effect == "unknown"
     assert committed.effect == "unknown"
@@ -462,7 +462,7 @@ def test_a_learner_gets_its_first_state_by_a_snapshot() -> None:
 
 def test_status_reports_the_progress_of_a_snapshot() -> None:
     """A transfer may take minutes, during which the node would otherwise appear stuck."""
-    cluster = Cluster(2).found()
+    cluster = SimulatedCluster(2).found()
     cluster.led_by(0)
     replica, sender = cluster.machines[1].replica, cluster.machines[0].transport.hello
     assert replica.status().reason == ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Machine
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.followers import caught_up
 
 CAPACITY = 100_000
@@ -16,12 +16,12 @@ def limit(machine: Machine, capacity: int = CAPACITY) -> None:
     machine.free_bytes = lambda: capacity - machine.engines.used_bytes()
 
 
-def nearly_full() -> tuple[Cluster, Machine, Machine]:
+def nearly_full() -> tuple[SimulatedCluster, Machine, Machine]:
     """Return a cluster, its leader, and a follower that needs a snapshot but is 70% full.
 
     The other follower retains its whole log, so it would send entries instead.
     """
-    cluster = Cluster(3)
+    cluster = SimulatedCluster(3)
     cluster.machines[0].settings = replace(cluster.settings, log_entries_max=10)
     cluster.machines[2].settings = replace(cluster.settings, log_entries_max=2)
     for machine in cluster.machines:

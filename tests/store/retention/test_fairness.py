@@ -19,7 +19,7 @@ from kvnode.store.commands.sessions import KvLock, SessionCreate, SessionDestroy
 from kvnode.store.encoding.records import DELETE, KV, decode_key, key_range
 from kvnode.store.retention.admission import CHURN
 from kvnode.store.retention.policy import RetentionPolicy
-from kvnode.store.retention.subtrees import Write, first_to_give_way
+from kvnode.store.retention.subtrees import EntryChanges, first_to_give_way
 from kvnode.store.write_log import WriteLog
 from tests.store.retention.leader import DAY, HOUR, Leader
 from tests.support.store.checks import check
@@ -304,7 +304,7 @@ def test_subtree_loses_nothing_while_a_sibling_uses_more():
     for prefix, size in ((b"shop/config/", 40), (b"mail/", 60), (b"shop/jobs/", 900)):
         for number in range(size):
             key = prefix + b"%d" % number
-            writes.append(Write(len(writes), key, 0))
+            writes.append(EntryChanges(len(writes), key, 0))
             writes[-1].add(key, 1)
     order = finish(first_to_give_way(writes, 2000, by_size=False))
     assert sorted(write.index for write in order) == list(range(1000))

@@ -11,14 +11,14 @@ import pytest
 
 from kvnode.client import KvnodeClient
 from kvnode.errors import Compacted
-from tests.support.chaos.feed_clients import Reader, Writers
+from tests.support.chaos.feed_clients import FeedWriters, Reader
 from tests.support.processes import Cluster, running_cluster
 from tests.support.tiers import sized
 
 pytestmark = pytest.mark.integration
 
 
-async def storm(cluster: Cluster, writers: Writers, kills: int, rng: random.Random) -> None:
+async def storm(cluster: Cluster, writers: FeedWriters, kills: int, rng: random.Random) -> None:
     """Alternately kill and restart the leader and a follower, which then needs a snapshot."""
     for number in range(kills):
         await cluster.ready()
@@ -64,7 +64,7 @@ async def test_readers_see_every_change_once_and_in_order(tmp_path: Path, kills:
             for number, prefix in enumerate(("", "", "a/", "a/", "b/", "b/"))
         ]
         following = [group.create_task(reader.run()) for reader in readers]
-        writers = Writers(cluster, 7)
+        writers = FeedWriters(cluster, 7)
         writing = [group.create_task(writers.run(number)) for number in range(4)]
         await storm(cluster, writers, kills, rng)
         writers.stopped = True
@@ -97,7 +97,7 @@ async def test_reader_behind_the_history_gets_compacted_and_can_start_over(
     flags = ["--history-entries-max", "200", "--log-entries-max", "100"]
     async with running_cluster(tmp_path, flags=flags) as cluster, asyncio.TaskGroup() as group:
         leader = await cluster.leader()
-        writers = Writers(cluster, 8)
+        writers = FeedWriters(cluster, 8)
         writing = [group.create_task(writers.run(number)) for number in range(4)]
         async with KvnodeClient(leader.url) as client, client.changes(since=0) as feed:
             away = (await anext(feed)).event_id

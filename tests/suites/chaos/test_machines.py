@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.chaos.machines import (
     ROOT,
-    Machine,
+    NamespaceMachine,
     Sandbox,
     Volume,
     lacks_machines,
@@ -30,7 +30,7 @@ needs_volumes = pytest.mark.skipif(bool(lacks_volumes()), reason=lacks_volumes()
 
 
 def ping(
-    source: Machine, target: Machine, count: int = 1, *, wait_s: float = 0.15
+    source: NamespaceMachine, target: NamespaceMachine, count: int = 1, *, wait_s: float = 0.15
 ) -> tuple[int, float]:
     """Return how many of ``count`` packets returned in time, and the best round-trip time in ms."""
     # Uses a UDP echo process on the target, so that no ping program is needed.
@@ -53,7 +53,7 @@ def ping(
     return int(back), float(ms)
 
 
-def echo(machine: Machine) -> subprocess.Popen[bytes]:
+def echo(machine: NamespaceMachine) -> subprocess.Popen[bytes]:
     script = (
         "import socket\n"
         "s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM)\n"

@@ -16,7 +16,7 @@ from tests.support.chaos.sandbox_cluster import (
     SandboxNode,
     sandbox_cluster,
 )
-from tests.support.http.plain_http import Connection, NoResponse
+from tests.support.http.plain_http import NoResponse, PlainConnection
 from tests.support.http.wire import Response
 from tests.support.processes import LONG_TIMEOUTS, Writers, check_no_write_lost
 from tests.support.waiting import HANG_S
@@ -37,7 +37,7 @@ async def try_request(
     wait: float = HANG_S,
 ) -> Response | None:
     """Send one request on a new connection. Return None if no response arrives in time."""
-    connection = Connection(cluster.sandbox.clients.socket, node.host, HTTP_PORT)
+    connection = PlainConnection(cluster.sandbox.clients.socket, node.host, HTTP_PORT)
     try:
         return await connection.request(method, target, body, timeout_s=wait)
     except NoResponse:

@@ -16,7 +16,7 @@ from tests.support import processes
 from tests.support.consul import NODE_NAME, consul, consul_settings
 from tests.support.http.wire import Kv, Sessions, Wire
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 __all__ = ["consul", "consul_settings"]
 
@@ -89,7 +89,7 @@ async def node(place: Target | str, nodes: int, virtual_time: None) -> AsyncIter
         yield place
         return
     replica = ObservedReplica(3, leader=1) if place == "follower" else ObservedReplica(nodes)
-    async with Node(
+    async with HttpNode(
         replica, fast_path=place != "aiohttp", session_ttl_min_s=TTL_MIN_MS / 1000
     ) as started:
         yield Target("127.0.0.1", started.server.port, replica)
@@ -124,7 +124,7 @@ def replica(node: Target) -> ObservedReplica:
 async def ours(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
     marker = request.node.get_closest_marker("feature_level")
     replica = ObservedReplica(level=marker.args[0]) if marker else ObservedReplica()
-    async with Node(replica, node_name=NODE_NAME) as started:
+    async with HttpNode(replica, node_name=NODE_NAME) as started:
         wire = OlderWire("127.0.0.1", started.server.port)
         wire.replica = replica
         yield wire

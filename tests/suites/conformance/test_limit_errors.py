@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvnode.config.settings import SETTINGS
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 
 def ops(count: int, value: str = "") -> str:
@@ -33,7 +33,7 @@ CASES = {
 async def test_an_error_names_its_setting(case: str, fast_path: bool) -> None:
     name = case.strip()
     assert name in SETTINGS
-    node = Node(
+    node = HttpNode(
         node_name="n", value_bytes_max=100, key_bytes_max=50, url_bytes_max=600,
         txn_bytes_max=600, txn_ops_max=3, list_bytes_max=500, copy_keys_max=5,
         copy_bytes_max=1000, fast_path=fast_path,

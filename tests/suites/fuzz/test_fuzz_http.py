@@ -39,7 +39,7 @@ from tests.suites.fuzz.harness import (
 )
 from tests.support.http.kv_requests import parse_kv
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node
+from tests.support.server import HttpNode
 
 OPTIONS = {
     "node_name": "n",
@@ -279,7 +279,7 @@ class Shell:
 
     def __init__(self, *, fast_path: bool) -> None:
         self.replica = ObservedReplica()
-        self.server = Node(self.replica, fast_path=fast_path, **OPTIONS).server
+        self.server = HttpNode(self.replica, fast_path=fast_path, **OPTIONS).server
         self.fast_server = self.server._fast_server
         self.fast_server.start()
 

@@ -35,7 +35,7 @@ from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.swarm import draw
 from tests.support.clock import NodeClock, derive
 from tests.support.network import NetworkConditions
-from tests.support.simulated_loop import AsyncWorld, Listener, SimulatedLoop
+from tests.support.simulated_loop import AsyncWorld, SimulatedListener, SimulatedLoop
 
 HTTP_PORT = 8500
 VOLUME_BYTES = 32 << 20
@@ -130,8 +130,10 @@ class SimulatedHosting(Simulation):
         response = node.dns.answer(query, is_tcp=False)
         return response if isinstance(response, bytes) else await response
 
-    async def listen(self, port: int, make_protocol: Callable[[], asyncio.Protocol]) -> Listener:
-        return Listener(self._instances, port, make_protocol)
+    async def listen(
+        self, port: int, make_protocol: Callable[[], asyncio.Protocol]
+    ) -> SimulatedListener:
+        return SimulatedListener(self._instances, port, make_protocol)
 
     async def find_leader(self) -> int:
         while (leader := self.leader()) is None:  # noqa: ASYNC110
@@ -189,8 +191,10 @@ class SimulatedHosting(Simulation):
                 await scenario(cluster)
             return cluster
 
-        async def listen(_host: str, port: int, make_protocol: Any, *_: Any, **__: Any) -> Listener:
-            return Listener(asyncio.get_running_loop(), port, make_protocol)
+        async def listen(
+            _host: str, port: int, make_protocol: Any, *_: Any, **__: Any
+        ) -> SimulatedListener:
+            return SimulatedListener(asyncio.get_running_loop(), port, make_protocol)
 
         def seeded_uuid() -> uuid.UUID:
             return uuid.UUID(int=rng.getrandbits(128), version=4)

@@ -9,7 +9,7 @@ from contextlib import suppress
 import pytest
 
 from kvnode.http.admission import REJECTED_CONNECTIONS_MAX, AdmissionControl
-from tests.support.server import Node, Start, start
+from tests.support.server import HttpNode, Start, start
 from tests.support.waiting import until
 
 __all__ = ["start"]  # the fixture
@@ -17,7 +17,7 @@ __all__ = ["start"]  # the fixture
 VALUE = b"x" * 400_000
 
 
-def silent(node: Node, requests: bytes) -> socket.socket:
+def silent(node: HttpNode, requests: bytes) -> socket.socket:
     """Open a connection that sends requests and never reads."""
     sock = socket.socket()
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -31,7 +31,7 @@ def get(path: str, extra: str = "") -> bytes:
     return f"GET {path} HTTP/1.1\r\nHost: x\r\n{extra}\r\n".encode()
 
 
-async def store_value(node: Node) -> None:
+async def store_value(node: HttpNode) -> None:
     assert (await node.request("PUT", "/v1/kv/big", body=VALUE)).body == b"true"
 
 

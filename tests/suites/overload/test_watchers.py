@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.suites.overload.monitor import LOADS, watched
-from tests.support.http.plain_http import Connection
+from tests.support.http.plain_http import PlainConnection
 from tests.support.processes import running_cluster
 from tests.support.waiting import HANG_S
 
@@ -32,7 +32,9 @@ async def test_thousands_of_watchers_see_the_last_change_without_disrupting_the_
 
         async def watch(number: int) -> None:
             index = 0
-            with closing(Connection(cluster.socket, leader.host, leader.http_port)) as connection:
+            with closing(
+                PlainConnection(cluster.socket, leader.host, leader.http_port)
+            ) as connection:
                 while b"w/last" not in seen.get(number, b""):
                     target = f"/v1/kv/w/?recurse&wait=10m&index={index}"
                     response = await connection.request("GET", target, timeout_s=2 * HANG_S)

@@ -57,7 +57,7 @@ from kvnode.raft.messages import AppendEntries
 from kvnode.raft.types import HardState, Index, LogId, NodeId, Term
 from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.commands.kv import KvSet
-from tests.support.cluster import Cluster, Completion, Machine
+from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.http.kv_requests import parse_kv
 
 pytestmark = pytest.mark.slow
@@ -79,19 +79,19 @@ def test_listed_tests_exist() -> None:
     assert __doc__.count("\n- ") == 10, "expected ten listed bugs"
 
 
-def founded(count: int, **settings: object) -> Cluster:
-    cluster = Cluster(count, **settings).found()
+def founded(count: int, **settings: object) -> SimulatedCluster:
+    cluster = SimulatedCluster(count, **settings).found()
     cluster.led_by(0)
     return cluster
 
 
-def written(cluster: Cluster, machine: Machine, *keys: bytes) -> None:
+def written(cluster: SimulatedCluster, machine: Machine, *keys: bytes) -> None:
     responses = [machine.write(key, b"v" + key) for key in keys]
     cluster.until(lambda: all(a.calls for a in responses))
     assert all(a.error is None for a in responses), [a.error for a in responses]
 
 
-def leader(cluster: Cluster) -> Machine:
+def leader(cluster: SimulatedCluster) -> Machine:
     cluster.until(lambda: cluster.leader() is not None)
     found = cluster.leader()
     assert found is not None
@@ -99,7 +99,7 @@ def leader(cluster: Cluster) -> Machine:
     return found
 
 
-def converged(cluster: Cluster, *keys: bytes) -> bool:
+def converged(cluster: SimulatedCluster, *keys: bytes) -> bool:
     stores = [m.replica.store for m in cluster.machines if not m.replica.stopped]
     return len({s.digest for s in stores}) == 1 and all(
         store.get(key) is not None for store in stores for key in keys

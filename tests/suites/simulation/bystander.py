@@ -9,7 +9,7 @@ from kvnode.replica.settings import ReplicaSettings
 from tests.suites.simulation.node import SimNode
 from tests.support import mistakes
 from tests.support.bystanders import Bystander
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 
 if TYPE_CHECKING:
     from tests.suites.simulation.cluster import Simulation
@@ -68,7 +68,7 @@ class BystanderFault:
             sim.world.after(rng.choice((0.1, 1.0, 4.0)), sim.start, member)
 
     def _create(self, original: SimNode | None) -> None:
-        cluster = Cluster(0, seed=self._sim.seed, world=self._sim.world)
+        cluster = SimulatedCluster(0, seed=self._sim.seed, world=self._sim.world)
         cluster.network = self._sim.network
         name = original.name if original else "other"
         server = self._server = _Server(cluster, "bystander", name, bootstrap_expect=1)

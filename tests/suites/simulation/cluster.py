@@ -32,7 +32,7 @@ from tests.suites.simulation.swarm import ABSENCE, Swarm, draw
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.support.builds import CURRENT, released
 from tests.support.clock import World, derive
-from tests.support.cluster import Cluster
+from tests.support.cluster import SimulatedCluster
 from tests.support.disk import SimCrash
 from tests.support.raft.checkers import Invariants, Violation
 
@@ -53,7 +53,7 @@ class Outcome:
     notes: dict[str, int] = field(default_factory=dict)
 
 
-class Simulation(Cluster):
+class Simulation(SimulatedCluster):
     """The simulation of one seed."""
 
     def __init__(

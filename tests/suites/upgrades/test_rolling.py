@@ -15,8 +15,8 @@ import pytest
 from tests.suites.upgrades.level_one import ACL_FLAGS
 from tests.suites.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 from tests.support import released
+from tests.support.chaos.feed_clients import FeedWriters as Changers
 from tests.support.chaos.feed_clients import Reader
-from tests.support.chaos.feed_clients import Writers as Changers
 from tests.support.chaos.guarantees import check_guarantees
 from tests.support.chaos.lock_clients import (
     Locker,

@@ -9,7 +9,7 @@ import uuid
 from collections import Counter
 
 from tests.support.chaos.lock_clients import FailoverClient
-from tests.support.http.plain_http import Connection, NeverSent, NoResponse
+from tests.support.http.plain_http import NeverSent, NoResponse, PlainConnection
 from tests.support.processes import Cluster, Node
 
 _REQUEST_TIMEOUT_S = 20.0
@@ -91,7 +91,7 @@ class RetryingClient:
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
-        self._connections: dict[str, Connection] = {}
+        self._connections: dict[str, PlainConnection] = {}
         self.answered = 0
         self.refused_by_all: list[str] = []
 
@@ -125,8 +125,8 @@ class RetryingClient:
         self.refused_by_all.append(f"{method} {target}: {reasons}")
         return None
 
-    def _connection_to(self, node: Node) -> Connection:
+    def _connection_to(self, node: Node) -> PlainConnection:
         if node.name not in self._connections:
-            connection = Connection(self._cluster.socket, node.host, node.http_port)
+            connection = PlainConnection(self._cluster.socket, node.host, node.http_port)
             self._connections[node.name] = connection
         return self._connections[node.name]

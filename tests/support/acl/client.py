@@ -11,13 +11,13 @@ from kvnode.feature_levels import LEVEL
 from kvnode.replica.futures import wait_for
 from kvnode.store.commands.cluster import RaiseLevel
 from tests.support.http.endpoint import MANAGEMENT
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 
 class AclClient:
     """An HTTP client for a node with ACLs. It uses the management token by default."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: HttpNode) -> None:
         self.node = node
         self.count = 0
 

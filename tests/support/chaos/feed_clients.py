@@ -72,7 +72,7 @@ class Reader:
         return {key: value for key, (value, _) in state.items()}
 
 
-class Writers:
+class FeedWriters:
     """Runs sets, deletes, recursive deletes and transactions on a few keys, so each changes often."""
 
     def __init__(self, cluster: Cluster, seed: int) -> None:

@@ -15,7 +15,7 @@ import aiohttp
 
 from benchmarks.values import value
 from tests.support.chaos.guarantees import healthy
-from tests.support.chaos.machines import Machine, Volume
+from tests.support.chaos.machines import NamespaceMachine, Volume
 from tests.support.chaos.sandbox_cluster import HTTP_PORT, PEER_PORT, SandboxNode
 from tests.support.processes import LONG_TIMEOUTS, Cluster
 from tests.support.waiting import HANG_S
@@ -42,7 +42,7 @@ class FullCluster(Cluster):
     """Nodes with one volume each. They share a machine, because the switch is too slow for gigabytes."""
 
     def __init__(self, stack: AsyncExitStack, directory: Path, mib: int, kind: str) -> None:
-        self._machine = stack.enter_context(closing(Machine(1, directory)))
+        self._machine = stack.enter_context(closing(NamespaceMachine(1, directory)))
         connector = aiohttp.TCPConnector(socket_factory=self._machine.socket, limit=1000)
         timeout = aiohttp.ClientTimeout(total=2 * HANG_S)
         super().__init__([], aiohttp.ClientSession(connector=connector, timeout=timeout))

@@ -12,7 +12,7 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.support.http.plain_http import Connection, NeverSent, NoResponse
+from tests.support.http.plain_http import NeverSent, NoResponse, PlainConnection
 from tests.support.http.wire import Response
 from tests.support.processes import Cluster
 
@@ -28,7 +28,7 @@ class FailoverClient:
     def __init__(self, cluster: Cluster, rng: random.Random) -> None:
         self._cluster = cluster
         self._rng = rng
-        self._connection: Connection | None = None
+        self._connection: PlainConnection | None = None
 
     async def try_once(self, method: str, target: str, body: bytes = b"") -> Response | None:
         """Send a request once. Return None if it was not sent, failed or has an unknown outcome."""
@@ -38,7 +38,7 @@ class FailoverClient:
                 await asyncio.sleep(0.05)
                 return None
             node = self._rng.choice(running)
-            self._connection = Connection(self._cluster.socket, node.host, node.http_port)
+            self._connection = PlainConnection(self._cluster.socket, node.host, node.http_port)
         try:
             response = await self._connection.request(
                 method, target, body, timeout_s=_REQUEST_TIMEOUT_S

@@ -133,7 +133,7 @@ def lacks_faketime() -> str:
 # -- machines ---------------------------------------------------------------------------------------
 
 
-class Machine:
+class NamespaceMachine:
     """A network namespace and a mount namespace, kept alive by an idle process."""
 
     def __init__(self, number: int, directory: Path) -> None:
@@ -189,7 +189,7 @@ class Machine:
         return done.stdout
 
     def readdress(self, number: int) -> None:
-        """Replace the machine's address. Call ``Network.announce`` afterwards to route the new one."""
+        """Replace the machine's address. Call ``SwitchedNetwork.announce`` to route the new one."""
         self.run("ip", "addr", "flush", "dev", DEVICE)
         self.address = f"{SUBNET}.{number}"
         self.run("ip", "addr", "add", f"{self.address}/24", "dev", DEVICE)
@@ -224,7 +224,7 @@ class Machine:
 class Volume:
     """An ext4 image that is mounted on one machine at ``path``."""
 
-    def __init__(self, machine: Machine, size_mib: int, name: str = "volume") -> None:
+    def __init__(self, machine: NamespaceMachine, size_mib: int, name: str = "volume") -> None:
         """Create, format and mount the image. The volumes of one machine need different names."""
         self.machine = machine
         self.size = size_mib << 20
@@ -300,10 +300,10 @@ class Volume:
 # -- the network ------------------------------------------------------------------------------------
 
 
-class Network:
+class SwitchedNetwork:
     """Controls the switch process that connects the machines, and the faults of each link."""
 
-    def __init__(self, machines: Sequence[Machine], *, seed: int = 0) -> None:
+    def __init__(self, machines: Sequence[NamespaceMachine], *, seed: int = 0) -> None:
         """Start the switch and attach the machines to it."""
         self._machines = list(machines)
         self._links: dict[tuple[int, int], Link] = {}
@@ -321,20 +321,26 @@ class Network:
         """Send the current address of each machine to the switch."""
         self._command({"addresses": {m.address: m.number for m in self._machines}})
 
-    def set(self, links: dict[tuple[Machine, Machine], Link]) -> None:
+    def set(self, links: dict[tuple[NamespaceMachine, NamespaceMachine], Link]) -> None:
         """Configure directed links, keyed by (source, target). ``Link()`` has no faults."""
         for (source, target), link in links.items():
             self._links[source.number, target.number] = link
         self._send()
 
-    def cut(self, side: Sequence[Machine], other: Sequence[Machine], *, both: bool = True) -> None:
+    def cut(
+        self,
+        side: Sequence[NamespaceMachine],
+        other: Sequence[NamespaceMachine],
+        *,
+        both: bool = True,
+    ) -> None:
         """Drop all packets from ``side`` to ``other``, and in reverse unless ``both`` is false."""
         links = {(a, b): Link(cut=True) for a in side for b in other if a is not b}
         if both:
             links |= {(b, a): link for (a, b), link in links.items()}
         self.set(links)
 
-    def everywhere(self, among: Sequence[Machine], link: Link) -> None:
+    def everywhere(self, among: Sequence[NamespaceMachine], link: Link) -> None:
         """Apply the same fault to every link between the given machines."""
         self.set({(a, b): link for a in among for b in among if a is not b})
 
@@ -380,13 +386,13 @@ def open_sandbox(directory: Path, count: int, *, seed: int = 0) -> Iterator[Sand
 
     The caller must first stop all processes that it started on the machines.
     """
-    created: list[Machine] = []
-    network: Network | None = None
+    created: list[NamespaceMachine] = []
+    network: SwitchedNetwork | None = None
     try:
         for number in range(1, count + 2):
-            machine = Machine(number, directory / f"machine-{number}")
+            machine = NamespaceMachine(number, directory / f"machine-{number}")
             created.append(machine)  # one at a time, so that a failure closes the earlier ones
-        network = Network(created, seed=seed)
+        network = SwitchedNetwork(created, seed=seed)
         yield Sandbox(created[:count], created[count], network)
     finally:
         if network is not None:
@@ -398,7 +404,9 @@ def open_sandbox(directory: Path, count: int, *, seed: int = 0) -> Iterator[Sand
 class Sandbox:
     """The node machines, the client machine and the network between them."""
 
-    def __init__(self, machines: list[Machine], clients: Machine, network: Network) -> None:
+    def __init__(
+        self, machines: list[NamespaceMachine], clients: NamespaceMachine, network: SwitchedNetwork
+    ) -> None:
         self.machines = machines
         self.clients = clients
         self.network = network

@@ -14,7 +14,7 @@ from typing import NoReturn
 import aiohttp
 
 from tests.support.chaos.machines import (
-    Machine,
+    NamespaceMachine,
     Sandbox,
     Volume,
     faketime_library,
@@ -31,9 +31,9 @@ VOLUME_MIB = 128
 
 @dataclass
 class SandboxNode(Node):
-    """A node process that runs in the namespaces of a ``Machine``."""
+    """A node process that runs in the namespaces of a ``NamespaceMachine``."""
 
-    machine: Machine = None  # type: ignore[assignment]  # follows fields with defaults
+    machine: NamespaceMachine = None  # type: ignore[assignment]  # follows fields with defaults
     volume: Volume | None = None
     left_behind: list[Path] = field(default_factory=list)
     life_at: int = 0
@@ -143,12 +143,12 @@ class SandboxCluster(Cluster):
     def socket(self) -> socket.socket:
         return self.sandbox.clients.socket()
 
-    def machines(self, nodes: Sequence[SandboxNode]) -> list[Machine]:
+    def machines(self, nodes: Sequence[SandboxNode]) -> list[NamespaceMachine]:
         return [node.machine for node in nodes]
 
 
 def node_on(
-    machine: Machine, name: str, flags: list[str], *, volume_mib: int, fake_clock: bool
+    machine: NamespaceMachine, name: str, flags: list[str], *, volume_mib: int, fake_clock: bool
 ) -> SandboxNode:
     """Create a node on a machine without starting it."""
     volume = Volume(machine, volume_mib) if volume_mib else None

@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from tests.support.http.plain_http import Connection, NeverSent, NoResponse
+from tests.support.http.plain_http import NeverSent, NoResponse, PlainConnection
 from tests.support.http.wire import Response
 from tests.support.linearizability.operations import Operation, Pending, Recorder
 from tests.support.processes import Cluster, Node
@@ -159,7 +159,7 @@ class _Client:
         self._retired = 0
         self._sequence = 0
         self._node = self._rng.choice(load.cluster.nodes)
-        self._connections: dict[str, Connection] = {}
+        self._connections: dict[str, PlainConnection] = {}
         self._seen: dict[str, int] = {}
         """ModifyIndex of a key, as last seen by this client."""
 
@@ -348,10 +348,10 @@ class _Client:
         self._retired += 1
         self._name = f"c{self._number}.{self._retired}"
 
-    def _connection(self, node: Node) -> Connection:
+    def _connection(self, node: Node) -> PlainConnection:
         found = self._connections.get(node.url)
         if found is None:
-            found = Connection(self._load.cluster.socket, node.host, node.http_port)
+            found = PlainConnection(self._load.cluster.socket, node.host, node.http_port)
             self._connections[node.url] = found
         return found
 

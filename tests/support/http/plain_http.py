@@ -81,7 +81,7 @@ class StreamConnection:
             self._streams = None
 
 
-class Connection(StreamConnection):
+class PlainConnection(StreamConnection):
     """A connection to one TCP address."""
 
     def __init__(self, make_socket: Callable[[], socket.socket], host: str, port: int) -> None:

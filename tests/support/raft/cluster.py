@@ -108,7 +108,7 @@ class Disk:
             self.entries.append(entry)
 
 
-class Node:
+class RaftNode:
     """One Raft core with its disk and state machine."""
 
     def __init__(
@@ -134,10 +134,10 @@ class Node:
         self.failed_reads: list[object] = []
         self.snapshots: list[SnapshotMeta] = []
         self.up = True
-        self.on_send: Callable[[Node, Message], None] = lambda _node, _message: None
+        self.on_send: Callable[[RaftNode, Message], None] = lambda _node, _message: None
         """Called for each message at the moment when it may be sent."""
-        self.on_ready: Callable[[Node, Ready], None] = lambda _node, _ready: None
-        self.on_write: Callable[[Node, Ready], None] = lambda _node, _ready: None
+        self.on_ready: Callable[[RaftNode, Ready], None] = lambda _node, _ready: None
+        self.on_write: Callable[[RaftNode, Ready], None] = lambda _node, _ready: None
         self.start(disk.base.index)
 
     def start(self, applied_index: int) -> None:
@@ -210,7 +210,7 @@ class Node:
         self.up = False
 
 
-class Cluster:
+class RaftCluster:
     """A set of nodes and the messages in flight between them."""
 
     def __init__(
@@ -240,7 +240,7 @@ class Cluster:
         self.draw = draw or (lambda node: FixedDraw(int(node[1:]) - 1))
         self.network: list[Message] = []
         self.cuts: set[tuple[NodeId, NodeId]] = set()
-        self.nodes: dict[NodeId, Node] = {}
+        self.nodes: dict[NodeId, RaftNode] = {}
         self.on_send: Callable[[Message], None] = lambda _message: None
         self.on_drop: Callable[[Message], None] = lambda _message: None
         voting = range(1, voters + 1) if isinstance(voters, int) else voters
@@ -251,31 +251,31 @@ class Cluster:
             hard = HardState(Term(term), None)
             self.boot(nid(number), Disk(hard, ZERO, self.first, entries))
 
-    def boot(self, node_id: NodeId, disk: Disk | None = None) -> Node:
+    def boot(self, node_id: NodeId, disk: Disk | None = None) -> RaftNode:
         """Start a node. With an empty disk it has no membership and waits for a leader."""
-        node = Node(node_id, disk or Disk(), self.config, self.draw(node_id), self.tracer)
+        node = RaftNode(node_id, disk or Disk(), self.config, self.draw(node_id), self.tracer)
         self.nodes[node_id] = node
         return node
 
-    def __getitem__(self, number: int | str) -> Node:
+    def __getitem__(self, number: int | str) -> RaftNode:
         return self.nodes[nid(number)]
 
     def raw(self, number: int | str) -> RawNode:
         return self[number].raw
 
     @property
-    def leader(self) -> Node | None:
+    def leader(self) -> RaftNode | None:
         """The running leader with the highest term, if any."""
         leading = [n for n in self.nodes.values() if n.up and n.raw.role is Role.LEADER]
         return max(leading, key=lambda n: n.raw.term) if leading else None
 
     # -- the network ----------------------------------------------------------------------------
 
-    def pump(self, node: Node) -> None:
+    def pump(self, node: RaftNode) -> None:
         """Process a node's pending work and put its messages on the network."""
         self.send(node, node.handle())
 
-    def send(self, node: Node, messages: Iterable[Message]) -> None:
+    def send(self, node: RaftNode, messages: Iterable[Message]) -> None:
         for message in messages:
             self.on_send(message)
             if isinstance(message, InstallSnapshot):
@@ -286,7 +286,7 @@ class Cluster:
                     continue
             self.network.append(message)
 
-    def _newest_snapshot(self, node: Node, message: InstallSnapshot) -> InstallSnapshot:
+    def _newest_snapshot(self, node: RaftNode, message: InstallSnapshot) -> InstallSnapshot:
         """Substitute the newest applied state, which the driver streams instead of the requested index."""
         log = node.raw.log
         index = log.applied_index
@@ -299,7 +299,7 @@ class Cluster:
         target = self._receiver(message)
         return target is not None and message.meta.last.index <= target.raw.log.commit_index
 
-    def _receiver(self, message: Message) -> Node | None:
+    def _receiver(self, message: Message) -> RaftNode | None:
         """Return a message's receiver, or None if it is down, unknown or partitioned away."""
         target = self.nodes.get(message.to)
         cut = (message.sender, message.to) in self.cuts
@@ -316,7 +316,9 @@ class Cluster:
         else:
             self.on_drop(message)
 
-    def _stream(self, message: InstallSnapshot, sender: Node | None, target: Node | None) -> None:
+    def _stream(
+        self, message: InstallSnapshot, sender: RaftNode | None, target: RaftNode | None
+    ) -> None:
         """Finish a snapshot stream: report the result to the sender and install it on the receiver."""
         if target is None:
             self.on_drop(message)
@@ -375,7 +377,7 @@ class Cluster:
 
     # -- common steps ---------------------------------------------------------------------------
 
-    def elect(self, number: int | str) -> Node:
+    def elect(self, number: int | str) -> RaftNode:
         """Expire all election timers and let this node win a regular election."""
         node = self[number]
         for other in self.nodes.values():
@@ -395,7 +397,7 @@ class Cluster:
         self.settle()
         return at
 
-    def restart(self, number: int | str, applied_index: int | None = None) -> Node:
+    def restart(self, number: int | str, applied_index: int | None = None) -> RaftNode:
         node = self[number]
         applied = node.store_durable if applied_index is None else applied_index
         node.start(max(applied, node.disk.base.index))
@@ -406,9 +408,9 @@ class Cluster:
         self[number].compact(index)
 
 
-def without_n3(entries: int, **config: Any) -> Cluster:
+def without_n3(entries: int, **config: Any) -> RaftCluster:
     """Return three nodes led by n1, in which n3 was isolated before ``entries`` writes ("0", "1", …)."""
-    cluster = Cluster(3, **config)
+    cluster = RaftCluster(3, **config)
     cluster.elect(1)
     cluster.isolate(3)
     for number in range(entries):

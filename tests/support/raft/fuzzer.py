@@ -36,7 +36,7 @@ from kvnode.raft.types import (
 from kvnode.wire_limits import APPEND_ENTRIES_MAX
 from tests.support.clock import derive
 from tests.support.raft.checkers import Invariants, Violation
-from tests.support.raft.cluster import Disk, Node, member
+from tests.support.raft.cluster import Disk, RaftNode, member
 
 _WEIGHTS = {
     "deliver": (40, 80, 120),
@@ -64,7 +64,7 @@ class CoreFuzz:
         self.rare = rare = derive(seed, "core/rare")
         """A separate generator, so that a rare fault does not change the seeds that lack it."""
         self.invariants = Invariants()
-        self.nodes: dict[NodeId, Node] = {}
+        self.nodes: dict[NodeId, RaftNode] = {}
         self.bag: list[Message] = []
         self.cuts: set[tuple[NodeId, NodeId]] = set()
         self.refusals: set[tuple[Term, NodeId]] = set()
@@ -92,17 +92,17 @@ class CoreFuzz:
             self._boot(node_id, first)
 
     def _boot(self, node_id: NodeId, membership: Membership) -> None:
-        node = Node(node_id, Disk(membership=membership), {}, self.rare, lambda *_: None)
+        node = RaftNode(node_id, Disk(membership=membership), {}, self.rare, lambda *_: None)
         node.on_send, node.on_ready, node.on_write = self._on_send, self._on_ready, self._on_write
         node.draw, self.nodes[node_id] = self.rng, node
         self._restart(node)
 
-    def _leaders(self) -> list[Node]:
+    def _leaders(self) -> list[RaftNode]:
         return [node for node in self.nodes.values() if node.up and node.raw.role is Role.LEADER]
 
     # -- checks -------------------------------------------------------------------------------
 
-    def _process_ready(self, node: Node) -> None:
+    def _process_ready(self, node: RaftNode) -> None:
         """Process every pending ``Ready``, and check the invariants before and afterwards."""
         self.invariants.observe(node.id, node.raw)
         node.handle()
@@ -116,7 +116,7 @@ class CoreFuzz:
         if node.raw.role is Role.LEADER:
             self._check_leader(node)
 
-    def _check_leader(self, node: Node) -> None:
+    def _check_leader(self, node: RaftNode) -> None:
         log, term = node.raw.log, node.raw.term
         assert log.last_index >= self.log_ends.get(term, 0), "leader append-only"
         self.log_ends[term] = log.last_index
@@ -135,7 +135,7 @@ class CoreFuzz:
                 assert match <= disk.last_index, "match_index is beyond the log"
                 assert len({disk.term_at(match), log.term_at(match)} - {None}) < 2, "a wrong match"
 
-    def _on_ready(self, node: Node, ready: Ready) -> None:
+    def _on_ready(self, node: RaftNode, ready: Ready) -> None:
         invariants, log = self.invariants, node.raw.log
         invariants.observe(node.id, node.raw)
         if ready.entries or ready.snapshot:
@@ -154,7 +154,7 @@ class CoreFuzz:
         if ready.committed and self.rng.random() < 0.5:
             node.store_durable = max(node.store_durable, ready.committed[-1].index)
 
-    def _on_write(self, node: Node, ready: Ready) -> None:
+    def _on_write(self, node: RaftNode, ready: Ready) -> None:
         if ready.snapshot is not None:
             node.store_durable = node.disk.base.index
             self.invariants.disk_base(node.id, node.disk.base, reset=True)
@@ -162,7 +162,7 @@ class CoreFuzz:
             self.invariants.disk_hard_state(node.id, ready.hard_state)
         self.invariants.disk_entries(node.id, ready.entries)
 
-    def _on_send(self, node: Node, message: Message) -> None:
+    def _on_send(self, node: RaftNode, message: Message) -> None:
         self.invariants.sending(message)
         match message:
             case InstallSnapshot():
@@ -176,7 +176,7 @@ class CoreFuzz:
                 assert message.term == node.disk.hard_state.term, "voted in another term"
         self.bag.append(message)
 
-    def _stream(self, node: Node, message: InstallSnapshot) -> None:
+    def _stream(self, node: RaftNode, message: InstallSnapshot) -> None:
         """Stream the latest state as the driver does. The follower must have rejected an append.
 
         With small batches, a few losses also justify a snapshot.
@@ -216,7 +216,7 @@ class CoreFuzz:
                 if node.up:
                     self._process_ready(node)
 
-    def _restart(self, node: Node) -> None:
+    def _restart(self, node: RaftNode) -> None:
         rng, disk = self.rng, node.disk
         applied = rng.randint(disk.base.index, max(disk.base.index, node.store_durable))
         node.syncs = self.is_varied and self.rare.random() < 0.4
@@ -233,7 +233,7 @@ class CoreFuzz:
         node.start(applied)
         self.invariants.recovered(node.id, disk.hard_state, disk.base, disk.entries)
 
-    def _tick(self, node: Node) -> None:
+    def _tick(self, node: RaftNode) -> None:
         dice = self.rare.random() if self.is_varied else 1.0
         if self.skipped_ticks.get(node.id):
             self.skipped_ticks[node.id] -= 1
@@ -243,11 +243,11 @@ class CoreFuzz:
             for _ in range(self.election_ticks if dice < 0.03 else 1):
                 node.raw.tick()
 
-    def _sync(self, node: Node) -> None:
+    def _sync(self, node: RaftNode) -> None:
         if node.queue:
             node.sync_one()
 
-    def _transfer(self, node: Node) -> None:
+    def _transfer(self, node: RaftNode) -> None:
         others = sorted(node.raw.membership.voters - {node.id})
         if node.raw.role is Role.LEADER and others:
             node.raw.transfer_leadership(self.rng.choice(others))
@@ -291,20 +291,20 @@ class CoreFuzz:
             if other.up and other.id != message.to:
                 other.raw.step(message)
 
-    def _propose(self, node: Node) -> None:
+    def _propose(self, node: RaftNode) -> None:
         self.proposals += 1
         with contextlib.suppress(NotLeader, Overloaded):
             node.raw.propose([b"%d" % self.proposals] * self.rng.choice((1, 1, 3)))
 
-    def _read(self, node: Node) -> None:
+    def _read(self, node: RaftNode) -> None:
         with contextlib.suppress(NotLeader):
             node.raw.read_index(self.invariants.frontier)
 
-    def _crash(self, node: Node) -> None:
+    def _crash(self, node: RaftNode) -> None:
         """Crash a node. An arbitrary prefix of its queued writes becomes durable."""
         node.crash(self.rng.randint(0, len(node.queue)))
 
-    def _compact(self, node: Node) -> None:
+    def _compact(self, node: RaftNode) -> None:
         log = node.raw.log
         limit = min(node.store_durable, log.applied_index, log.stable_index)
         if node.queue or limit <= log.base.index:
@@ -313,7 +313,7 @@ class CoreFuzz:
         assert log.bytes == sum(map(entry_bytes, log._entries))
         self.invariants.disk_base(node.id, log.base, reset=False)
 
-    def _change_membership(self, _node: Node) -> None:
+    def _change_membership(self, _node: RaftNode) -> None:
         rng = self.rng
         leaders = self._leaders()
         if not leaders:
@@ -432,7 +432,7 @@ class CoreFuzz:
         state = "\n".join(str(node.raw.describe()) for node in running)
         raise Violation(f"no progress after the faults ended; goal {goal}\n{state}")
 
-    def _exchange(self, running: list[Node]) -> None:
+    def _exchange(self, running: list[RaftNode]) -> None:
         """Complete all writes, and deliver the messages that are in flight, in order."""
         for node in running:
             while node.queue:

@@ -29,7 +29,7 @@ from kvnode.backup.archive import (
     state_chunks,
     write_container,
 )
-from kvnode.backup.archive.scratch import Scratch
+from kvnode.backup.archive.scratch import ScratchRows
 from kvnode.backup.report import ClusterHasKeys, RestoreFailed, RestoreOptions, RestoreReport
 from kvnode.backup.restore import restore
 from kvnode.backup.spool import ShrinkingFile
@@ -341,7 +341,9 @@ class SnapshotRoutes:
             archive = ShrinkingFile(upload.file)
             container = open_container(cast("IO[bytes]", archive), state, limit, checkpoint)
             loaded = load(
-                container.state, container.meta.index, Scratch(self._settings.spool_dir, checkpoint)
+                container.state,
+                container.meta.index,
+                ScratchRows(self._settings.spool_dir, checkpoint),
             )
             archive.free_during_next_pass()
             return container.meta, loaded

@@ -35,7 +35,7 @@ Outcome = Response | Write | Read | Listing
 DONE: Final = Response(200, VARY)
 
 
-class Change(NamedTuple):
+class RecordChange(NamedTuple):
     """A request that changes an existing service or check."""
 
     request: Request
@@ -186,7 +186,7 @@ class AgentRequests:
 
         return Write(command, written, rejection_head=warning_head(warning))
 
-    def apply(self, change: Change) -> Write | Read:
+    def apply(self, change: RecordChange) -> Write | Read:
         """Apply a change on the node that holds its target.
 
         Raises:
@@ -201,11 +201,11 @@ class AgentRequests:
             return self.write(command, change.respond, if_missed=explain)
         return self.local(options, partial(self._plan_locally, change))
 
-    def _explain_failure(self, change: Change, store: ReadableStore) -> Response:
+    def _explain_failure(self, change: RecordChange, store: ReadableStore) -> Response:
         warning = self.explain_miss(change.request, change.target, store)
         return with_warning(change.respond(False), warning)
 
-    def _plan_locally(self, change: Change, store: ReadableStore) -> Outcome:
+    def _plan_locally(self, change: RecordChange, store: ReadableStore) -> Outcome:
         """Write immediately in the usual case. Any other needs a state that is known to be current."""
         target = change.target
         catalog = unfiltered_catalog(store)
@@ -219,7 +219,7 @@ class AgentRequests:
         command = change.command_for(record.node, target.record_id)
         return self.write(command, change.respond, if_missed=again)
 
-    def _plan(self, change: Change, store: ReadableStore) -> Outcome:
+    def _plan(self, change: RecordChange, store: ReadableStore) -> Outcome:
         target = change.target
         catalog = unfiltered_catalog(store)
         record = target.in_scope(catalog)

@@ -38,8 +38,8 @@ from kvnode.http.routes.services import agent_lists
 from kvnode.http.routes.services.agent_requests import (
     DONE,
     AgentRequests,
-    Change,
     Outcome,
+    RecordChange,
     check_names,
     confirmed,
     id_in_path,
@@ -246,7 +246,7 @@ class RegistrationRoutes:
             return with_warning(DONE, warning)
 
         return self._agent.apply(
-            Change(
+            RecordChange(
                 request,
                 target,
                 lambda node, _: placed_on(node, command),
@@ -283,7 +283,7 @@ class RegistrationRoutes:
         def respond(value: Value) -> Response:
             return with_warning(DONE, advice.DISPLACED) if value == SHARED_SERVICE_ID else DONE
 
-        return self._agent.apply(Change(request, target, command_for, respond))
+        return self._agent.apply(RecordChange(request, target, command_for, respond))
 
     def _is_copy(self, service_id: str) -> bool:
         """Whether this node's instance is removed together with the cluster's."""
@@ -303,7 +303,7 @@ class RegistrationRoutes:
 
         if bodies.targets_member_record(command_for(self._node, target.record_id)):
             return DONE
-        return self._agent.apply(Change(request, target, command_for, lambda _value: DONE))
+        return self._agent.apply(RecordChange(request, target, command_for, lambda _value: DONE))
 
     def report(self, status: str, request: Request) -> Write | Read:
         """Set the status of a TTL check and restart its TTL."""
@@ -341,7 +341,7 @@ class RegistrationRoutes:
             return DONE if value is True else error_response(_no_ttl(check_id), v1=True, write=True)
 
         target = self._agent.target(request, Check, check_id)
-        write = self._agent.apply(Change(request, target, command_for, respond))
+        write = self._agent.apply(RecordChange(request, target, command_for, respond))
         if not self._local_health.is_isolated:
             return write
 

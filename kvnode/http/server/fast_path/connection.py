@@ -13,7 +13,7 @@ from kvnode.http.messages import Response
 from kvnode.http.router import Priority
 from kvnode.http.server.delegation import DelegatedRequest
 from kvnode.http.server.fast_path.context import FastPathContext
-from kvnode.http.server.fast_path.exchange import ExchangeOwner, FastPathExchange, State
+from kvnode.http.server.fast_path.exchange import ConnectionState, ExchangeOwner, FastPathExchange
 from kvnode.http.server.fast_path.framing import (
     check_partial_head,
     count_line_ends,
@@ -139,7 +139,7 @@ class FastPathConnection(ExchangeOwner):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Release the connection. Writes in progress continue, and their responses are discarded."""
-        self.state = State.CLOSED
+        self.state = ConnectionState.CLOSED
         self._received = b""
         self._responses.discard()
         self._drop_delegated()
@@ -173,7 +173,7 @@ class FastPathConnection(ExchangeOwner):
 
     def _process(self, data: bytes) -> None:
         """Start the requests that these bytes complete."""
-        if self.state is not State.OPEN and self._delegated is None:
+        if self.state is not ConnectionState.OPEN and self._delegated is None:
             return
         buffer = self._buffer
         if not buffer:
@@ -200,7 +200,7 @@ class FastPathConnection(ExchangeOwner):
         return not self._is_closing()
 
     def _is_closing(self) -> bool:
-        return self.state is State.CLOSING or self.state is State.CLOSED
+        return self.state is ConnectionState.CLOSING or self.state is ConnectionState.CLOSED
 
     def _is_waiting(self) -> bool:
         """Return whether the next request waits for something other than its own bytes."""
@@ -338,7 +338,7 @@ class FastPathConnection(ExchangeOwner):
                 break
             used += step
         self._consuming = False
-        if self.state is not State.OPEN or used == size:
+        if self.state is not ConnectionState.OPEN or used == size:
             self._buffer.clear()
         elif data is self._buffer:
             del self._buffer[:used]
@@ -357,7 +357,7 @@ class FastPathConnection(ExchangeOwner):
         settings = context.settings
         if self._delegated is not None:
             return self._feed(self._delegated, data, at, size)
-        if self.state is not State.OPEN:
+        if self.state is not ConnectionState.OPEN:
             return 0
         if (
             self._responses.is_paused
@@ -477,7 +477,7 @@ class FastPathConnection(ExchangeOwner):
             return False
         self._open(head)
         self.resume_reading()
-        is_last = self.state is not State.OPEN
+        is_last = self.state is not ConnectionState.OPEN
         self._delegated = DelegatedRequest(
             self, self.client, self._transport, head, is_last=is_last
         )
@@ -545,7 +545,7 @@ class FastPathConnection(ExchangeOwner):
         if self._is_busy():
             self.check_half_close()
             return
-        if self.state is State.DRAINING or self._input is _Input.ENDED:
+        if self.state is ConnectionState.DRAINING or self._input is _Input.ENDED:
             if self._responses.awaits_batch:  # thousands of connections may close in one iteration
                 self.context.batches.add(self.finish, self.abort, self.client.user.key)
             else:
@@ -595,7 +595,7 @@ class FastPathConnection(ExchangeOwner):
         if self._responses.pending:
             return self._wait()  # responses are sent in order
         self.context.pipeline.access_log.record_rejected(self.client.address, response.status)
-        self.state = State.CLOSING
+        self.state = ConnectionState.CLOSING
         self._responses.send()
         transport = self._transport
         transport.write(self.context.encode(response, last=True))
@@ -609,13 +609,17 @@ class FastPathConnection(ExchangeOwner):
     def _close_when_sent(self, now: float) -> None:
         """Close once the transport has written everything, or at the latest after the write timeout."""
         self._responses.send()
-        self.state = State.CLOSING
+        self.state = ConnectionState.CLOSING
         self.deadline = now + self.context.settings.write_timeout_s
         self._transport.close()
 
     def expire(self) -> None:
         """Handle a deadline that had passed at the last sweep."""
-        if self._received or self.state is State.CLOSED or self.deadline > self.context.time():
+        if (
+            self._received
+            or self.state is ConnectionState.CLOSED
+            or self.deadline > self.context.time()
+        ):
             return  # the connection has been active or has closed since then
         if self._is_closing() or self._responses.is_paused:
             self.abort()
@@ -635,6 +639,6 @@ class FastPathConnection(ExchangeOwner):
 
     def abort(self) -> None:
         """Close the connection immediately, discarding buffered data."""
-        if self.state is not State.CLOSED:
-            self.state = State.CLOSING
+        if self.state is not ConnectionState.CLOSED:
+            self.state = ConnectionState.CLOSING
             self._transport.abort()

@@ -14,7 +14,7 @@ from kvnode.http.server.headers import is_blocking
 from kvnode.http.server.pipeline import Client, Exchange, error_response
 
 
-class State(Enum):
+class ConnectionState(Enum):
     """The life cycle of a connection, which only moves forward."""
 
     OPEN = "open"
@@ -37,12 +37,12 @@ class ExchangeOwner(asyncio.Protocol):
     def __init__(self, context: FastPathContext) -> None:
         self.context = context
         self.client = Client(context.pipeline)
-        self.state = State.OPEN
+        self.state = ConnectionState.OPEN
 
     def drain(self) -> None:
         """Accept no further requests."""
-        if self.state is State.OPEN:
-            self.state = State.DRAINING
+        if self.state is ConnectionState.OPEN:
+            self.state = ConnectionState.DRAINING
 
     def flush(self, now: float) -> None:
         """Write the responses that are ready."""
@@ -156,7 +156,9 @@ class FastPathExchange:
         assert self.response is None, "the request already has a response"
         connection = self.connection
         context = connection.context
-        self.response = self.exchange.finish(response, is_sent=connection.state is not State.CLOSED)
+        self.response = self.exchange.finish(
+            response, is_sent=connection.state is not ConnectionState.CLOSED
+        )
         context.pipeline.recorder.fast += 1
         if self.exchange.should_disconnect(response):
             connection.drain()

@@ -8,7 +8,7 @@ from typing import Final, cast
 
 from kvnode.http.admission import LARGE_RESPONSE_BYTES
 from kvnode.http.server.fast_path.context import FastPathContext
-from kvnode.http.server.fast_path.exchange import ExchangeOwner, FastPathExchange, State
+from kvnode.http.server.fast_path.exchange import ConnectionState, ExchangeOwner, FastPathExchange
 from kvnode.http.server.io_batching import SMALL_BYTES
 
 _COPIED_BYTES_MAX: Final = 64 * 1024
@@ -55,7 +55,7 @@ class ResponseQueue:
             pending.popleft()
             if len(response.body) > LARGE_RESPONSE_BYTES:
                 context.admission_control.response_bytes -= len(response.body)
-            last = owner.state is not State.OPEN and not pending
+            last = owner.state is not ConnectionState.OPEN and not pending
             is_http10 = exchange.exchange.head.is_http10
             if len(response.body) > _COPIED_BYTES_MAX:
                 chunks.append(

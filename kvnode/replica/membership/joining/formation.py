@@ -26,7 +26,7 @@ from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member, NodeId
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.membership.joining.admission import JOIN
 from kvnode.replica.membership.joining.bootstrap import (
     Pledge,
@@ -133,9 +133,9 @@ class Formation:
         """Complete an interrupted bootstrap, or start the discovery rounds."""
         node = self._node
         if node.cluster_id:
-            node.life.handle(Event.BECOME_MEMBER)
+            node.life.handle(Trigger.BECOME_MEMBER)
             return
-        node.life.handle(Event.BOOTSTRAP if node.settings.bootstrap_expect else Event.JOIN)
+        node.life.handle(Trigger.BOOTSTRAP if node.settings.bootstrap_expect else Trigger.JOIN)
         pledge = own_pledge(node)
         if pledge is not None and node.raft.log.last_index > 0:
             # The first entry was written but the cluster id was not, so the cluster already exists.
@@ -341,7 +341,7 @@ class Formation:
         node = self._node
         self.reason = f"asking {hello.name} to join its cluster"
         self._joining = True
-        node.life.handle(Event.JOIN)
+        node.life.handle(Trigger.JOIN)
 
         def on_response(
             value: tuple[Hello, NodeId | None] | None, error: KvnodeError | None
@@ -390,7 +390,7 @@ class Formation:
         node = self._node
         node.transport.hello = node.transport.hello._replace(cluster_id=cluster_id)
         self._book.forget_other_clusters(cluster_id)
-        node.life.handle(Event.BECOME_MEMBER)
+        node.life.handle(Trigger.BECOME_MEMBER)
         node.trace("cluster_joined", {"cluster": cluster_id, "term": node.raft.term})
         self._peers.refresh()
         node.wake()

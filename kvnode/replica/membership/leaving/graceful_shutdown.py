@@ -22,7 +22,7 @@ from typing import Any
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scale
 from kvnode.raft.types import NodeId
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.membership.leaving.own_removal import OwnRemoval
 from kvnode.replica.membership.leaving.quorum_check import QuorumCheck
 from kvnode.replica.membership.operation.leadership import Leadership
@@ -117,7 +117,7 @@ class GracefulShutdown:
         if node.life.has_left:  # the node has left the cluster (``leave_request``)
             self._finish()
             return
-        node.life.handle(Event.SHUT_DOWN, _STOPPING)
+        node.life.handle(Trigger.SHUT_DOWN, _STOPPING)
         node.transport.hello = node.transport.hello._replace(stopping=True)
         now = node.scheduler.time()
         self._wait_max_s = node.settings.majority_wait_s if awaits_quorum else 0.0
@@ -287,11 +287,11 @@ class GracefulShutdown:
         """Finish pending requests for at most ``stop_wait_s``, then stop."""
         node = self._node
         if node.life.is_removed:
-            node.life.handle(Event.DRAIN)  # the leader no longer accepts requests from this node
+            node.life.handle(Trigger.DRAIN)  # the leader no longer accepts requests from this node
 
         def end_when_done(deadline: float) -> None:
             if self._is_drained:
-                node.life.handle(Event.DRAIN)
+                node.life.handle(Trigger.DRAIN)
             is_open = not self._is_drained or node.has_requests()
             if is_open and not node.stopped and node.scheduler.time() < deadline:
                 node.scheduler.call_later(node.settings.tick_s, end_when_done, deadline)

@@ -6,12 +6,12 @@ from functools import partial
 
 from kvnode.errors import Removed
 from kvnode.net.cluster_ids import is_successor
-from kvnode.replica.lifecycle import Event
+from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.membership.joining.formation import Formation
 from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
-from kvnode.space.quarantine_cleanup import Position, write_receipt
+from kvnode.space.quarantine_cleanup import CommittedEntry, write_receipt
 
 
 class OwnRemoval:
@@ -50,30 +50,30 @@ class OwnRemoval:
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return
         log = node.raft.log
-        committed = Position(
+        committed = CommittedEntry(
             node.cluster_id or cluster_id, log.term_at(log.commit_index) or 0, log.commit_index
         )
         # If this fails, the copy is only kept for longer. The same worker writes the identity afterwards.
         receipt = partial(write_receipt, node.volume, node.raft.id, committed)
         node.worker.submit(receipt, lambda _value, _error: None)
         if node.life.name == "stopping" or self._leaves:
-            node.life.handle(Event.BEGIN_LEAVE)
+            node.life.handle(Trigger.BEGIN_LEAVE)
             node.identity.set_aside(node.if_durable(self._leave))
             return
         served = bool(self._lag.start_index)
-        node.life.handle(Event.REMOVE, "the cluster removed this node")
+        node.life.handle(Trigger.REMOVE, "the cluster removed this node")
         node.trace("removed_from_cluster", {"term": node.raft.term})
         node.identity.set_aside(node.if_durable(lambda: self._end(served)))
 
     def _leave(self) -> None:
         """Record a removal that this node has requested. The requester then continues."""
         node = self._node
-        node.life.handle(Event.END_LEAVE, "this node left the cluster")
+        node.life.handle(Trigger.END_LEAVE, "this node left the cluster")
         node.trace("left_cluster", {"term": node.raft.term})
 
     def _end(self, served: bool) -> None:
         node = self._node
-        node.life.handle(Event.DRAIN)
+        node.life.handle(Trigger.DRAIN)
         node.fail_requests()
         text = "the cluster removed this node; its data is quarantined at the next start"
         node.fail(Removed(text, served=served))

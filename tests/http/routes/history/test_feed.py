@@ -30,7 +30,7 @@ from kvnode.store.snapshot import load
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine, MemorySnapshot
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 from tests.support.work import Counted, measure
 
@@ -49,7 +49,7 @@ class Event(NamedTuple):
 class Reader:
     """A client of one feed, over a connection of its own."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: HttpNode) -> None:
         self._node = node
         self.status = 0
         self.headers: dict[str, str] = {}
@@ -123,17 +123,17 @@ def value_of(entry: dict[str, Any] | None) -> str | None:
 
 
 @pytest.fixture(params=[True, False], ids=["lean", "aiohttp"])
-async def node(start: Start, request: pytest.FixtureRequest) -> Node:
+async def node(start: Start, request: pytest.FixtureRequest) -> HttpNode:
     return await start(fast_path=request.param, feed_heartbeat_s=30.0)
 
 
-async def feed(node: Node, target: str, last_event_id: str = "") -> Reader:
+async def feed(node: HttpNode, target: str, last_event_id: str = "") -> Reader:
     reader = await Reader(node).open(target, last_event_id)
     assert reader.status == 200, await reader.reader.read(500)
     return reader
 
 
-async def test_feed_starts_at_the_current_index_and_reports_it(node: Node) -> None:
+async def test_feed_starts_at_the_current_index_and_reports_it(node: HttpNode) -> None:
     index = node.replica.apply(KvSet(b"a", b"old"))
     reader = await feed(node, "/v1/watch/")
     assert reader.headers["content-type"] == "text/event-stream; charset=utf-8"
@@ -146,7 +146,7 @@ async def test_feed_starts_at_the_current_index_and_reports_it(node: Node) -> No
     assert brief([event]) == [(str(index + 1), "set", "a", "old", "new")]
 
 
-async def test_each_change_is_sent_once_with_old_and_new_entry(node: Node) -> None:
+async def test_each_change_is_sent_once_with_old_and_new_entry(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"x", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -171,7 +171,7 @@ async def test_each_change_is_sent_once_with_old_and_new_entry(node: Node) -> No
     assert events[3].data["Index"] == base + 6
 
 
-async def test_feed_can_resume_within_a_log_entry(node: Node) -> None:
+async def test_feed_can_resume_within_a_log_entry(node: HttpNode) -> None:
     """A transaction or a tree delete has one index, yet resuming neither skips nor repeats a change
     (RC-66).
     """
@@ -192,7 +192,7 @@ async def test_feed_can_resume_within_a_log_entry(node: Node) -> None:
 
 
 @pytest.mark.parametrize("by_header", [True, False])
-async def test_feed_resumes_without_a_gap(node: Node, by_header: bool) -> None:
+async def test_feed_resumes_without_a_gap(node: HttpNode, by_header: bool) -> None:
     for number in range(600):
         node.replica.apply(
             KvSet(b"a/%d" % (number % 7), b"%d" % number), KvSet(b"b", b"%d" % number)
@@ -207,21 +207,21 @@ async def test_feed_resumes_without_a_gap(node: Node, by_header: bool) -> None:
     assert [value_of(event.data["New"]) for event in events] == [str(n) for n in range(201, 600)]
 
 
-async def test_last_event_id_overrides_the_index_parameter(node: Node) -> None:
+async def test_last_event_id_overrides_the_index_parameter(node: HttpNode) -> None:
     """A browser reconnects to the same URL and adds the header."""
     last = node.replica.apply(KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
     reader = await feed(node, f"/v1/watch/?index={last - 2}&initial", str(last - 1))
     assert brief((await reader.until("ready"))[1:]) == [(str(last), "set", "a", "2", "3")]
 
 
-async def test_purged_value_is_not_sent_as_an_empty_value(node: Node) -> None:
+async def test_purged_value_is_not_sent_as_an_empty_value(node: HttpNode) -> None:
     last = node.replica.apply(KvSet(b"a", b"secret"), KvSet(b"a", b"2"), PurgeHistory(b"a"))
     reader = await feed(node, "/v1/watch/", str(last - 3))
     purged, rotated = (await reader.until("ready"))[1:]
     assert (purged.name, rotated.name, rotated.data["OldPurged"]) == ("purged", "set", True)
 
 
-async def test_compacted_position_is_rejected_with_410(node: Node) -> None:
+async def test_compacted_position_is_rejected_with_410(node: HttpNode) -> None:
     last = node.replica.apply(KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvSet(b"a", b"3"))
     node.replica.apply(TrimHistory(last - 1))
     for since in ("0", str(last - 2), f"{last - 1}.1"):
@@ -232,7 +232,7 @@ async def test_compacted_position_is_rejected_with_410(node: Node) -> None:
     assert brief((await (await feed(node, "/v1/watch/", str(last - 1))).until("ready"))[1:])
 
 
-async def test_future_position_is_rejected_with_410(node: Node) -> None:
+async def test_future_position_is_rejected_with_410(node: HttpNode) -> None:
     """Such a position comes from another cluster, or from before a restore."""
     node.replica.apply(KvSet(b"a", b"1"))
     for since in ("99", "99.4"):
@@ -241,7 +241,7 @@ async def test_future_position_is_rejected_with_410(node: Node) -> None:
         assert b"99 lies in the future" in await reader.reader.read(500)
 
 
-async def test_stale_feed_waits_until_the_node_catches_up(node: Node) -> None:
+async def test_stale_feed_waits_until_the_node_catches_up(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b"1"))
     index = node.replica.store.applied_index
     reader = await feed(node, "/v1/watch/?stale", str(index + 1))
@@ -251,7 +251,7 @@ async def test_stale_feed_waits_until_the_node_catches_up(node: Node) -> None:
     assert [event.id for event in events] == [str(index + 2)]
 
 
-async def test_initial_sends_the_existing_keys_first(node: Node) -> None:
+async def test_initial_sends_the_existing_keys_first(node: HttpNode) -> None:
     for number in range(300):
         node.replica.apply(KvSet(b"a/%03d" % number, b"%d" % number))
     last = node.replica.apply(KvSet(b"b", b""))
@@ -266,7 +266,7 @@ async def test_initial_sends_the_existing_keys_first(node: Node) -> None:
     assert [event.id for event in await reader.take(1)] == [str(last + 1)]
 
 
-async def test_changes_during_the_initial_state_follow_it(node: Node) -> None:
+async def test_changes_during_the_initial_state_follow_it(node: HttpNode) -> None:
     for number in range(200):
         node.replica.apply(KvSet(b"a/%03d" % number, bytes(20_000)))
     reader = await feed(node, "/v1/watch/a/?initial")
@@ -319,7 +319,7 @@ async def test_isolation_is_reported_without_waiting_for_the_heartbeat(start: St
     assert [beat.id for beat in beats] == [str(index), ""]
 
 
-async def test_client_that_falls_behind_the_history_gets_a_compacted_event(node: Node) -> None:
+async def test_client_that_falls_behind_the_history_gets_a_compacted_event(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b"0"))
     since = node.replica.store.applied_index
     for number in range(300):
@@ -335,7 +335,7 @@ async def test_client_that_falls_behind_the_history_gets_a_compacted_event(node:
     assert len(ids) < 297
 
 
-async def test_snapshot_install_leaves_no_gap(node: Node) -> None:
+async def test_snapshot_install_leaves_no_gap(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b"1"))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -358,7 +358,7 @@ async def test_snapshot_install_leaves_no_gap(node: Node) -> None:
     ]
 
 
-async def test_unread_change_survives_the_discarding_of_the_state(node: Node) -> None:
+async def test_unread_change_survives_the_discarding_of_the_state(node: HttpNode) -> None:
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
     replica, store = node.replica, node.replica.store
@@ -372,7 +372,7 @@ async def test_unread_change_survives_the_discarding_of_the_state(node: Node) ->
     assert brief(await reader.take(1)) == [(str(index), "set", "a", None, "1")]
 
 
-async def test_snapshot_beyond_the_history_causes_a_compacted_event(node: Node) -> None:
+async def test_snapshot_beyond_the_history_causes_a_compacted_event(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b"1"))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -385,7 +385,7 @@ async def test_snapshot_beyond_the_history_causes_a_compacted_event(node: Node) 
     assert (event.name, event.data["Oldest"]) == ("compacted", 71)
 
 
-async def test_feed_cannot_resume_when_history_is_disabled(node: Node) -> None:
+async def test_feed_cannot_resume_when_history_is_disabled(node: HttpNode) -> None:
     last = node.replica.apply(KvSet(b"a", b"1"), TrimHistory(0, recording=False))
     assert (await Reader(node).open("/v1/watch/a", str(last - 1))).status == 410
     reader = await feed(node, "/v1/watch/a")
@@ -395,7 +395,7 @@ async def test_feed_cannot_resume_when_history_is_disabled(node: Node) -> None:
     assert event.name == "compacted", "a missed change must not be skipped silently"
 
 
-async def test_large_value_arrives_intact(node: Node) -> None:
+async def test_large_value_arrives_intact(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", bytes(500_000)))
     reader = await feed(node, "/v1/watch/a?index=0")
     node.replica.apply(KvSet(b"a", b"x" * 512_000))
@@ -405,7 +405,7 @@ async def test_large_value_arrives_intact(node: Node) -> None:
 
 
 async def test_feeds_on_one_prefix_share_encoded_changes(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Feeds on other prefixes are not woken."""
     node.replica.apply(KvSet(b"z", b""))
@@ -428,7 +428,7 @@ async def test_feeds_on_one_prefix_share_encoded_changes(
 
 
 @pytest.mark.usefixtures("short_linger")
-async def test_disconnect_releases_the_feed(node: Node) -> None:
+async def test_disconnect_releases_the_feed(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -459,7 +459,7 @@ async def test_unread_initial_state_ends_with_a_cut_event(start: Start) -> None:
     assert "did not read" in events[-1].data["Error"]
 
 
-async def test_shutdown_ends_feeds_cleanly(node: Node) -> None:
+async def test_shutdown_ends_feeds_cleanly(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b""))
     reader = await feed(node, "/v1/watch/a")
     await reader.until("ready")
@@ -485,18 +485,18 @@ async def test_shutdown_ends_feeds_cleanly(node: Node) -> None:
     ],
 )
 async def test_invalid_request_is_rejected(
-    node: Node, target: str, last_event_id: str, status: int
+    node: HttpNode, target: str, last_event_id: str, status: int
 ) -> None:
     assert (await Reader(node).open(target, last_event_id)).status == status
 
 
-async def test_only_a_stale_feed_starts_without_a_leader(node: Node) -> None:
+async def test_only_a_stale_feed_starts_without_a_leader(node: HttpNode) -> None:
     node.replica.read_error = NoLeader()
     assert (await Reader(node).open("/v1/watch/")).status == 500
     assert (await feed(node, "/v1/watch/?stale")).status == 200
 
 
-async def test_other_methods_are_rejected(node: Node) -> None:
+async def test_other_methods_are_rejected(node: HttpNode) -> None:
     _, writer = streams = await node.connect()
     writer.write(b"PUT /v1/watch/a HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
     assert (await read_response(streams[0])).status == 405
@@ -510,7 +510,7 @@ def test_event_ids_are_parsed() -> None:
         assert parse_event_id(bad) is None
 
 
-async def test_waiting_feeds_resume_in_order_and_in_batches(node: Node) -> None:
+async def test_waiting_feeds_resume_in_order_and_in_batches(node: HttpNode) -> None:
     """Resuming all of them in one iteration would stall the event loop (RC-69)."""
     loop = asyncio.get_running_loop()
     feeds = feed_module.Feeds(node.replica, HttpSettings(node_name="n"))
@@ -578,7 +578,7 @@ async def until_ready(chunks: AsyncGenerator[bytes, None]) -> list[Event]:
 
 
 @pytest.fixture
-def feeds(node: Node, monkeypatch: pytest.MonkeyPatch) -> feed_module.Feeds:
+def feeds(node: HttpNode, monkeypatch: pytest.MonkeyPatch) -> feed_module.Feeds:
     """Return feeds of which only one reads per loop iteration, ten rows at a time."""
     monkeypatch.setattr("kvnode.scheduling.budget_table.FEED_S", 0.0)
     monkeypatch.setattr(feed_module, "_ROWS_MAX", 10)
@@ -594,7 +594,7 @@ def counted(monkeypatch: pytest.MonkeyPatch) -> Counted:
 
 
 async def test_lagging_feeds_are_served_round_robin(
-    node: Node, feeds: feed_module.Feeds, counted: Counted
+    node: HttpNode, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
     """No feed stalls the loop (RC-69) or waits until another has caught up."""
     last = node.replica.apply(*[KvSet(b"a/%d" % number, b"x") for number in range(200)])
@@ -612,7 +612,7 @@ async def test_lagging_feeds_are_served_round_robin(
 
 
 async def test_initial_state_yields_while_skipping_tombstones(
-    node: Node, feeds: feed_module.Feeds, counted: Counted
+    node: HttpNode, feeds: feed_module.Feeds, counted: Counted
 ) -> None:
     keys = [b"a/%d" % number for number in range(100)]
     node.replica.apply(*[KvSet(key, b"x") for key in keys], *map(KvDelete, keys))
@@ -622,7 +622,7 @@ async def test_initial_state_yields_while_skipping_tombstones(
 
 
 async def test_change_during_a_slow_read_is_not_missed(
-    node: Node, feeds: feed_module.Feeds
+    node: HttpNode, feeds: feed_module.Feeds
 ) -> None:
     """While a feed waits for its client to read, it has no watcher registered."""
     chunks = await begun(feeds, node.replica.store, None)
@@ -636,7 +636,7 @@ async def test_change_during_a_slow_read_is_not_missed(
 
 @pytest.mark.parametrize("hidden", [0, 8, 9, 35])
 async def test_event_ids_do_not_reveal_hidden_changes(
-    node: Node, feeds: feed_module.Feeds, hidden: int
+    node: HttpNode, feeds: feed_module.Feeds, hidden: int
 ) -> None:
     """This holds wherever a read of the history ends among the changes."""
     secret = [b"a/%d/secret/%d" % (part, at) for part in (1, 2) for at in range(hidden)]
@@ -656,12 +656,12 @@ async def stall(chunks: AsyncGenerator[bytes, None]) -> AsyncGenerator[bytes, No
     return chunks
 
 
-def seen_by(node: Node, viewer: str, prefix: str = "a/") -> Any:
+def seen_by(node: HttpNode, viewer: str, prefix: str = "a/") -> Any:
     rules = [Rule("key", prefix, True, Access.READ)]
     return AclFilteredStore(node.replica.store, Authorizer(rules, default_allow=False), viewer)
 
 
-async def test_feeds_of_different_tokens_hold_a_change_once(node: Node, feeds) -> None:
+async def test_feeds_of_different_tokens_hold_a_change_once(node: HttpNode, feeds) -> None:
     point = ResumePoint(node.replica.apply(KvSet(b"a/1", bytes(90_000))) - 1, -1)
     stalled = [await stall(await begun(feeds, seen_by(node, name), point)) for name in "abcd"]
     assert 120_000 < feeds.memory.reserved < 121_000
@@ -671,7 +671,7 @@ async def test_feeds_of_different_tokens_hold_a_change_once(node: Node, feeds) -
 
 
 async def test_feeds_that_wait_for_memory_inside_an_entry_send_each_change_once(
-    node: Node, feeds
+    node: HttpNode, feeds
 ) -> None:
     feeds.memory = FairBudget(100_000)
     node.replica.apply(*[KvSet(b"a/%d" % n, bytes(70_000 if n % 3 else 9)) for n in range(8)])
@@ -686,7 +686,7 @@ async def test_feeds_that_wait_for_memory_inside_an_entry_send_each_change_once(
 
 @pytest.mark.parametrize("query", [b"initial", b""])
 async def test_stalled_feed_delays_only_its_own_client_and_is_evicted(
-    node: Node, feeds, query
+    node: HttpNode, feeds, query
 ) -> None:
     feeds.memory, feeds.initials = FairBudget(300_000), FairBudget(2)
     last = node.replica.apply(*[KvSet(b"a/%d" % n, bytes(90_000)) for n in range(2)])
@@ -701,7 +701,7 @@ async def test_stalled_feed_delays_only_its_own_client_and_is_evicted(
         await anext(stalled)
 
 
-async def test_initial_state_follows_the_current_rules_of_its_token(node: Node, feeds) -> None:
+async def test_initial_state_follows_the_current_rules_of_its_token(node: HttpNode, feeds) -> None:
     node.replica.apply(*[KvSet(b"a/%d" % n, bytes(90_000)) for n in range(5)])
     data = b""
 

@@ -9,11 +9,11 @@ import pytest
 
 from kvnode.store.commands.history import TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvSet
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 
 @pytest.fixture(params=[True, False], ids=["lean", "aiohttp"])
-async def node(start: Start, request: pytest.FixtureRequest) -> Node:
+async def node(start: Start, request: pytest.FixtureRequest) -> HttpNode:
     return await start(fast_path=request.param)
 
 
@@ -24,7 +24,7 @@ def values(document: Any) -> list[tuple[int, str | None, bytes | None]]:
     ]
 
 
-async def test_history_lists_the_newest_revision_first(node: Node) -> None:
+async def test_history_lists_the_newest_revision_first(node: HttpNode) -> None:
     last = node.replica.apply(
         KvSet(b"a", b"1"), KvSet(b"a", b"2", 5), KvSet(b"b", b""), KvDelete(b"a")
     )
@@ -43,7 +43,7 @@ async def test_history_lists_the_newest_revision_first(node: Node) -> None:
     assert "x-kvnode-more" not in response.headers
 
 
-async def test_history_is_limited_and_reports_more(node: Node) -> None:
+async def test_history_is_limited_and_reports_more(node: HttpNode) -> None:
     node.replica.apply(*[KvSet(b"a", b"%d" % number) for number in range(30)])
     assert len((await node.request("GET", "/v1/kv/a?history")).json) == 20
     response = await node.request("GET", "/v1/kv/a?history&limit=2")
@@ -52,7 +52,7 @@ async def test_history_is_limited_and_reports_more(node: Node) -> None:
     assert len((await node.request("GET", "/v1/kv/a?history&limit=1000")).json) == 30
 
 
-async def test_revision_older_than_the_history_has_no_cause(node: Node) -> None:
+async def test_revision_older_than_the_history_has_no_cause(node: HttpNode) -> None:
     last = node.replica.apply(KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     node.replica.apply(TrimHistory(last - 1))
     response = await node.request("GET", "/v1/kv/a?history")
@@ -60,13 +60,13 @@ async def test_revision_older_than_the_history_has_no_cause(node: Node) -> None:
     assert response.headers["x-kvnode-oldest-index"] == str(last - 1)
 
 
-async def test_history_of_an_unknown_key_is_404(node: Node) -> None:
+async def test_history_of_an_unknown_key_is_404(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b"1"))
     response = await node.request("GET", "/v1/kv/b?history")
     assert (response.status, response.body) == (404, b"")
 
 
-async def test_as_of_returns_the_earlier_value(node: Node) -> None:
+async def test_as_of_returns_the_earlier_value(node: HttpNode) -> None:
     last = node.replica.apply(
         KvSet(b"a", b"1"), KvSet(b"a", b"2"), KvDelete(b"a"), KvSet(b"a", b"4")
     )
@@ -82,7 +82,7 @@ async def test_as_of_returns_the_earlier_value(node: Node) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/kv/a"])
-async def test_index_outside_the_history_is_410(node: Node, path: str) -> None:
+async def test_index_outside_the_history_is_410(node: HttpNode, path: str) -> None:
     last = node.replica.apply(KvSet(b"a", b"1"), KvSet(b"a", b"2"))
     node.replica.apply(TrimHistory(last))
     response = await node.request("GET", f"{path}?as_of={last - 1}")
@@ -100,17 +100,17 @@ async def test_index_outside_the_history_is_410(node: Node, path: str) -> None:
         "as_of=18446744073709551616",
     ],
 )  # fmt: skip
-async def test_invalid_parameters_are_rejected(node: Node, query: str) -> None:
+async def test_invalid_parameters_are_rejected(node: HttpNode, query: str) -> None:
     node.replica.apply(KvSet(b"a", b"1"))
     for path in ("/v1/kv/a", "/kv/a"):
         assert (await node.request("GET", f"{path}?{query}")).status == 400
 
 
-async def test_history_requires_a_key(node: Node) -> None:
+async def test_history_requires_a_key(node: HttpNode) -> None:
     assert (await node.request("GET", "/v1/kv/?history")).status == 400
 
 
-async def test_plain_route_returns_the_same_history(node: Node) -> None:
+async def test_plain_route_returns_the_same_history(node: HttpNode) -> None:
     node.replica.apply(KvSet(b"a", b"1"))
     own, consul = [await node.request("GET", f"{path}?history") for path in ("/kv/a", "/v1/kv/a")]
     assert own.json == consul.json

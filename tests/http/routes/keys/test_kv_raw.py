@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from tests.support.server import Node, Start
     ],
     ids=["ascii", "utf-8", "latin-1", "truncated"],
 )
-async def test_only_valid_utf8_is_declared(node: Node, value: bytes, charset: str) -> None:
+async def test_only_valid_utf8_is_declared(node: HttpNode, value: bytes, charset: str) -> None:
     index = (await node.request("POST", "/kv/a", value)).headers["x-kvnode-index"]
     expected = {"/kv/a": charset, f"/kv/a?as_of={index}": charset, "/v1/kv/a?raw": ""}
     for target, suffix in expected.items():
@@ -46,7 +46,7 @@ async def test_only_valid_utf8_is_declared(node: Node, value: bytes, charset: st
     ],
 )
 async def test_only_a_probable_mistake_gets_a_warning(
-    node: Node, line: str, content_type: str, status: int, advice: str
+    node: HttpNode, line: str, content_type: str, status: int, advice: str
 ) -> None:
     await node.request("PUT", "/kv/app/a", "1")
     response = await node.request(*line.split(), headers={"Content-Type": content_type})

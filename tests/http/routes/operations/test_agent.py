@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.http.routes.operations import host
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 
 async def test_self_has_the_fields_that_clients_read(start: Start) -> None:
@@ -37,7 +37,7 @@ async def test_self_has_the_fields_that_clients_read(start: Start) -> None:
     assert (stats["serf_lan"]["members"], stats["serf_lan"]["failed"]) == ("3", "1")
 
 
-async def test_node_lists_itself_before_it_has_joined(node: Node) -> None:
+async def test_node_lists_itself_before_it_has_joined(node: HttpNode) -> None:
     node.replica.report(members=())
     member = (await node.request("GET", "/v1/agent/self")).json["Member"]
     assert (member["Name"], member["Status"], member["Addr"]) == ("kvnode-0", 1, "10.0.0.1")
@@ -63,7 +63,7 @@ async def test_members_are_listed_with_address_and_status(start: Start) -> None:
     )
 
 
-async def test_version_and_host(node: Node) -> None:
+async def test_version_and_host(node: HttpNode) -> None:
     version = (await node.request("GET", "/v1/agent/version")).json
     assert list(version) == ["SHA", "BuildDate", "HumanVersion", "FIPS"]
     facts = (await node.request("GET", "/v1/agent/host")).json
@@ -85,7 +85,7 @@ def test_unreadable_host_section_is_reported_under_errors(monkeypatch: pytest.Mo
     assert facts["Host"] is not None
 
 
-async def test_metrics_are_served_as_json_and_prometheus_text(node: Node) -> None:
+async def test_metrics_are_served_as_json_and_prometheus_text(node: HttpNode) -> None:
     await node.request("GET", "/v1/agent/version")
     document = (await node.request("GET", "/v1/agent/metrics")).json
     assert list(document) == ["Timestamp", "Gauges", "Points", "Counters", "Samples"]
@@ -129,7 +129,7 @@ async def test_monitor_streams_log_lines_until_the_client_disconnects(start: Sta
     assert requested == [("warn", True)]
 
 
-async def test_unknown_log_level_is_rejected(node: Node) -> None:
+async def test_unknown_log_level_is_rejected(node: HttpNode) -> None:
     response = await node.request("GET", "/v1/agent/monitor?loglevel=foo")
     assert (response.status, response.text) == (400, "Unknown log level: foo")
     # this node has no log stream
@@ -150,17 +150,17 @@ async def test_unknown_log_level_is_rejected(node: Node) -> None:
     ],
 )
 async def test_acl_routes_return_401_when_acls_are_disabled(
-    node: Node, method: str, path: str
+    node: HttpNode, method: str, path: str
 ) -> None:
     response = await node.request(method, path)
     assert (response.status, response.text) == (401, "ACL support disabled")
 
 
-async def test_unknown_acl_route_is_404(node: Node) -> None:
+async def test_unknown_acl_route_is_404(node: HttpNode) -> None:
     assert (await node.request("GET", "/v1/acl/none")).status == 404
 
 
-async def test_coordinate_routes_are_empty(node: Node) -> None:
+async def test_coordinate_routes_are_empty(node: HttpNode) -> None:
     assert (await node.request("GET", "/v1/coordinate/datacenters")).body == b"[]"
     nodes = await node.request("GET", "/v1/coordinate/nodes")
     assert (nodes.body, nodes.index) == (b"[]", 1)

@@ -12,13 +12,13 @@ from kvnode.backup.archive.state import EXTRA
 from kvnode.errors import BadArchive
 from kvnode.store.client_limits import CLIENT_LIMITS_MAX
 from tests.support.acl.client import AclClient, secret_for
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 LIMIT = "/limits/192.0.2.1"
 LISTED = [{"Client": "192.0.2.1", "Kind": "address", "RequestsPerSecond": 2.5, "Description": ""}]
 
 
-async def test_writes_report_whether_they_changed_anything(node: Node) -> None:
+async def test_writes_report_whether_they_changed_anything(node: HttpNode) -> None:
     assert await node.request_json("PUT", f"{LIMIT}?rate=2.5") is True
     assert await node.request_json("PUT", "/limits/::ffff:192.0.2.1?rate=2.5") is False
     assert await node.request_json("GET", "/limits") == LISTED
@@ -68,7 +68,7 @@ async def test_description_needs_acl_read(start: Start) -> None:
         assert limit["Description"] == description
 
 
-async def test_full_table_still_accepts_changes(node: Node) -> None:
+async def test_full_table_still_accepts_changes(node: HttpNode) -> None:
     for number in range(CLIENT_LIMITS_MAX):
         await node.request_json("PUT", f"/limits/192.0.2.{number}?rate=1")
     assert (await node.request("PUT", "/limits/198.51.100.1?rate=1")).status == 409
@@ -76,7 +76,7 @@ async def test_full_table_still_accepts_changes(node: Node) -> None:
 
 
 @pytest.mark.real_time
-async def test_restore_replaces_the_limits(node: Node) -> None:
+async def test_restore_replaces_the_limits(node: HttpNode) -> None:
     await node.request_json("PUT", f"{LIMIT}?rate=2.5")
     await node.request_json("PUT", "/quotas/a?keys=1")
     archive = (await node.request("GET", "/v1/snapshot")).body
@@ -89,9 +89,9 @@ async def test_restore_replaces_the_limits(node: Node) -> None:
 
 @pytest.mark.real_time
 @pytest.mark.feature_level(6)
-async def test_no_limit_is_stored_before_the_upgrade(node: Node) -> None:
+async def test_no_limit_is_stored_before_the_upgrade(node: HttpNode) -> None:
     assert (await node.request("PUT", f"{LIMIT}?rate=1")).status == 409
-    async with Node() as upgraded:
+    async with HttpNode() as upgraded:
         await upgraded.request_json("PUT", f"{LIMIT}?rate=1")
         archive = (await upgraded.request("GET", "/v1/snapshot")).body
     assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200

@@ -12,24 +12,24 @@ from kvnode.http.usage import SAMPLED_KEY_BYTES_MAX, Sample
 from kvnode.http.usage_report import combine, main_request
 from kvnode.replica.member_reports import ClientUsage, Load, MainRequest
 from tests.http.server.raw_http import request, talk
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 ALL_KEYS = 'key_prefix "" { policy = "write" }'
 
 
-async def create_token(node: Node, name: str, rules: str = ALL_KEYS) -> Any:
+async def create_token(node: HttpNode, name: str, rules: str = ALL_KEYS) -> Any:
     await node.request("PUT", "/v1/acl/policy", json.dumps({"Name": name, "Rules": rules}))
     body = json.dumps({"Description": name, "Policies": [{"Name": name}]})
     return (await node.request("PUT", "/v1/acl/token", body)).json
 
 
-async def send(node: Node, secret: str, path: str, method: str = "GET") -> int:
+async def send(node: HttpNode, secret: str, path: str, method: str = "GET") -> int:
     headers = f"X-Consul-Token: {secret}\r\nAccept-Encoding: gzip\r\n".encode()
     return (await talk(node, request(method, path, None, headers)))[0].status
 
 
-async def usage_of(node: Node, query: str = "", **options: Any) -> Any:
+async def usage_of(node: HttpNode, query: str = "", **options: Any) -> Any:
     return (await node.request("GET", f"/usage/cluster{query}", **options)).json
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvnode.errors import NoLeader
 from tests.support.replicas import ME, OTHER, THIRD, ObservedReplica
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 CONFIGURATION = "/v1/operator/autopilot/configuration"
 FULL = {
@@ -25,7 +25,7 @@ FULL = {
 
 
 @pytest.fixture
-async def node(start: Start) -> Node:
+async def node(start: Start) -> HttpNode:
     return await start(replica=ObservedReplica(3))
 
 
@@ -33,7 +33,7 @@ async def node(start: Start) -> Node:
 
 
 @pytest.mark.parametrize("query", [f"id={OTHER}", "address=10.0.0.2:8300", "name=kvnode-1"])
-async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -> None:
+async def test_a_peer_is_removed_by_id_address_or_name(node: HttpNode, query: str) -> None:
     response = await node.request("DELETE", f"/v1/operator/raft/peer?{query}")
     assert (response.status, response.body) == (200, b"")
     assert node.replica.member_ids() == [ME, THIRD]
@@ -50,14 +50,14 @@ async def test_a_peer_is_removed_by_id_address_or_name(node: Node, query: str) -
     ],
 )  # fmt: skip
 async def test_removing_an_unknown_peer_fails(
-    node: Node, query: str, status: int, text: str
+    node: HttpNode, query: str, status: int, text: str
 ) -> None:
     response = await node.request("DELETE", f"/v1/operator/raft/peer{query}")
     assert (response.status, response.text) == (status, text)
     assert node.replica.member_ids() == [ME, OTHER, THIRD]
 
 
-async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
+async def test_ambiguous_peer_name_requires_an_id(node: HttpNode) -> None:
     """An old and a new incarnation of a node can share a name."""
     members = node.replica.status().members
     node.replica.report(members=(members[0], members[1]._replace(name="kvnode-0")))
@@ -71,7 +71,7 @@ async def test_ambiguous_peer_name_requires_an_id(node: Node) -> None:
 # -- autopilot configuration
 
 
-async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
+async def test_autopilot_fields_are_in_consuls_order(node: HttpNode) -> None:
     response = await node.request("GET", CONFIGURATION)
     assert response.text == (
         '{"CleanupDeadServers":true,"LastContactThreshold":"200ms","MaxTrailingLogs":250,"MinQuorum":0,'
@@ -80,7 +80,7 @@ async def test_autopilot_fields_are_in_consuls_order(node: Node) -> None:
     )
 
 
-async def test_autopilot_update_is_read_back(node: Node) -> None:
+async def test_autopilot_update_is_read_back(node: HttpNode) -> None:
     response = await node.request("PUT", CONFIGURATION, json.dumps(FULL))
     assert (response.status, response.text) == (200, "true")
     found = (await node.request("GET", CONFIGURATION)).json
@@ -88,7 +88,7 @@ async def test_autopilot_update_is_read_back(node: Node) -> None:
     assert found["CreateIndex"] == found["ModifyIndex"] > 0
 
 
-async def test_missing_autopilot_fields_become_zero_and_names_ignore_case(node: Node) -> None:
+async def test_missing_autopilot_fields_become_zero_and_names_ignore_case(node: HttpNode) -> None:
     """As in Consul, a duration may also be a number of nanoseconds."""
     body = '{"lastcontactthreshold": 5000000, "ModifyIndex": 7}'
     assert (await node.request("PUT", CONFIGURATION, body)).text == "true"
@@ -97,7 +97,7 @@ async def test_missing_autopilot_fields_become_zero_and_names_ignore_case(node: 
     assert (found["CleanupDeadServers"], found["ServerStabilizationTime"]) == (False, "0s")
 
 
-async def test_autopilot_update_supports_cas(node: Node) -> None:
+async def test_autopilot_update_supports_cas(node: HttpNode) -> None:
     async def put(cas: int) -> str:
         return (await node.request("PUT", f"{CONFIGURATION}?cas={cas}", "{}")).text
 
@@ -128,7 +128,7 @@ async def test_autopilot_update_supports_cas(node: Node) -> None:
     ],
 )  # fmt: skip
 async def test_invalid_autopilot_update_is_not_proposed(
-    node: Node, query: str, body: str, reason: str
+    node: HttpNode, query: str, body: str, reason: str
 ) -> None:
     response = await node.request("PUT", CONFIGURATION + query, body)
     assert response.status == 400
@@ -136,7 +136,7 @@ async def test_invalid_autopilot_update_is_not_proposed(
     assert node.replica.commands == []
 
 
-async def test_missing_leader_gives_consuls_error(node: Node) -> None:
+async def test_missing_leader_gives_consuls_error(node: HttpNode) -> None:
     node.replica.write_error = node.replica.read_error = NoLeader("No cluster leader")
     for method, path in (
         ("PUT", CONFIGURATION),
@@ -152,7 +152,7 @@ async def test_missing_leader_gives_consuls_error(node: Node) -> None:
 # -- health, state, usage, keyring
 
 
-async def test_health_has_consuls_fields(node: Node) -> None:
+async def test_health_has_consuls_fields(node: HttpNode) -> None:
     response = await node.request("GET", "/v1/operator/autopilot/health")
     assert response.status == 200
     assert list(response.json) == ["Healthy", "FailureTolerance", "Servers"]
@@ -167,7 +167,7 @@ async def test_health_has_consuls_fields(node: Node) -> None:
     assert len(since) == len("2026-01-02T03:04:05Z")
 
 
-async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
+async def test_unhealthy_cluster_is_429_with_the_usual_body(node: HttpNode) -> None:
     node.replica.stop_member(1)
     response = await node.request("GET", "/v1/operator/autopilot/health")
     assert response.status == 429
@@ -181,14 +181,14 @@ async def test_unhealthy_cluster_is_429_with_the_usual_body(node: Node) -> None:
     assert state.json["Servers"][ME]["Status"] == "leader"
 
 
-async def test_usage_counts_nodes_and_their_service(node: Node) -> None:
+async def test_usage_counts_nodes_and_their_service(node: HttpNode) -> None:
     response = await node.request("GET", "/v1/operator/usage")
     counts = response.json["Usage"]["dc1"]
     assert (counts["Nodes"], counts["Services"], counts["ServiceInstances"]) == (3, 1, 3)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "POST", "DELETE"])
-async def test_keyring_routes_return_an_error(node: Node, method: str) -> None:
+async def test_keyring_routes_return_an_error(node: HttpNode, method: str) -> None:
     response = await node.request(method, "/v1/operator/keyring")
     assert response.status == 500
     assert "encryption not enabled" in response.text
@@ -197,7 +197,7 @@ async def test_keyring_routes_return_an_error(node: Node, method: str) -> None:
 @pytest.mark.parametrize(
     "path", [CONFIGURATION, "/v1/operator/autopilot/health", "/v1/operator/usage"]
 )
-async def test_another_datacenter_is_unknown(node: Node, path: str) -> None:
+async def test_another_datacenter_is_unknown(node: HttpNode, path: str) -> None:
     response = await node.request("GET", f"{path}?dc=elsewhere")
     assert (response.status, response.text) == (500, "No path to datacenter")
 
@@ -215,7 +215,7 @@ async def test_datacenter_matches_in_any_case(start: Start, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["kvnode-1", "kvnode-1.dc1?prune"])
-async def test_force_leave_removes_a_member_by_name(node: Node, name: str) -> None:
+async def test_force_leave_removes_a_member_by_name(node: HttpNode, name: str) -> None:
     node.replica.stop_member(1)
     response = await node.request("PUT", f"/v1/agent/force-leave/{name}")
     assert (response.status, response.body) == (200, b"")
@@ -224,7 +224,7 @@ async def test_force_leave_removes_a_member_by_name(node: Node, name: str) -> No
     assert (response.status, response.text) == (500, "agent: No node found with name 'nobody'")
 
 
-async def test_join_passes_the_address_and_reports_failure(node: Node) -> None:
+async def test_join_passes_the_address_and_reports_failure(node: HttpNode) -> None:
     response = await node.request("PUT", "/v1/agent/join/10.0.0.2:8300")
     assert (response.status, response.body) == (200, b"")
     response = await node.request("PUT", "/v1/agent/join/10.0.0.9")

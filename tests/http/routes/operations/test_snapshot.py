@@ -28,7 +28,7 @@ from kvnode.store.encoding.catalog import Service
 from tests.support.archives import ID, archive, key, state
 from tests.support.http.wire import Wire
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 PATH = "/v1/snapshot"
@@ -38,7 +38,7 @@ def check(data: bytes) -> int:
     return open_container(io.BytesIO(data), io.BytesIO(), 1 << 30, lambda _size: None).meta.index
 
 
-async def test_save_responds_with_consuls_headers(node: Node) -> None:
+async def test_save_responds_with_consuls_headers(node: HttpNode) -> None:
     await node.request("PUT", "/v1/kv/a", b"1")
     index = node.replica.store.data_index
     response = await node.request("GET", PATH)
@@ -51,7 +51,7 @@ async def test_save_responds_with_consuls_headers(node: Node) -> None:
     assert node.replica.reads[-1] is Consistency.DEFAULT
 
 
-async def test_restore_replaces_the_state_and_returns_an_empty_body(node: Node) -> None:
+async def test_restore_replaces_the_state_and_returns_an_empty_body(node: HttpNode) -> None:
     await node.request("PUT", "/v1/kv/old", b"1")
     response = await node.request("PUT", PATH, archive())
     assert (response.status, response.body) == (200, b"")
@@ -103,7 +103,7 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(
     assert await registered() == (changed if level < 2 else before)
 
 
-async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
+async def test_restore_with_once_writes_the_marker_key(node: HttpNode) -> None:
     """The key is written at the index of the restore, so a client that lost the response can check it."""
     done = await node.request("PUT", PATH + "?once=night.snap", archive())
     assert done.status == 200
@@ -119,7 +119,7 @@ async def test_restore_with_once_writes_the_marker_key(node: Node) -> None:
 
 
 @pytest.mark.feature_level(1)
-async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: Node) -> None:
+async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: HttpNode) -> None:
     write = node.replica.write
 
     def intrude(command: Any, done: Any) -> None:
@@ -133,7 +133,7 @@ async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: Node)
 
 
 @pytest.mark.feature_level(1)
-async def test_registration_during_a_restore_is_kept(node: Node) -> None:
+async def test_registration_during_a_restore_is_kept(node: HttpNode) -> None:
     body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
     await node.request("PUT", "/v1/catalog/register", json.dumps(body))
     archive = (await node.request("GET", PATH)).body
@@ -152,7 +152,7 @@ async def test_registration_during_a_restore_is_kept(node: Node) -> None:
 
 
 @pytest.mark.feature_level(1)
-async def test_missing_prepared_queries_are_restored(node: Node) -> None:
+async def test_missing_prepared_queries_are_restored(node: HttpNode) -> None:
     """Below feature level 2, existing queries stay unchanged and keep their names."""
 
     async def create(name: str, service: str) -> str:
@@ -180,7 +180,7 @@ async def test_missing_prepared_queries_are_restored(node: Node) -> None:
     ]
 
 
-async def test_unsupported_consul_query_is_skipped(node: Node) -> None:
+async def test_unsupported_consul_query_is_skipped(node: HttpNode) -> None:
     def query(number: int, **members: Any) -> tuple[int, Any]:
         named = {
             b"ID": ID[:-1].encode() + b"%d" % number,
@@ -197,7 +197,7 @@ async def test_unsupported_consul_query_is_skipped(node: Node) -> None:
     assert (found["Name"], found["Token"]) == ("q1", "")
 
 
-async def test_every_read_index_is_at_least_the_restore_index(node: Node) -> None:
+async def test_every_read_index_is_at_least_the_restore_index(node: HttpNode) -> None:
     await node.request("PUT", PATH, archive())
     index = node.replica.store.data_index
     for path in ("lock", "nothing", "?recurse", "?keys", "a/?recurse", "a/?keys", "lock?raw"):
@@ -206,7 +206,7 @@ async def test_every_read_index_is_at_least_the_restore_index(node: Node) -> Non
 
 
 @pytest.mark.feature_level(1)
-async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None:
+async def test_keys_from_another_cluster_get_an_unused_index(node: HttpNode) -> None:
     """So no ``?cas`` with an index from before the restore can match."""
     await node.request("PUT", "/v1/kv/a", b"1")
     before = node.replica.store.data_index
@@ -221,7 +221,7 @@ async def test_keys_from_another_cluster_get_an_unused_index(node: Node) -> None
     )
 
 
-async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
+async def test_restore_wakes_all_blocking_queries(node: HttpNode) -> None:
     for name in ("a/b", "lock", "x"):
         await node.request("PUT", f"/v1/kv/{name}", b"before")
     index = node.replica.store.kv_index()
@@ -241,7 +241,7 @@ async def test_restore_wakes_all_blocking_queries(node: Node) -> None:
         assert found == node.replica.store.data_index > index
 
 
-async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
+async def test_request_without_a_leader_fails_immediately(node: HttpNode) -> None:
     """Other routes wait seven seconds for a leader."""
     node.replica.report(leader_id=None)
     node.replica.stale_view = ReadView(False, 11_385)
@@ -255,7 +255,7 @@ async def test_request_without_a_leader_fails_immediately(node: Node) -> None:
     assert node.replica.commands == []
 
 
-async def test_invalid_parameters_are_rejected(node: Node) -> None:
+async def test_invalid_parameters_are_rejected(node: HttpNode) -> None:
     assert (await node.request("GET", PATH + "?dc=elsewhere")).text == "No path to datacenter"
     assert (await node.request("PUT", PATH + "?stale&consistent", archive())).status == 400
     response = await node.request("POST", PATH, archive())
@@ -263,7 +263,7 @@ async def test_invalid_parameters_are_rejected(node: Node) -> None:
     assert node.replica.commands == []
 
 
-async def test_invalid_archive_changes_nothing(node: Node) -> None:
+async def test_invalid_archive_changes_nothing(node: HttpNode) -> None:
     await node.request("PUT", "/v1/kv/kept", b"1")
     count = len(node.replica.commands)
     for body, reason in (
@@ -305,7 +305,7 @@ async def test_save_needs_no_free_space(start: Start, tmp_path: Any) -> None:
 
 @pytest.mark.parametrize(("retained_max", "passes"), [(2_000_000, 1), (600_000, 2)])
 async def test_only_a_large_state_is_encoded_twice(
-    node: Node, monkeypatch: pytest.MonkeyPatch, retained_max: int, passes: int
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch, retained_max: int, passes: int
 ) -> None:
     genuine, started = snapshot.state_chunks, []
 
@@ -326,7 +326,7 @@ async def test_only_a_large_state_is_encoded_twice(
         assert (await node.request("GET", f"/v1/kv/{number}?raw")).body == value
 
 
-async def stalled_save(node: Node) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def stalled_save(node: HttpNode) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Start to save more than the sockets can buffer, and read only the response headers."""
     for number in range(40):
         await node.request("PUT", f"/v1/kv/{number}", Random(number).randbytes(400_000))
@@ -336,7 +336,7 @@ async def stalled_save(node: Node) -> tuple[asyncio.StreamReader, asyncio.Stream
     return reader, writer
 
 
-async def test_restore_during_the_transfer_of_a_save_closes_the_connection(node: Node) -> None:
+async def test_restore_during_the_transfer_of_a_save_closes_the_connection(node: HttpNode) -> None:
     reader, _ = await stalled_save(node)
     assert (await node.request("PUT", PATH, archive())).status == 200
     with suppress(ConnectionError):
@@ -357,7 +357,7 @@ async def test_save_holds_its_slot_until_the_client_disconnects(start: Start) ->
 class Flaky:
     """A replica that executes every write but loses some of the responses."""
 
-    def __init__(self, node: Node, every: int) -> None:
+    def __init__(self, node: HttpNode, every: int) -> None:
         self._write = node.replica.write
         self._every = every
         self.count = 0
@@ -377,7 +377,7 @@ class Flaky:
 
 
 @pytest.mark.slow
-async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
+async def test_steps_are_retried_after_lost_responses(node: HttpNode) -> None:
     """Every step is idempotent, so none takes effect twice."""
     flaky = Flaky(node, 2)
     content = state([key(b"%03d" % number, bytes(30_000)) for number in range(100)])
@@ -389,7 +389,7 @@ async def test_steps_are_retried_after_lost_responses(node: Node) -> None:
 
 
 @pytest.mark.feature_level(1)
-async def test_check_is_registered_after_its_service(node: Node) -> None:
+async def test_check_is_registered_after_its_service(node: HttpNode) -> None:
     """This also holds if the first attempt to register the service fails."""
     write, rejected = node.replica.write, []
 
@@ -412,7 +412,7 @@ async def test_check_is_registered_after_its_service(node: Node) -> None:
 
 
 @pytest.mark.feature_level(1)
-async def test_restore_is_dropped_after_a_permanent_error(node: Node) -> None:
+async def test_restore_is_dropped_after_a_permanent_error(node: HttpNode) -> None:
     node.replica.write_error = DiskNearlyFull("the volume is nearly full")
     response = await node.request("PUT", PATH, archive())
     assert response.status == 500
@@ -421,7 +421,7 @@ async def test_restore_is_dropped_after_a_permanent_error(node: Node) -> None:
     assert kinds == [RestorePiece, RestoreDrop]
 
 
-async def test_older_restore_fails_when_a_newer_one_begins(node: Node) -> None:
+async def test_older_restore_fails_when_a_newer_one_begins(node: HttpNode) -> None:
     write = node.replica.write
 
     def intrude(command: Any, done: Any) -> None:
@@ -438,7 +438,7 @@ async def test_older_restore_fails_when_a_newer_one_begins(node: Node) -> None:
     assert (await node.request("GET", "/v1/kv/kept")).status == 200
 
 
-def hold_from_first_write(node: Node) -> None:
+def hold_from_first_write(node: HttpNode) -> None:
     write = node.replica.write
 
     def holding(command: Any, done: Any) -> None:
@@ -450,7 +450,7 @@ def hold_from_first_write(node: Node) -> None:
 
 
 @pytest.mark.usefixtures("short_linger")
-async def test_restore_is_dropped_when_the_client_disconnects(node: Node) -> None:
+async def test_restore_is_dropped_when_the_client_disconnects(node: HttpNode) -> None:
     hold_from_first_write(node)
     _, writer = await node.connect()
     data = archive()
@@ -466,7 +466,7 @@ async def test_restore_is_dropped_when_the_client_disconnects(node: Node) -> Non
     await until(lambda: node.replica.store.staging() is None)
 
 
-async def test_second_concurrent_restore_is_rejected(node: Node) -> None:
+async def test_second_concurrent_restore_is_rejected(node: HttpNode) -> None:
     hold_from_first_write(node)
     first = asyncio.create_task(put(node))
     await until(lambda: node.replica.commands)
@@ -489,7 +489,7 @@ async def test_concurrent_saves_are_limited(start: Start) -> None:
 
 
 async def test_save_fails_if_a_restore_replaces_its_data(
-    node: Node, monkeypatch: pytest.MonkeyPatch
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its view is closed, and a partial archive must not look complete."""
     begun, go_on = threading.Event(), threading.Event()
@@ -512,7 +512,7 @@ async def test_save_fails_if_a_restore_replaces_its_data(
 
 @pytest.mark.parametrize("cancelled_pass", [1, 2])
 async def test_cancelled_save_fails_with_an_explanation(
-    node: Node, monkeypatch: pytest.MonkeyPatch, cancelled_pass: int
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch, cancelled_pass: int
 ) -> None:
     genuine = snapshot.state_chunks
     passes = count(1)
@@ -530,7 +530,7 @@ async def test_cancelled_save_fails_with_an_explanation(
             await client.save_snapshot(lambda _piece: None)
 
 
-async def put(node: Node) -> Any:
+async def put(node: HttpNode) -> Any:
     wire = Wire("127.0.0.1", node.server.port)
     try:
         return await wire("PUT", PATH, archive())
@@ -538,7 +538,7 @@ async def put(node: Node) -> Any:
         await wire.close()
 
 
-async def get(node: Node) -> Any:
+async def get(node: HttpNode) -> Any:
     wire = Wire("127.0.0.1", node.server.port)
     try:
         return await wire("GET", PATH)
@@ -546,7 +546,7 @@ async def get(node: Node) -> Any:
         await wire.close()
 
 
-async def test_save_returns_the_error_of_its_read(node: Node) -> None:
+async def test_save_returns_the_error_of_its_read(node: HttpNode) -> None:
     node.replica.read_error = NoLeader("No cluster leader")
     response = await node.request("GET", PATH)
     assert (response.status, response.text) == (500, "No cluster leader")

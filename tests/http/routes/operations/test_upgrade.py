@@ -9,17 +9,17 @@ import pytest
 from kvnode.errors import LevelTooLow
 from kvnode.feature_levels import LEVEL
 from tests.support.replicas import ObservedReplica
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 TOO_OLD = "this needs kvnode 0.2.0 or newer on all members: kvnode-1 runs kvnode 0.1.0"
 
 
 @pytest.fixture
-async def node(start: Start) -> Node:
+async def node(start: Start) -> HttpNode:
     return await start(replica=ObservedReplica(3, level=0, finalize_after_s=90))
 
 
-async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
+async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
     await asyncio.sleep(10)
     assert (await node.request_json("GET", "/upgrade"))["remaining_s"] == 80
     node.replica.stop_member(1)
@@ -45,11 +45,11 @@ async def test_status_reports_what_blocks_the_upgrade(node: Node) -> None:
     ]
 
 
-async def test_finalize_returns_the_level(node: Node) -> None:
+async def test_finalize_returns_the_level(node: HttpNode) -> None:
     assert await node.request_json("POST", "/upgrade/finalize") == {"level": LEVEL}
 
 
-async def test_finalize_needs_all_members_and_a_leader(node: Node) -> None:
+async def test_finalize_needs_all_members_and_a_leader(node: HttpNode) -> None:
     node.replica.stop_member(1)
     response = await node.request("POST", "/upgrade/finalize")
     assert response.status == 409
@@ -60,7 +60,7 @@ async def test_finalize_needs_all_members_and_a_leader(node: Node) -> None:
 
 @pytest.mark.parametrize(("path", "status"), [("/kv/a", 409), ("/v1/kv/a", 400)])
 async def test_write_that_needs_a_higher_feature_level_is_4xx(
-    node: Node, path: str, status: int
+    node: HttpNode, path: str, status: int
 ) -> None:
     """It must not be 500, because Consul's clients would retry it."""
     node.replica.write_error = LevelTooLow(TOO_OLD)
@@ -69,7 +69,7 @@ async def test_write_that_needs_a_higher_feature_level_is_4xx(
     assert TOO_OLD in response.body.decode()
 
 
-async def test_members_and_metrics_report_versions(node: Node) -> None:
+async def test_members_and_metrics_report_versions(node: HttpNode) -> None:
     first, second, _ = node.replica.status().members
     node.replica.report(
         members=(first._replace(version="0.2.0", level=1), second._replace(version=""))

@@ -16,25 +16,25 @@ from kvnode.store.encoding.catalog import Node as RegisteredNode
 from kvnode.store.encoding.catalog import Service
 from tests.store import memory
 from tests.support.http.wire import Response, Wire
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 from tests.support.work import ROWS, ROWS_MAX, Counted, measure
 
 LIST = "/v1/event/list"
 
 
-async def fire(node: Node, name: str, payload: bytes = b"", query: str = "") -> dict[str, Any]:
+async def fire(node: HttpNode, name: str, payload: bytes = b"", query: str = "") -> dict[str, Any]:
     response = await node.request("PUT", f"/v1/event/fire/{name}{query}", payload)
     assert response.status == 200, response.text
     found: dict[str, Any] = response.json
     return found
 
 
-async def names(node: Node, query: str = "") -> list[str]:
+async def names(node: HttpNode, query: str = "") -> list[str]:
     return [event["Name"] for event in (await node.request("GET", LIST + query)).json]
 
 
-async def test_fired_event_is_listed(node: Node) -> None:
+async def test_fired_event_is_listed(node: HttpNode) -> None:
     fired = await fire(node, "deploy", b"\xffhello")
     assert list(fired) == [
         "ID", "Name", "Payload", "NodeFilter", "ServiceFilter", "TagFilter", "Version", "LTime",
@@ -47,11 +47,11 @@ async def test_fired_event_is_listed(node: Node) -> None:
     assert response.json[0]["LTime"] > 0
 
 
-async def test_an_empty_payload_is_null(node: Node) -> None:
+async def test_an_empty_payload_is_null(node: HttpNode) -> None:
     assert (await fire(node, "deploy"))["Payload"] is None
 
 
-async def test_list_is_filtered_by_name(node: Node) -> None:
+async def test_list_is_filtered_by_name(node: HttpNode) -> None:
     for name in ("a", "b", "a"):
         await fire(node, name)
     assert await names(node) == ["a", "b", "a"]
@@ -59,7 +59,7 @@ async def test_list_is_filtered_by_name(node: Node) -> None:
     assert await names(node, "?name=none") == []
 
 
-async def test_index_is_derived_from_the_last_event_id(node: Node) -> None:
+async def test_index_is_derived_from_the_last_event_id(node: HttpNode) -> None:
     """Consul's watchers use this number to find the last event that they saw."""
     empty = await node.request("GET", LIST)
     assert (empty.status, empty.body, empty.index) == (200, b"[]", 1)
@@ -84,7 +84,7 @@ async def test_index_is_derived_from_the_last_event_id(node: Node) -> None:
     ],
 )
 async def test_event_is_listed_only_on_nodes_that_match_its_filters(
-    node: Node, query: str, listed: bool
+    node: HttpNode, query: str, listed: bool
 ) -> None:
     for service, tags in (("consul", ()), ("web", ("v2", "blue"))):
         replica = node.replica
@@ -98,7 +98,7 @@ async def test_event_is_listed_only_on_nodes_that_match_its_filters(
     assert (await names(node) == ["deploy"]) is listed
 
 
-async def test_filters_of_a_list_are_ignored_as_in_consul(node: Node) -> None:
+async def test_filters_of_a_list_are_ignored_as_in_consul(node: HttpNode) -> None:
     """py-consul sends them and expects the same events."""
     await fire(node, "deploy")
     assert await names(node, "?service=web&node=other&dc=x") == ["deploy"]
@@ -117,7 +117,9 @@ async def test_filters_of_a_list_are_ignored_as_in_consul(node: Node) -> None:
         ("/v1/event/fire/d?ns=other", 400, "Bad request: Invalid query parameter"),
     ],
 )  # fmt: skip
-async def test_invalid_event_is_not_fired(node: Node, path: str, status: int, text: str) -> None:
+async def test_invalid_event_is_not_fired(
+    node: HttpNode, path: str, status: int, text: str
+) -> None:
     response = await node.request("PUT", path)
     assert response.status == status
     assert response.text.startswith(text)
@@ -133,14 +135,14 @@ async def test_size_limit_error_names_its_setting(start: Start) -> None:
     assert "event_bytes_max" in response.text
 
 
-async def test_pathological_pattern_is_matched_quickly(node: Node) -> None:
+async def test_pathological_pattern_is_matched_quickly(node: HttpNode) -> None:
     """Python's backtracking matcher would take exponential time on this pattern."""
     await fire(node, "deploy", b"", "?node=" + "(k*)*" * 8 + "!")
     async with asyncio.timeout(2):
         assert await names(node) == []
 
 
-async def test_only_stale_list_works_without_a_leader(node: Node) -> None:
+async def test_only_stale_list_works_without_a_leader(node: HttpNode) -> None:
     node.replica.write_error = node.replica.read_error = NoLeader("No cluster leader")
     response = await node.request("PUT", "/v1/event/fire/d")
     assert (response.status, response.text) == (500, "No cluster leader")
@@ -148,7 +150,7 @@ async def test_only_stale_list_works_without_a_leader(node: Node) -> None:
     assert (await node.request("GET", f"{LIST}?stale")).status == 200
 
 
-async def test_list_honors_max_stale(node: Node) -> None:
+async def test_list_honors_max_stale(node: HttpNode) -> None:
     node.replica.stale_view = ReadView(True, 6000)
     response = await node.request("GET", f"{LIST}?max_stale=10s")
     assert response.headers["x-consul-lastcontact"] == "6000"
@@ -160,7 +162,7 @@ async def test_list_honors_max_stale(node: Node) -> None:
 # -- blocking
 
 
-async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[Response]]:
+async def parked(node: HttpNode, query: str) -> tuple[Wire, asyncio.Task[Response]]:
     """Start a blocking query on a second connection and wait until it blocks."""
     wire = Wire(node.wire.host, node.wire.port)
     task = asyncio.create_task(wire("GET", f"{LIST}?{query}"))
@@ -168,7 +170,7 @@ async def parked(node: Node, query: str) -> tuple[Wire, asyncio.Task[Response]]:
     return wire, task
 
 
-async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:
+async def test_blocking_list_wakes_on_a_new_event(node: HttpNode) -> None:
     await fire(node, "a")
     index = (await node.request("GET", LIST)).index
     wire, waiting = await parked(node, f"index={index}&wait=10s")
@@ -183,7 +185,7 @@ async def test_blocking_list_wakes_on_a_new_event(node: Node) -> None:
     await wire.close()
 
 
-async def test_blocking_list_ignores_events_for_other_names_or_nodes(node: Node) -> None:
+async def test_blocking_list_ignores_events_for_other_names_or_nodes(node: HttpNode) -> None:
     await fire(node, "a")
     index = (await node.request("GET", f"{LIST}?name=a")).index
     wire, waiting = await parked(node, f"name=a&index={index}&wait=10s")
@@ -198,7 +200,7 @@ async def test_blocking_list_ignores_events_for_other_names_or_nodes(node: Node)
     await wire.close()
 
 
-async def test_blocking_list_with_a_different_index_returns_immediately(node: Node) -> None:
+async def test_blocking_list_with_a_different_index_returns_immediately(node: HttpNode) -> None:
     """The client's index need not be smaller, because event indexes are not monotonic."""
     await fire(node, "a")
     async with asyncio.timeout(2):
@@ -206,12 +208,12 @@ async def test_blocking_list_with_a_different_index_returns_immediately(node: No
     assert [event["Name"] for event in response.json] == ["a"]
 
 
-async def test_blocking_list_returns_the_current_events_on_timeout(node: Node) -> None:
+async def test_blocking_list_returns_the_current_events_on_timeout(node: HttpNode) -> None:
     response = await node.request("GET", f"{LIST}?index=1&wait=20ms")
     assert (response.status, response.body, response.index) == (200, b"[]", 1)
 
 
-async def test_irrelevant_events_do_not_extend_the_timeout(node: Node) -> None:
+async def test_irrelevant_events_do_not_extend_the_timeout(node: HttpNode) -> None:
     wire, waiting = await parked(node, "name=a&index=1&wait=500ms")
     async with asyncio.timeout(10):
         while not waiting.done():
@@ -222,7 +224,7 @@ async def test_irrelevant_events_do_not_extend_the_timeout(node: Node) -> None:
 
 
 @pytest.mark.usefixtures("short_linger")
-async def test_disconnect_cancels_a_blocking_list(node: Node) -> None:
+async def test_disconnect_cancels_a_blocking_list(node: HttpNode) -> None:
     wire, waiting = await parked(node, "index=1&wait=60s")
     waiting.cancel()
     await wire.close()

@@ -10,11 +10,11 @@ import pytest
 
 from kvnode.catalog.prepared_queries import NAME_CHARACTERS_MAX, TEMPLATE
 from kvnode.store.commands.acl import read_acl_rows
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.work import Counted, measure
 
 
-async def register(node: Node, *names: str) -> None:
+async def register(node: HttpNode, *names: str) -> None:
     for name in names:
         service = {"Service": "web", "Port": 80}
         await node.request_json(
@@ -22,12 +22,12 @@ async def register(node: Node, *names: str) -> None:
         )
 
 
-async def found(node: Node, suffix: str) -> list[str]:
+async def found(node: HttpNode, suffix: str) -> list[str]:
     response = await node.request_json("GET", f"/v1/query/{suffix}")
     return [item["Node"]["Node"] for item in response["Nodes"]]
 
 
-async def test_near_node_comes_first_and_the_others_are_shuffled(node: Node) -> None:
+async def test_near_node_comes_first_and_the_others_are_shuffled(node: HttpNode) -> None:
     await register(node, "kvnode-0", *[f"n{number}" for number in range(9)])
     await node.request_json(
         "POST", "/v1/query", {"Name": "q", "Service": {"Service": "web", "Near": "n3"}}
@@ -56,7 +56,7 @@ async def test_shuffling_is_spread_over_loop_iterations(
     assert counted.most < len(names) - 1 <= counted.all
 
 
-async def test_query_is_deleted_with_its_session(node: Node) -> None:
+async def test_query_is_deleted_with_its_session(node: HttpNode) -> None:
     session = (await node.request_json("PUT", "/v1/session/create", {"TTL": "30s"}))["ID"]
     service = {"Service": "web"}
     await node.request_json(
@@ -73,7 +73,7 @@ async def test_query_is_deleted_with_its_session(node: Node) -> None:
     assert await found(node, "q/execute") == []
 
 
-async def test_a_template_may_have_the_longest_name(node: Node) -> None:
+async def test_a_template_may_have_the_longest_name(node: HttpNode) -> None:
     name, template = "n" * NAME_CHARACTERS_MAX, {"Type": TEMPLATE}
     await node.request_json(
         "POST", "/v1/query", {"Name": name, "Template": template, "Service": {"Service": "web"}}
@@ -81,7 +81,7 @@ async def test_a_template_may_have_the_longest_name(node: Node) -> None:
     assert await found(node, f"{name}more/execute") == []
 
 
-async def test_a_new_name_replaces_the_old_one(node: Node) -> None:
+async def test_a_new_name_replaces_the_old_one(node: HttpNode) -> None:
     service = {"Service": "web"}
     created = await node.request_json("POST", "/v1/query", {"Name": "old", "Service": service})
     path = f"/v1/query/{created['ID']}"
@@ -93,7 +93,7 @@ async def test_a_new_name_replaces_the_old_one(node: Node) -> None:
     assert await found(node, "old/execute") == []
 
 
-async def test_template_resolves_by_name_only(node: Node) -> None:
+async def test_template_resolves_by_name_only(node: HttpNode) -> None:
     service = {"Service": "db"}
     created = await node.request_json(
         "POST", "/v1/query", {"Name": "geo-", "Template": {"Type": TEMPLATE}, "Service": service}
@@ -105,7 +105,7 @@ async def test_template_resolves_by_name_only(node: Node) -> None:
     assert (await node.request("GET", f"/v1/query/{created['ID']}")).status == 200
 
 
-async def test_errors_do_not_leak_tracebacks(node: Node) -> None:
+async def test_errors_do_not_leak_tracebacks(node: HttpNode) -> None:
     """An exception object that is raised repeatedly retains the frames of every raise."""
 
     def tracebacks() -> int:

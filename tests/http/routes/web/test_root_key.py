@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from kvnode.replica.facade import PodValue
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 
 
-async def request_root(node: Node, method: str = "GET", body: bytes = b"") -> tuple[int, str]:
+async def request_root(node: HttpNode, method: str = "GET", body: bytes = b"") -> tuple[int, str]:
     response = await node.request(method, "/", body)
     return response.status, response.text
 
@@ -42,7 +42,7 @@ async def test_root_pods_shows_one_line_per_pod(start: Start) -> None:
     ]
 
 
-async def test_root_key_is_disabled_by_default(node: Node) -> None:
+async def test_root_key_is_disabled_by_default(node: HttpNode) -> None:
     assert (await request_root(node))[0] == 301
     assert (await request_root(node, "POST", b"hello"))[0] == 405
 

@@ -8,7 +8,7 @@ import pytest
 
 from tests.http.server.raw_http import HOST, STATUS, request, talk, until_closed
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 SESSION = request("PUT", "/v1/session/create", b'{"Name": "n"}')
@@ -18,7 +18,7 @@ CHUNKED = (
 DELEGATED = request("GET", "/health/leader")
 
 
-async def test_plain_requests_use_the_fast_path(node: Node) -> None:
+async def test_plain_requests_use_the_fast_path(node: HttpNode) -> None:
     plain = [
         request("PUT", "/v1/kv/a", b"1"),
         request("GET", "/kv/a", extra=b"Connection: Upgrade\r\nUpgrade: h2c\r\n"),
@@ -54,7 +54,7 @@ async def test_connection_stays_on_the_fast_path_after_a_delegated_request(
     assert (await talk(node, request("GET", "/kv/a")))[0].body == b"2"
 
 
-async def test_incomplete_request_under_overload_gets_429_outside_v1(node: Node) -> None:
+async def test_incomplete_request_under_overload_gets_429_outside_v1(node: HttpNode) -> None:
     node.server.admission_control.body_bytes = 4 * node.server.admission_control.bytes_max
     statuses = {"/batch": 429, "/quotas/a": 429, "/kv/a": 429, "/v1/txn": 500, "/v1/kv/a": 500}
     for path, status in statuses.items():
@@ -80,7 +80,7 @@ async def test_fast_path_can_be_disabled(start: Start) -> None:
     assert node.server.recorder.fast == 0
 
 
-async def test_write_blocks_the_requests_pipelined_after_it(node: Node) -> None:
+async def test_write_blocks_the_requests_pipelined_after_it(node: HttpNode) -> None:
     """Only safe methods may be processed in parallel (RFC 9112 §9.3.2)."""
     node.replica.held = []
     reader, writer = await node.connect()
@@ -125,7 +125,7 @@ async def test_reading_pauses_while_requests_are_queued(start: Start) -> None:
     writer.close()
 
 
-async def test_request_may_be_delegated_in_the_middle_of_a_pipeline(node: Node) -> None:
+async def test_request_may_be_delegated_in_the_middle_of_a_pipeline(node: HttpNode) -> None:
     data = (
         request("PUT", "/v1/kv/a", b"1")
         + request("GET", "/v1/status/leader", extra=b"Expect: 100-continue\r\n")
@@ -138,7 +138,7 @@ async def test_request_may_be_delegated_in_the_middle_of_a_pipeline(node: Node) 
     assert node.server.recorder.fast == 4
 
 
-async def test_delegation_waits_for_earlier_responses(node: Node) -> None:
+async def test_delegation_waits_for_earlier_responses(node: HttpNode) -> None:
     node.replica.held = []
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1") + CHUNKED)
@@ -149,14 +149,14 @@ async def test_delegation_waits_for_earlier_responses(node: Node) -> None:
     writer.close()
 
 
-async def test_chunked_bodies_are_stored_whole(node: Node) -> None:
+async def test_chunked_bodies_are_stored_whole(node: HttpNode) -> None:
     head = b"PUT /v1/kv/a HTTP/1.1\r\n" + HOST + b"Transfer-Encoding: chunked\r\n\r\n"
     data = head + b"5\r\nhello\r\n1;x=y\r\n \r\n5\r\nworld\r\n0\r\n\r\n" + request("GET", "/kv/a")
     responses = await talk(node, data, 2)
     assert [a.body for a in responses] == [b"true", b"hello world"]
 
 
-async def test_expect_100_continue_is_answered(node: Node) -> None:
+async def test_expect_100_continue_is_answered(node: HttpNode) -> None:
     reader, writer = await node.connect()
     writer.write(
         b"PUT /v1/kv/a HTTP/1.1\r\n" + HOST + b"Content-Length: 2\r\nExpect: 100-continue\r\n\r\n"
@@ -167,7 +167,7 @@ async def test_expect_100_continue_is_answered(node: Node) -> None:
     writer.close()
 
 
-async def test_half_closed_client_gets_its_responses(node: Node) -> None:
+async def test_half_closed_client_gets_its_responses(node: HttpNode) -> None:
     """``printf … | nc`` half-closes the connection after sending."""
     node.replica.held = []
     reader, writer = await node.connect()

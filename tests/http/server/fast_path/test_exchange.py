@@ -7,12 +7,12 @@ import asyncio
 import pytest
 
 from tests.http.server.raw_http import request, talk
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 
 async def test_read_that_need_not_wait_is_served_synchronously(
-    node: Node,
+    node: HttpNode,
 ) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1"))
     responses = await talk(node, request("GET", "/v1/kv/a?raw&stale") * 3, 3)
@@ -20,7 +20,7 @@ async def test_read_that_need_not_wait_is_served_synchronously(
     assert node.replica.reads == []
 
 
-async def test_disconnect_does_not_cancel_a_write(node: Node) -> None:
+async def test_disconnect_does_not_cancel_a_write(node: HttpNode) -> None:
     node.replica.held = []
     _, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"1"))

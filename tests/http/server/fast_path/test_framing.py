@@ -8,11 +8,11 @@ import pytest
 
 from tests.http.server.raw_http import HOST, STATUS, request, talk, until_closed
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 
-async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node) -> None:
+async def test_request_line_inside_headers_or_a_body_is_not_executed(node: HttpNode) -> None:
     inner = request("PUT", "/v1/kv/a", b"1")
     for before in (request("PUT", "/v1/event/fire/e", inner)[: -len(inner)], STATUS[:-2] + b"X: "):
         reader, writer = await node.connect()
@@ -37,7 +37,7 @@ async def test_request_line_inside_headers_or_a_body_is_not_executed(node: Node)
         request("PUT", "/v1/kv/a", b""),
     ],
 )
-async def test_a_request_may_arrive_split_at_every_byte(node: Node, message: bytes) -> None:
+async def test_a_request_may_arrive_split_at_every_byte(node: HttpNode, message: bytes) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"old"))
     whole = (await talk(node, message))[0]
     fast = node.server.recorder.fast
@@ -52,7 +52,7 @@ async def test_a_request_may_arrive_split_at_every_byte(node: Node, message: byt
     assert node.server.recorder.fast == fast + len(message) - 1
 
 
-async def test_a_request_may_arrive_byte_by_byte(node: Node) -> None:
+async def test_a_request_may_arrive_byte_by_byte(node: HttpNode) -> None:
     reader, writer = await node.connect()
     message = request("PUT", "/v1/kv/a", b"hello") + request("GET", "/v1/kv/a?raw")
     for i in range(len(message)):
@@ -77,7 +77,7 @@ async def test_a_request_may_arrive_byte_by_byte(node: Node) -> None:
         b"nonsense\r\n\r\n",
     ],
 )
-async def test_a_malformed_request_stores_nothing(node: Node, data: bytes) -> None:
+async def test_a_malformed_request_stores_nothing(node: HttpNode, data: bytes) -> None:
     reader, writer = await node.connect()
     writer.write(data)
     writer.write_eof()
@@ -87,7 +87,7 @@ async def test_a_malformed_request_stores_nothing(node: Node, data: bytes) -> No
     assert node.replica.commands == []
 
 
-async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> None:
+async def test_content_length_with_chunked_encoding_is_rejected(node: HttpNode) -> None:
     """This combination is the classic request-smuggling vector (RFC 9112 §6.1)."""
     data = (
         b"PUT /v1/kv/a HTTP/1.1\r\n"
@@ -102,7 +102,7 @@ async def test_content_length_with_chunked_encoding_is_rejected(node: Node) -> N
     assert node.replica.commands == []
 
 
-async def test_a_body_longer_than_announced_is_not_part_of_the_value(node: Node) -> None:
+async def test_a_body_longer_than_announced_is_not_part_of_the_value(node: HttpNode) -> None:
     reader, writer = await node.connect()
     writer.write(request("PUT", "/v1/kv/a", b"12")[:-1] + b"2" + b"EXTRA\r\n\r\n")
     assert (await read_response(reader)).body == b"true"
@@ -111,7 +111,7 @@ async def test_a_body_longer_than_announced_is_not_part_of_the_value(node: Node)
     assert node.replica.store.get(b"a").value == b"12"  # type: ignore[union-attr]
 
 
-async def test_a_body_shorter_than_announced_stores_nothing(node: Node) -> None:
+async def test_a_body_shorter_than_announced_stores_nothing(node: HttpNode) -> None:
     for extra in (b"", b"Expect: x\r\n"):
         _, writer = await node.connect()
         writer.write(request("PUT", "/v1/kv/a", b"123456", extra)[:-1])

@@ -8,11 +8,11 @@ import pytest
 
 from tests.http.server.raw_http import request, talk, until_closed
 from tests.support.http.wire import read_response
-from tests.support.server import Node, Start
+from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
 
-async def test_pipelined_requests_are_answered_in_order(node: Node) -> None:
+async def test_pipelined_requests_are_answered_in_order(node: HttpNode) -> None:
     data = b""
     for i in range(50):
         data += request("PUT", f"/v1/kv/k{i}", b"%d" % i) + request("GET", f"/v1/kv/k{i}?raw")
@@ -21,7 +21,7 @@ async def test_pipelined_requests_are_answered_in_order(node: Node) -> None:
     assert [response.body for response in responses[1::2]] == [b"%d" % i for i in range(50)]
 
 
-async def test_pipelined_reads_run_concurrently_and_respond_in_order(node: Node) -> None:
+async def test_pipelined_reads_run_concurrently_and_respond_in_order(node: HttpNode) -> None:
     await talk(node, request("PUT", "/v1/kv/a", b"1") + request("PUT", "/v1/kv/b", b"2"), 2)
     node.replica.held = []
     reader, writer = await node.connect()
@@ -37,7 +37,7 @@ async def test_pipelined_reads_run_concurrently_and_respond_in_order(node: Node)
     writer.close()
 
 
-async def test_connection_close_is_honoured(node: Node) -> None:
+async def test_connection_close_is_honoured(node: HttpNode) -> None:
     reader, writer = await node.connect()
     writer.write(request("GET", "/v1/kv/a", extra=b"Connection: close\r\n"))
     response = await read_response(reader)
