@@ -1,4 +1,7 @@
-"""Reads the keys under a prefix out of an archive, without restoring it."""
+"""Reads the keys under a prefix out of an archive, without restoring it.
+
+The manuals of earlier releases recommend ``read_source``, so its path and signature must stay.
+"""
 
 from __future__ import annotations
 

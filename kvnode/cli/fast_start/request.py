@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from kvnode.client.tls import ClientTls
 
 CONNECT_S: Final = 3.0
-# These equal the intervals in ``client.stalls``, which is too slow to import.
+# These equal the intervals in ``client.network.stalls``, which is too slow to import.
 OVERDUE_S: Final = 3.0
 PROBE_S: Final = 2.0
 
@@ -116,7 +116,7 @@ class FastRequest:
 
 @contextmanager
 def _abort_if_stalled(target: ConnectionOptions, connection: socket.socket) -> Iterator[None]:
-    """Probe the node while the request is overdue, as the full client does (``client.stalls``).
+    """Probe the node while the request is overdue, as the full client does (``client.network.stalls``).
 
     Raises:
         TimeoutError: The probe timed out too, and the connection was shut down.
