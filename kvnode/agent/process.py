@@ -7,6 +7,7 @@ import os
 import signal
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any, NoReturn
 
 import structlog
@@ -16,6 +17,7 @@ from kvnode.agent.startup.wait_for_space import begin_waiting
 from kvnode.config import Config
 from kvnode.errors import CorruptLog, MustStop, Removed
 from kvnode.process import orphans, signals
+from kvnode.process.event_loop import on_signal
 from kvnode.process.logs import Logs
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -49,12 +51,12 @@ class Process:
         """Stop on SIGTERM and SIGINT; call ``reload`` on SIGHUP; as process 1, reap on SIGCHLD."""
         for number in signals.STOP_SIGNALS:
             if self._control is None:
-                loop.add_signal_handler(number, self._signalled, number)
+                on_signal(loop, number, partial(self._signalled, number))
             else:
                 signal.signal(number, signal.SIG_IGN)
         if self._control is not None:
             self._control(self)
-        loop.add_signal_handler(signal.SIGHUP, reload)
+        on_signal(loop, signal.SIGHUP, reload)
         orphans.reap_if_init()
         signals.take()
 

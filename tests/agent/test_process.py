@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 from typing import cast
 
 import pytest
 
 from kvnode.agent.process import Process
 from kvnode.config import Config
+from kvnode.process.event_loop import loop_factory
 from kvnode.process.logs import Logs
 from tests.support.waiting import until
 
@@ -28,3 +30,34 @@ async def test_only_the_second_signal_interrupts_a_node_that_is_leaving(
     assert ended == []
     signal.raise_signal(signal.SIGTERM)
     await until(lambda: ended == [1])
+
+
+@pytest.mark.parametrize(
+    "factory", [asyncio.new_event_loop, loop_factory()], ids=["asyncio", "uvloop"]
+)
+def test_stop_signal_counts_once_if_it_arrives_while_the_loop_reads_another(factory, monkeypatch):
+    """The other signal is usually the loop monitor's, on a busy node."""
+    ended, pending, reloads = [], [signal.SIGTERM], []
+    receive = socket.socket.recv
+
+    def receive_then_signal(wakeup, size):
+        try:
+            return receive(wakeup, size)
+        except BlockingIOError:
+            if pending:
+                signal.raise_signal(pending.pop())
+            raise
+
+    async def run():
+        process = Process(Config(), cast("Logs", None))
+        process.take_signals(asyncio.get_running_loop(), lambda: reloads.append(True))
+        signal.raise_signal(signal.SIGHUP)
+        await until(process.stop.is_set)
+        signal.raise_signal(signal.SIGHUP)  # follows any duplicate
+        await until(lambda: len(reloads) == 2)
+
+    monkeypatch.setattr(Process, "_exit", lambda _self, code: ended.append(code))
+    monkeypatch.setattr(socket.socket, "recv", receive_then_signal)
+    with asyncio.Runner(loop_factory=factory) as runner:
+        runner.run(run())
+    assert ended == []

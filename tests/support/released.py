@@ -17,6 +17,10 @@ ROOT: Final = Path(__file__).parents[2]
 FIRST: Final = "0.1.0"
 _ARCHIVES: Final = ROOT / "tests/suites/upgrades/releases"
 _UNPACKED: Final = ROOT / ".cache" / "releases"
+_SITE_CUSTOMIZATION: Final = "import _thread\n\n_thread.interrupt_main = lambda number=0: None\n"
+"""Releases up to 0.7.0 count a SIGTERM twice, and exit with 1, if it coincides with the signal with which
+their loop monitor samples the stack. This disables the sampling.
+"""
 
 
 def versions() -> list[str]:
@@ -45,11 +49,13 @@ def tree(version: str = FIRST) -> Path:
     archive = _ARCHIVES / f"kvnode-{version}.tar.xz"
     digest = hashlib.sha256(archive.read_bytes()).hexdigest()
     assert f"{digest}  {archive.name}" in (_ARCHIVES / "SHA256SUMS").read_text().splitlines()
-    place = _UNPACKED / f"{version}-{digest[:12]}"
+    contents = hashlib.sha256((digest + _SITE_CUSTOMIZATION).encode()).hexdigest()
+    place = _UNPACKED / f"{version}-{contents[:12]}"
     if not place.exists():
         _UNPACKED.mkdir(parents=True, exist_ok=True)
         beside = Path(tempfile.mkdtemp(dir=_UNPACKED))
         extract(archive, beside)
+        (beside / "sitecustomize.py").write_text(_SITE_CUSTOMIZATION)
         try:
             beside.rename(place)
         except OSError:  # another test unpacked it first

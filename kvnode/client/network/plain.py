@@ -41,7 +41,7 @@ _Idle = dict[str, deque[tuple[float, Channel]]]
 
 
 class PlainPool:
-    """An ``HttpTransport`` that threads and event loops can share. It behaves as ``Connections`` describes."""
+    """An ``HttpTransport`` that threads and event loops can share. It behaves like ``Connections``."""
 
     def __init__(
         self,
