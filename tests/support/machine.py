@@ -262,9 +262,9 @@ class Machine:
     def freeze(self) -> None:
         """Guarantee that no more code of the process runs."""
         if self._running_build.level >= 4:
-            self.replica.node.life.handle(
-                self._running_build.module("replica.lifecycle").Event.STOP
-            )
+            lifecycle = self._running_build.module("replica.lifecycle")
+            triggers = lifecycle.Trigger if self._running_build.level >= 7 else lifecycle.Event
+            self.replica.node.life.handle(triggers.STOP)
         else:
             self.replica.stopped = True
 
