@@ -277,6 +277,43 @@ def test_the_tests_mirror_the_package() -> None:
     assert missing == []
 
 
+Groups = list[tuple[str, set[str]]]
+"""The title of each group of top-level modules, and their names."""
+
+
+def groups(text: str, title: str, names: str) -> Groups:
+    """Split a text at the pattern ``title``, and collect the words that ``names`` matches in each part."""
+    _, *parts = re.split(title, text.replace(".py", ""), flags=re.MULTILINE)
+    lists = [" ".join(re.findall(names, part, re.MULTILINE)) for part in parts[1::2]]
+    return list(zip(parts[::2], [set(re.findall(r"\w+", each)) for each in lists], strict=True))
+
+
+def between(file: str, start: str, end: str) -> str:
+    return (ROOT / file).read_text().partition(start)[2].partition(end)[0]
+
+
+def test_maps_of_the_package_agree_with_the_import_contract() -> None:
+    """The contract is exhaustive, so a new top-level module must be added to every map."""
+    layers = groups(between("pyproject.toml", "layers = [", "]"), r"# (.+)", r'"(.+)"')
+    assert len(layers) == 6
+    packages = between("ARCHITECTURE.md", "## Packages", "\n## ")
+    assert groups(packages, r"^### (.+)", r"^\w+(?:, \w+)*") == layers
+
+    table = between("ARCHITECTURE.md", "## Public names", "\n## ")
+    expected = [("Public names", set(re.findall(r"\| `(\w+)`", table))), *layers]
+    assert groups(docstring(PACKAGE / "__init__.py"), r"^- (.+):", r"``(\w+)``") == expected
+    diagram = (ROOT / "docs/internals/architecture.svg").read_text()
+    assert groups(diagram, r'text-anchor="start".*>(.+)<', r'class="names".*>(.+)<') == expected
+
+
+def test_files_and_folders_on_the_map_exist() -> None:
+    packages = between("ARCHITECTURE.md", "## Packages", "\n## ")
+    named = set(re.findall(r"\b[a-z_]+(?:/|\.py)", packages))
+    existing = {path.name for path in MODULES} | {f"{path.parent.name}/" for path in MODULES}
+    assert named
+    assert named - existing == set()
+
+
 def anchors(page: Path) -> set[str]:
     """The anchors that GitHub generates for the headings of a page."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)
