@@ -6,6 +6,9 @@
     │   ├── ValueTooLarge
     │   ├── BadArchive              a snapshot archive is corrupt, unsupported or malicious
     │   ├── Compacted               an index is outside the retained history
+    │   │   ├── ValuePurged         the value at that index was erased from the history
+    │   │   ├── HistoryIncomplete   the history lacks some of the requested keys
+    │   │   └── TimeUnknown         the requested time precedes the history
     │   ├── TransactionFailed       a condition of a transaction was not met
     │   ├── Conflict                keys were changed again, so an undo or a plan was not applied
     │   ├── PermissionDenied        the ACLs deny the request

@@ -314,6 +314,18 @@ def test_files_and_folders_on_the_map_exist() -> None:
     assert named - existing == set()
 
 
+def test_tree_of_errors_shows_every_class_under_its_base() -> None:
+    source = (PACKAGE / "errors.py").read_text()
+    ancestors = ["KvnodeError"]
+    drawn = {"KvnodeError": "Exception"}
+    for indent, error in re.findall(r"^([ │]+)[├└]── (\w+)", source, re.MULTILINE):
+        ancestors[len(indent) // 4 :] = [error]
+        drawn[error] = ancestors[-2]
+    bases = dict(re.findall(r"^class (\w+)\((\w+)", source, re.MULTILINE))
+    del bases["Reason"]
+    assert drawn == bases
+
+
 def anchors(page: Path) -> set[str]:
     """The anchors that GitHub generates for the headings of a page."""
     headings = re.findall(r"^#+ (.+)$", page.read_text(), re.MULTILINE)

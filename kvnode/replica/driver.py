@@ -8,9 +8,10 @@ follower and one read round. There are no tasks: time, disk and network are the 
 
 Each ``Ready`` takes four steps:
 
-1. *Save.* Its hard state and entries go to the journal, which completes the write later.
-2. *Send* the messages that do not depend on that write.
-3. *Apply* the committed entries, which are already durable here.
+1. *Send* the messages that do not depend on its disk write.
+2. *Apply* the committed entries, which are already durable here.
+3. *Save* its hard state and entries. They go to the journal at the end of the cycle, and the journal
+   completes the write later. Only a snapshot resets the journal before the other steps.
 4. *Advance* the core once the write is durable, and send the messages that had to wait for it.
 
 The driver knows only ``RequestFlow`` and ``StateMachine``. Other components learn of a new leader, a new
@@ -121,7 +122,7 @@ class Driver:
             self._state.precompute()
 
     def _handle(self, ready: Ready) -> None:
-        """Save, send, apply and serve reads, as the contract of ``raft.rawnode`` requires."""
+        """Queue the save, then send, apply and serve reads, as the contract of ``raft.rawnode`` requires."""
         self._queue_save(ready)
         for message in ready.messages:
             self._post(message)
