@@ -1,4 +1,4 @@
-# Run `make` without arguments to list the targets.
+# Run `make` without arguments to list the targets. `##@` starts a heading of that list, and `##` describes a target.
 #
 # Python packages are declared in pyproject.toml and installed into ./.venv. They are reinstalled only when
 # the requirements change, so every target works offline after its first run.
@@ -24,21 +24,11 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up down status logs check test bench format docs install install-dev system-packages tools
 
-help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1\t/' | expand -t 18
+help:
+	@echo 'Usage: make TARGET [VARIABLE=value ...]'
+	@awk -F ':.*## ' '/^##@ / { print "\n" substr($$0, 5) } /^[a-z-]+:.*## / { printf "  %-18s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-install: ## create .venv with kvnode and its dependencies
-	@$(INSTALL_VENV)
-
-install-dev: ## also install the development and test dependencies
-	@$(INSTALL_VENV) dev
-
-system-packages: ## install the system packages that tests and benchmarks use (needs root)
-	@sh scripts/system-packages.sh
-
-tools: install-dev ## download helm, kubectl, promtool, Consul and its clients into .cache
-	@$(BIN)/python scripts/fetch_tools.py
-	@$(BIN)/python scripts/fetch_clients.py
+##@ Run a local cluster
 
 up: install ## start NODES=3 nodes in the background on DATA=data, wait for a leader
 	@$(BIN)/kvnode dev --detach --nodes $(NODES) --data-dir $(DATA) --http-port $(HTTP_PORT) --peer-port $(PEER_PORT) \
@@ -53,6 +43,8 @@ status: install ## show the role of each node
 
 logs: ## follow the logs of the nodes
 	@tail -n 20 -F $(DATA)/*.log
+
+##@ Check a change
 
 # With work stealing, each worker starts with adjacent tests, which share servers and rendered charts.
 # There is one more worker than cores, because some tests wait for a timer or the disk.
@@ -77,6 +69,12 @@ lint: install-dev ## lint, format, types and import rules
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 
+format: install-dev ## sort imports and format the code
+	$(BIN)/ruff check --fix
+	$(BIN)/ruff format
+
+##@ Longer tests
+
 .PHONY: test-integration integration-tests
 test-integration: ## simulations, chaos, planted bugs, the chart, the browser, Consul, earlier releases, the compiled build
 	@echo 'This downloads Python, Helm, kubectl, promtool, Consul and its clients into .cache. As root on Debian,' >&2
@@ -98,11 +96,6 @@ lowest: # separate, so that it can be installed together with the system package
 
 test-lowest: lowest ## test with the lowest dependency versions that pyproject.toml allows
 	$(LOWEST)/bin/pytest -q -n auto -p no:cacheprovider $(USING) $(PYTEST_ARGS)
-
-.PHONY: compiled
-compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (needs a C compiler)
-	@$(BIN)/python scripts/compile.py .cache/compiled
-	@echo 'PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 runs it' >&2
 
 LIVED_IN_ARGS ?=
 .PHONY: lived-in
@@ -135,6 +128,8 @@ release-check: ## run every test once, or only PARTS, and record the results of 
 release-table: ## show the recorded results of release-check, without running anything
 	@$(RELEASE_CHECK) --table
 
+##@ Measure
+
 ON_COMPILED = PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 $(BIN)/python
 
 bench: compiled system-packages ## compare the compiled build with etcd and Consul
@@ -157,6 +152,26 @@ ENDURANCE_ARGS ?=
 endurance: compiled system-packages ## 90 minutes of faults, backups, a rotation and an upgrade; fails if resources grow (needs root)
 	$(ON_COMPILED) benchmarks/soak.py --minutes 90 --rest-seconds 60 --upgrade-from 0.7.0 --rotate --check-trends $(ENDURANCE_ARGS)
 
+##@ Install and build
+
+install: ## create .venv with kvnode and its dependencies
+	@$(INSTALL_VENV)
+
+install-dev: ## also install the development and test dependencies
+	@$(INSTALL_VENV) dev
+
+system-packages: ## install the system packages that tests and benchmarks use (needs root)
+	@sh scripts/system-packages.sh
+
+tools: install-dev ## download helm, kubectl, promtool, Consul and its clients into .cache
+	@$(BIN)/python scripts/fetch_tools.py
+	@$(BIN)/python scripts/fetch_clients.py
+
+.PHONY: compiled
+compiled: install-dev ## compile kvnode, as in a release, into .cache/compiled (needs a C compiler)
+	@$(BIN)/python scripts/compile.py .cache/compiled
+	@echo 'PYTHONPATH=$(CURDIR)/.cache/compiled PYTHONSAFEPATH=1 runs it' >&2
+
 # An environment variable with this common name must not cause a push.
 TO :=
 IMAGE_ARGS ?=
@@ -169,6 +184,8 @@ SBOM := .cache/venv-sbom
 sbom: ## list the image's Python packages, with versions and hashes, as CycloneDX JSON
 	@test -x $(SBOM)/bin/cyclonedx-py || { $(PYTHON) -m venv $(SBOM) && $(SBOM)/bin/pip install -q 'cyclonedx-bom>=7,<8' >&2; }
 	@$(SBOM)/bin/cyclonedx-py requirements docker/requirements.txt --of JSON
+
+##@ Web UI
 
 .PHONY: editor
 editor: ## rebuild the web UI's editor bundle from packages/editor (needs Node.js)
@@ -195,9 +212,7 @@ format-ui: $(UI_INSTALLED) ## format the files that check-ui checks (needs Node.
 	$(UI_BIN)/eslint --config $(UI_CHECKS)/eslint.config.js --fix $(UI_FILES)
 	$(PRETTIER) --write $(UI_FILES)
 
-format: install-dev ## sort imports and format the code
-	$(BIN)/ruff check --fix
-	$(BIN)/ruff format
+##@ Documentation
 
 MANUAL_PORT ?= 8000
 .PHONY: manual serve-manual
