@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import ast
+import inspect
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from kvnode.backup.archive.keys import read_source
 from scripts import manual
 from tests.support import released
 
@@ -60,6 +62,10 @@ def test_references_cover_alerts_errors_and_chart_notes() -> None:
         ("docs/migrating/etcd.md", "Copying the data"),
         ("docs/operations/kubernetes/scaling.md", ""),
     }
+
+
+def test_private_function_that_released_manuals_recommend_keeps_its_path() -> None:
+    assert list(inspect.signature(read_source).parameters) == ["archive", "prefix"]
 
 
 def repository(root: Path, link: str) -> Path:
