@@ -16,7 +16,7 @@ from scripts import log_docs
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "kvnode"
 
-IGNORED = [".git", *(ROOT / ".gitignore").read_text().split()]
+IGNORED = [".git", *re.sub(r"(?m)^#.*", "", (ROOT / ".gitignore").read_text()).split()]
 
 
 def project_files(folder: Path) -> Iterator[Path]:
