@@ -11,7 +11,7 @@ from kvnode.bench.comparison import compare, p_value, side_by_side
 from kvnode.bench.plan import Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.bench.summary import RunSummary
-from tests.bench.fake_store import plan
+from tests.support.fake_store import plan
 
 
 def measured(

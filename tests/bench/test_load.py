@@ -15,7 +15,7 @@ from kvnode.bench.observer import observe
 from kvnode.bench.plan import Operation, RequestOutcome
 from kvnode.bench.summary import RunSummary
 from kvnode.errors import BadRequest, PeerUnreachable
-from tests.bench.fake_store import bench_clock, fake_store, plan
+from tests.support.fake_store import bench_clock, fake_store, plan
 
 __all__ = ["bench_clock"]
 

@@ -21,7 +21,7 @@ from kvnode.bench.report import render
 from kvnode.bench.summary import RunSummary
 from kvnode.bench.thresholds import Threshold
 from kvnode.errors import BadRequest
-from tests.bench.fake_store import bench_clock, fake_store, plan
+from tests.support.fake_store import bench_clock, fake_store, plan
 
 __all__ = ["bench_clock"]
 pytestmark = pytest.mark.slow

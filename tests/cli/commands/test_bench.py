@@ -20,8 +20,8 @@ from kvnode.bench.results import Results
 from kvnode.cli.commands.bench import parse_mix
 from kvnode.client import SyncKvnodeClient
 from kvnode.errors import BadRequest
-from tests.bench.fake_store import plan
 from tests.cli.shared_nodes import Run
+from tests.support.fake_store import plan
 from tests.support.processes import Agent
 from tests.support.waiting import HANG_S
 
