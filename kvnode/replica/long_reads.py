@@ -113,7 +113,7 @@ class LongReads:
             return True
         if can_unpin:  # that may free enough
             return False
-        return bool(node.write_refusal) or self._short_polls >= _SHORT_POLLS
+        return node.space_state.is_short or self._short_polls >= _SHORT_POLLS
 
     def _unpin(self, read: LongRead) -> None:
         def done(_value: None, error: KvnodeError | None) -> None:

@@ -31,6 +31,7 @@ from kvnode.replica.unavailable import no_leader_error
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
 from kvnode.scheduling.steps import Job, Steps, run_slice
+from kvnode.space.policy import SpaceState
 
 _LEADER: Final = Role.LEADER
 """Checked for every request and every cycle. The constant saves compiled code two lookups."""
@@ -84,13 +85,13 @@ class NodeContext:
         self.raft: RawNode = self._make_raft(recovery.hard_state, base, recovery.entries, applied)
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
         self.free_bytes = 0
-        """The volume's free space. ``DiskSpace`` updates it, ``write_refusal`` and ``is_volume_full``."""
-        self.write_refusal = ""
-        """Why this node rejects writes that add data while it leads (RC-70); empty if it has space."""
+        """The volume's free space. ``DiskSpace`` updates it, ``space_state`` and ``is_volume_full``."""
+        self.space_state = SpaceState.NORMAL
+        """The writes that this node has space for (RC-70)."""
         self.quorum_refusal = ""
-        """Why this leader rejects such writes on behalf of its followers; empty if a quorum has space."""
+        """Why this leader rejects writes that add data for its followers; empty if a quorum has space."""
         self.is_volume_full = False
-        """Whether the volume is too full for any log entry (RC-70)."""
+        """Whether the volume is too full for any log entry, or replication is paused (RC-70)."""
         self.corruption = ""
         """The corruption that the scrubber has found in this node's files (RC-82), or empty."""
         self.report: Callable[[], dict[str, object]] = dict
@@ -172,15 +173,25 @@ class NodeContext:
         self.is_cycle_due = False
         return not self.stopped
 
-    def note_space(self, free_bytes: int, write_refusal: str, *, is_full: bool) -> None:
+    def note_space(self, free_bytes: int, state: SpaceState, *, is_full: bool) -> None:
         """Publish the latest measurement of the volume."""
         self.free_bytes = free_bytes
-        self.write_refusal = write_refusal
+        self.space_state = state
         self.is_volume_full = is_full
 
     def note_quorum_space(self, refusal: str) -> None:
         """Publish the conclusion from the followers' reports of a shortage."""
         self.quorum_refusal = refusal
+
+    @property
+    def rejects_new_data(self) -> bool:
+        """Whether this node, or a quorum of its followers, lacks the space for writes that add data."""
+        return self.space_state.is_short or bool(self.quorum_refusal)
+
+    @property
+    def space_refusal(self) -> str:
+        """The error message while ``rejects_new_data`` holds; otherwise empty."""
+        return self.volume.policy.write_refusal(self.space_state) or self.quorum_refusal
 
     def note_corruption(self, corruption: str) -> None:
         """Publish a finding of the scrubber."""

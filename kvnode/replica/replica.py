@@ -50,6 +50,7 @@ from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.storage import Storage
 from kvnode.replica.subsystems.timers import Timers
 from kvnode.replica.subsystems.watchers import Watchers
+from kvnode.space.policy import SpaceState
 from kvnode.space.volume import Volume
 from kvnode.store.changes import (
     CheckChange,
@@ -363,9 +364,14 @@ class Replica:
         return self.node.stopped
 
     @property
+    def space_state(self) -> SpaceState:
+        """The writes that this node has space for (RC-70)."""
+        return self.node.space_state
+
+    @property
     def write_refusal(self) -> str:
         """Why this node rejects writes that add data while it leads (RC-70); empty if it has space."""
-        return self.node.write_refusal
+        return self.node.volume.policy.write_refusal(self.space_state)
 
     @property
     def is_volume_full(self) -> bool:

@@ -76,14 +76,6 @@ class DiskSpaceMonitor:
         self.state = SpaceState.NORMAL
 
     @property
-    def write_refusal(self) -> str:
-        """Why writes that add data must be rejected; empty if they are accepted."""
-        if self.state is SpaceState.NORMAL:
-            return ""
-        reserve = self._volume.thresholds.reserve
-        return f"the volume is nearly full, {reserve >> 10} KiB of it must stay free"
-
-    @property
     def is_full(self) -> bool:
         """Whether the volume is too full for any log entry."""
         return self.state is SpaceState.FULL

@@ -75,6 +75,11 @@ class SpaceState(Enum):
     FULL = auto()
     """No log entries."""
 
+    @property
+    def is_short(self) -> bool:
+        """Whether a leader in this state rejects writes that add data. This includes ``FULL``."""
+        return self is not SpaceState.NORMAL
+
 
 class Demand(NamedTuple):
     """The bytes that an operation needs and the bytes that it may use, for an error message."""
@@ -128,7 +133,7 @@ class SpacePolicy:
         stays_full = state is SpaceState.FULL and usable <= levels.resume_entries
         if stays_full or self.is_full(usable):
             return SpaceState.FULL
-        was_short = state is not SpaceState.NORMAL
+        was_short = state.is_short
         if is_borrowed:
             is_short = was_short
         elif was_short and is_settling:
@@ -136,6 +141,12 @@ class SpacePolicy:
         else:
             is_short = self.free_for_writes(free, backlog) < levels.reserve
         return SpaceState.SHORT if is_short else SpaceState.NORMAL
+
+    def write_refusal(self, state: SpaceState) -> str:
+        """Return the error message for writes that add data, or an empty string if they are accepted."""
+        if not state.is_short:
+            return ""
+        return f"the volume is nearly full, {self._levels.reserve >> 10} KiB of it must stay free"
 
     def is_full(self, free: int) -> bool:
         """Whether the next log entry may not fit."""

@@ -66,7 +66,7 @@ def test_writes_are_rejected_below_the_reserve_with_hysteresis(
     for free, rejected in ((100, False), (99, True), (110, True), (125, True), (126, False)):
         volume.free = free
         run_next_check(loop)
-        assert bool(monitor.write_refusal) == rejected, free
+        assert monitor.state.is_short == rejected, free
     assert messages == ["volume_nearly_full", "volume_has_space_again"]
 
 
@@ -97,7 +97,7 @@ def test_fast_writes_are_rejected_before_the_next_interval() -> None:
     """No time passes here, and each logged byte takes four on the volume."""
     disk = Disk(free := 1000)
     monitor = disk.monitor()
-    while not monitor.write_refusal:
+    while not monitor.state.is_short:
         disk.free = free = free - 4
         monitor.note_logged(1)
         assert free > 90
@@ -132,11 +132,11 @@ def test_failing_volume_does_not_change_the_state(
     run_next_check(loop)
     volume.free = DiskFailed("gone")
     run_next_check(loop)
-    assert watch.write_refusal
+    assert watch.state.is_short
     assert messages == ["volume_full", "volume_nearly_full"]
     volume.free = 1000
     run_next_check(loop)
-    assert not watch.write_refusal
+    assert not watch.state.is_short
 
 
 def test_stopped_monitor_reports_nothing(
@@ -165,10 +165,10 @@ def test_writes_resume_if_little_more_than_the_reserve_stays_free(
     loop, volume, _, monitor = world
     for volume.free in (99, 101):
         run_next_check(loop)
-        assert monitor.write_refusal
+        assert monitor.state.is_short
     loop.now += SETTLE_S
     run_next_check(loop)
-    assert not monitor.write_refusal
+    assert not monitor.state.is_short
 
 
 @pytest.mark.parametrize(
@@ -239,7 +239,7 @@ def test_sweep_that_lacks_space_is_not_urgent() -> None:
 @pytest.mark.parametrize(("free", "is_rejecting"), [(75, False), (74, True)])
 def test_reclaiming_may_borrow_a_quarter_of_the_reserve(free: int, is_rejecting: bool) -> None:
     monitor = Disk(free).monitor(is_reclaiming=True)
-    assert bool(monitor.write_refusal) == is_rejecting
+    assert monitor.state.is_short == is_rejecting
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_space_for_an_overdue_compaction_is_kept_free(
     backlog: int, state: tuple[bool, bool]
 ) -> None:
     monitor = Disk(300).monitor(backlog=backlog)
-    assert (bool(monitor.write_refusal), monitor.is_full) == state
+    assert (monitor.state.is_short, monitor.is_full) == state
 
 
 def test_table_of_thresholds_is_in_descending_order() -> None:

@@ -43,3 +43,10 @@ def test_next_state_depends_on_the_previous_one(
     before: SpaceState, free: int, is_borrowed: bool, after: SpaceState
 ) -> None:
     assert POLICY.next_state(before, free, 0, is_borrowed=is_borrowed, is_settling=True) is after
+
+
+@pytest.mark.parametrize(("state", "is_short"), [(NORMAL, False), (SHORT, True), (FULL, True)])
+def test_only_a_shortage_has_an_error_message(state: SpaceState, is_short: bool) -> None:
+    message = "the volume is nearly full, 262144 KiB of it must stay free"
+    assert state.is_short is is_short
+    assert POLICY.write_refusal(state) == (message if is_short else "")

@@ -119,7 +119,7 @@ class NodeCollector(Collector):
         yield GaugeMetricFamily(
             "kvnode_volume_low",
             "1 while the free space is below the reserve, so that a leader rejects writes that add data.",
-            value=float(bool(self.replica.write_refusal)),
+            value=float(self.replica.space_state.is_short),
         )
         yield GaugeMetricFamily(
             "kvnode_raft_history_conflict",

@@ -113,7 +113,7 @@ class LargeCommands:
     def defer(self, request: WriteRequest) -> bool:
         """Queue a write if it is a large command. Return True if the caller must not propose it now."""
         # Nothing is precomputed on a nearly full volume; see ``Precomputer.resume``.
-        if request is self._due or self._node.write_refusal or not self.is_large(request):
+        if request is self._due or self._node.space_state.is_short or not self.is_large(request):
             return False
         if request.is_batched:
             # The forwarding node batched it, because its outdated store showed a small tree. Deferring it

@@ -126,7 +126,7 @@ class Precomputer:
             (command, at), self._next = self._next, None
             # Ingesting a precomputed table forces a flush, after which RocksDB may rewrite all the data
             # that is about to be deleted. A nearly full volume has no space for that.
-            if at > store.applied_index and not node.write_refusal:
+            if at > store.applied_index and not node.space_state.is_short:
                 # The write buffer scales with the volume.
                 store.precompute(command, at, 2 * node.settings.write_buffer_bytes)
             precomputed = store.precomputed

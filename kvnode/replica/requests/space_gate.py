@@ -40,7 +40,7 @@ class SpaceGate:
     def admit(self, batch: list[WriteRequest]) -> list[WriteRequest]:
         """Return the writes of a non-empty batch that may be proposed now. The others fail or wait."""
         node = self._node
-        if node.write_refusal or node.quorum_refusal:
+        if node.rejects_new_data:
             batch = self.screen(batch)
         if largest_write(node.free_bytes) < node.settings.command_bytes_max:
             batch = self._reject_oversized(batch)
@@ -84,7 +84,7 @@ class SpaceGate:
             elif should_hold:
                 self._held.append(request)
             else:
-                error = DiskNearlyFull(node.write_refusal or node.quorum_refusal)
+                error = DiskNearlyFull(node.space_refusal)
                 self._pending.finish(request, None, error)
         return accepted
 

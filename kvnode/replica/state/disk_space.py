@@ -104,9 +104,9 @@ class DiskSpace:
         shortage = self._snapshot_space.shortage
         if node.is_volume_full:
             problems = [_VOLUME_FULL, shortage]
+        elif shortage or node.rejects_new_data:
+            problems = [shortage or node.space_refusal]
         else:
-            problems = [shortage or node.write_refusal or node.quorum_refusal]
-        if not problems[0]:
             return ""
         return "; ".join(filter(None, (*problems, self._history.problem, self._cleaner.advice)))
 
@@ -131,14 +131,14 @@ class DiskSpace:
         node, monitor = self._node, self.monitor
         if not node.stopped:
             self._review_pause(free)
-        node.note_space(free, monitor.write_refusal, is_full=monitor.is_full or self._is_paused)
+        node.note_space(free, monitor.state, is_full=monitor.is_full or self._is_paused)
         if node.stopped:
             return
         self._on_measured()
         self.short_members.review()
         if not self._reclaimer.is_running:
             self._history.note_space(free, self._reclaimer.swept_index)
-        if node.write_refusal and not (node.is_leader or monitor.is_full):
+        if node.space_state.is_short and not (node.is_leader or monitor.is_full):
             # Entries keep arriving, and would use up the reserve before the next round of housekeeping.
             self._housekeeper.compact_log(node.scheduler.time())
         self._reclaimer.poll(
@@ -151,7 +151,7 @@ class DiskSpace:
         if node.life.is_running:
             is_short = bool(
                 node.volume.policy.must_delete_old_copies(free)
-                or node.write_refusal
+                or node.space_state.is_short
                 or self._snapshot_space.shortage
             )
             self._cleaner.poll(self._committed(is_short), is_short=is_short)
@@ -160,7 +160,7 @@ class DiskSpace:
         node, store = self._node, self._node.store
         if node.stopped or not self._node.life.may_apply:
             return None
-        if not node.write_refusal and store.staging() is not None:
+        if not node.space_state.is_short and store.staging() is not None:
             return None
         return StoreUsage(store.applied_index, store.count(), store.engine.size_bytes())
 

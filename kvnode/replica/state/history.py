@@ -69,7 +69,7 @@ class HistoryTrimmer:
     def note_space(self, free: int, swept_index: int) -> None:
         """Adjust the limit to a measurement of the volume; see ``HistoryLimit.update``."""
         node = self._node
-        is_short = node.is_leader and bool(node.write_refusal or node.quorum_refusal)
+        is_short = node.is_leader and node.rejects_new_data
         # A full leader cannot append a trim, and its limit would be outdated by the time it can.
         if not is_short or node.is_volume_full or self._may_find_successor():
             self._limit.lift()

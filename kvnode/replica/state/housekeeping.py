@@ -152,7 +152,7 @@ class Housekeeper:
         if not self._is_crowded(log.base.index):
             return True
         memory = log.bytes + ENTRY_OVERHEAD * (log.last_index - log.base.index)
-        return memory <= HOLD_FACTOR * node.settings.log_bytes_max and not node.write_refusal
+        return memory <= HOLD_FACTOR * node.settings.log_bytes_max and not node.space_state.is_short
 
     def _oversized_part(self) -> int:
         """Return the last index of the older half of an oversized log, or 0."""
@@ -160,9 +160,9 @@ class Housekeeper:
         log, settings = node.raft.log, node.settings
         count = log.last_index - log.base.index
         bytes_max = settings.log_bytes_max
-        if node.write_refusal and node.store.staging() is not None:
+        if node.space_state.is_short and node.store.staging() is not None:
             bytes_max //= _SHORT_LOG_DIVISOR
-        elif node.write_refusal:  # on a small volume, the log alone can keep writes rejected
+        elif node.space_state.is_short:  # on a small volume, the log alone can keep writes rejected
             bytes_max = min(bytes_max, node.volume.thresholds.short_log)
         if count <= settings.log_entries_max and log.bytes <= bytes_max:
             return 0

@@ -62,7 +62,7 @@ class RowEraser:
     def _usable_bytes(self) -> int:
         """Return the space that a step may use without causing writes or entries to be rejected."""
         volume = self._node.volume
-        is_short = bool(self._node.write_refusal)
+        is_short = self._node.space_state.is_short
         return volume.policy.erasure_budget(volume.free_bytes(), is_short=is_short)
 
     def _step(self, engine: Engine, erasure: Erasure) -> None:

@@ -76,7 +76,7 @@ class Restorer:
             return
         can_defer = self._can_defer()
         # The restore may never finish, so it must not use up the reserve. Deferring writes nothing.
-        if node.is_volume_full or (node.write_refusal and not can_defer):
+        if node.is_volume_full or (node.space_state.is_short and not can_defer):
             return
         self._is_preparing, self._is_behind, self._has_begun = True, False, True
         source, since = node.store.engine.snapshot(), node.store.data_index
@@ -131,7 +131,7 @@ class Restorer:
             node.worker.submit(lambda: None if self._fits(staging.number) else name, done)
         else:
             is_far_behind = staging.number - self._prepared > UNPREPARED_PIECES_MAX
-            done(name if is_far_behind and node.write_refusal else None, None)
+            done(name if is_far_behind and node.space_state.is_short else None, None)
 
     def _reset_progress(self) -> None:
         self._discards += 1

@@ -105,7 +105,7 @@ class SnapshotReceiver:
         if not node.life.may_load or term < node.raft.term:
             return False
         is_offered = term == self._space.offered_term
-        if not is_offered and (node.write_refusal or not node.life.has_data):
+        if not is_offered and (node.space_state.is_short or not node.life.has_data):
             return False
         if not self._space.is_useful(meta.last):
             return False

@@ -90,7 +90,7 @@ class Storage:
 
         A voter that has fallen behind for lack of space is not worth rejecting writes for.
         """
-        if not self._node.write_refusal or not self.sender.is_sending_to_voter:
+        if not self._node.space_state.is_short or not self.sender.is_sending_to_voter:
             return True
         receivers = filter(self.sender.is_sending_to, self._node.raft.membership.voters)
         return all(voter in self.disk_space.short_members for voter in receivers)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import DiskNearlyFull
+from kvnode.space.policy import SpaceState
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.results import RefusalReason, Refused
@@ -55,6 +56,6 @@ def test_queued_copies_fail_once_writes_are_rejected() -> None:
     done = [leader.submit(each) for each in copies]
     cluster.until(lambda: done[0].calls)
     leader.leave_free(leader.thresholds.sweep_floor)
-    leader.replica.node.write_refusal = "the volume is nearly full"
+    leader.replica.node.space_state = SpaceState.SHORT
     cluster.until(lambda: all(completion.calls for completion in done))
     assert sum(isinstance(completion.error, DiskNearlyFull) for completion in done) > 80

@@ -33,7 +33,7 @@ def test_data_that_reaches_the_reserve_stops_writes_until_keys_are_deleted() -> 
     assert isinstance(write.error, DiskNearlyFull)
     assert not node.events("volume_full")
     cluster.submit(node, KvDeleteTree(b"more/"))
-    cluster.until(lambda: not node.replica.write_refusal, 3.0)
+    cluster.until(lambda: not node.replica.space_state.is_short, 3.0)
 
 
 def test_overwriting_more_than_the_free_space_triggers_no_defence() -> None:

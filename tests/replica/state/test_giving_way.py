@@ -47,7 +47,7 @@ def test_deleting_keys_makes_a_full_leader_writable_during_a_slow_snapshot() -> 
     cluster.fill(leader)
     cluster.join("slow", is_agent=True, chunk_s=20.0)
     cluster.submit(leader, KvDeleteTree(b"1"))
-    cluster.until(lambda: not leader.replica.write_refusal, 3.0)
+    cluster.until(lambda: not leader.replica.space_state.is_short, 3.0)
 
 
 def test_full_leader_transfers_leadership_during_a_snapshot_for_an_agent() -> None:
@@ -87,7 +87,9 @@ def test_snapshot_for_a_voter_does_not_give_way() -> None:
     cluster.until(lambda: late.events("snapshot_receiving"))
     leader.leave_free(leader.thresholds.reserve + 2 * len(VALUE))
     writes = [leader.write(b"more/%d" % number, VALUE) for number in range(3)]
-    cluster.until(lambda: leader.replica.write_refusal and all(write.calls for write in writes))
+    cluster.until(
+        lambda: leader.replica.space_state.is_short and all(write.calls for write in writes)
+    )
     rejected = leader.write(b"0")
     cluster.until(lambda: late.events("snapshot_loaded"))
     assert isinstance(rejected.error, DiskNearlyFull)

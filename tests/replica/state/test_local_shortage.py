@@ -125,7 +125,7 @@ def test_history_is_trimmed_by_the_shortfall_if_no_voter_has_space(voters: int) 
         machine.leave_free(machine.thresholds.reserve - shortfall)
     cluster.until(lambda: store.meta.history_bytes < before, 1.0)
     assert "the history was trimmed" in leader.replica.status().reason
-    cluster.until(lambda: not leader.replica.write_refusal, 5.0)
+    cluster.until(lambda: not leader.replica.space_state.is_short, 5.0)
     assert shortfall <= before - store.meta.history_bytes <= shortfall + REVISION_BYTES
     assert [event["bytes"] for event in leader.events("history_shortened")] == [shortfall]
     assert leader.replica.is_leader

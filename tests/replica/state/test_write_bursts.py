@@ -97,7 +97,7 @@ def test_single_write_is_rejected_only_if_it_could_fill_the_volume() -> None:
     cluster.submit(node, KvSet(b"smaller", VALUE * 20))
 
 
-@fails_with(TransportListener.on_messages, "and message.entries", "and node.write_refusal")
+@fails_with(TransportListener.on_messages, "and message.entries", "and node.space_state.is_short")
 def test_follower_above_the_reserve_catches_up_without_filling_its_volume() -> None:
     cluster = SmallCluster(0.01, log_bytes_max=CAPACITY)
     late = cluster.machines[2]

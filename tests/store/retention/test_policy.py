@@ -165,14 +165,14 @@ def test_retained_changes_give_way(leader, reason):
     deleted = leader.write(KvDeleteTree(b"shop/"))
     leader.churn()
     if reason == "full volume":
-        leader.node.write_refusal = "the volume is nearly full"
+        leader.node.rejects_new_data = True
         leader.trimmer.note_space(RESERVE // 2, 0)
     else:
         leader.node.settings = Config(**{"history_entries_max": LIMIT, reason: 0})
     leader.tick()
     assert not any(raw[:1] == b"y" for raw, _ in leader.store.engine.scan(b"", None))
     assert (leader.store.meta.history_rows > 0) == (reason == "history_keep_s")
-    leader.node.write_refusal, leader.node.settings = "", Config(history_entries_max=LIMIT)
+    leader.node.rejects_new_data, leader.node.settings = False, Config(history_entries_max=LIMIT)
     leader.trimmer.note_space(RESERVE, 0)
     leader.churn(10)
     with pytest.raises(Compacted):
@@ -185,7 +185,7 @@ def test_small_shortage_evicts_only_as_many_retained_changes_as_needed(leader):
     leader.churn()
     window = leader.store.meta.history_rows
     before = sum(leader.store.past().retention.sizes)
-    leader.node.write_refusal = "the volume is nearly full"
+    leader.node.rejects_new_data = True
     for _ in range(3):
         leader.trimmer.note_space(RESERVE - 20_000, 0)
         leader.tick()

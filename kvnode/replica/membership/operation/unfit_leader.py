@@ -79,7 +79,7 @@ class UnfitLeaderMonitor:
 
     def _is_searching(self, patience_s: float) -> bool:
         node = self._node
-        if not node.is_leader or not node.write_refusal:
+        if not node.is_leader or not node.space_state.is_short:
             return False
         if node.scheduler.time() - self._short_since >= patience_s:
             return False
@@ -98,7 +98,7 @@ class UnfitLeaderMonitor:
         node, raft = self._node, self._node.raft
         if not node.is_leader or raft.is_transferring:
             return frozenset()
-        if node.write_refusal or node.corruption:
+        if node.space_state.is_short or node.corruption:
             return raft.membership.voters - {raft.id}
         if node.scheduler.time() < self._cooldown_until:
             return frozenset()
@@ -125,13 +125,13 @@ class UnfitLeaderMonitor:
         """Record the latest measurement of the volume. A shortage can be shorter than a sweep's interval."""
         node = self._node
         now = node.scheduler.time()
-        if node.write_refusal:
+        if node.space_state.is_short:
             self._rejected_at = now
-        if node.write_refusal or not node.volume.policy.is_ample(node.free_bytes):
+        if node.space_state.is_short or not node.volume.policy.is_ample(node.free_bytes):
             self._scarce_at = now
         if node.is_volume_full:
             self._full_at = now
-        if not node.is_leader or not node.write_refusal:
+        if not node.is_leader or not node.space_state.is_short:
             self._short_since = math.inf
             self._declined.clear()
         elif self._may_step_down:
@@ -167,7 +167,7 @@ class UnfitLeaderMonitor:
         ):
             return
         fields = {"term": raft.term, "to": voter}
-        if node.write_refusal:
+        if node.space_state.is_short:
             node.trace("volume_handed_over", fields)
         elif node.corruption:
             node.trace("corrupt_leader_replaced", fields)
@@ -184,7 +184,7 @@ class UnfitLeaderMonitor:
         has_recovered = (
             now - self._rejected_at >= RECOVERY_S or now - self._scarce_at >= AMPLE_RECOVERY_S
         )
-        if node.write_refusal or node.corruption:
+        if node.space_state.is_short or node.corruption:
             done(False, None)
         elif has_recovered:
             self._measure(node.volume.policy.may_lead_writes, done)
