@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from kvnode.conditions import READ_THE_LOG, Severity
+from kvnode.conditions import READ_THE_LOG, Severity, declare
 from kvnode.net.error_texts import (
     ContactFailure,
     condition_code_of,
@@ -63,6 +63,17 @@ FREE_SPACE: Final = (
     "Grow the volume, or remove other programs' files from it. Deleting keys also helps while the volume has "
     "some space left. No restart is needed; see docs/operations/disk-space.md."
 )
+SPACE_LOW_MESSAGE: Final = f"less than {_FREE_FRACTION_MIN:.0%} of its volume free"
+SPACE_LOW: Final = declare(
+    "space_low",
+    Severity.PROBLEM,
+    meaning=f"The volume has less than {_FREE_FRACTION_MIN:.0%} and less than {_FREE_BYTES_ENOUGH >> 30} GiB "
+    "free. No write is rejected until `space_short` replaces this condition.",
+    remedy="Grow it, or delete data.",
+    urgency=-10,
+)
+"""It is declared here, because the diagnosis also applies it to nodes that are too old to report it."""
+_EXPLAINED_SEPARATELY: Final = (_YIELDED, _SECOND_CLUSTER, SPACE_LOW.code)
 _REPLACE_PODS: Final = (
     "If the pods crash or cannot pull their image, an upgrade replaces only one of them. Only if they have "
     "persistent volumes: upgrade with the correction, delete the broken pods together, keep their claims, "
@@ -137,6 +148,19 @@ def tolerance(nodes: Sequence[Pod]) -> int:
     """Return how many more voters can fail without an outage; negative if too few are known to be up."""
     up = sum(is_voter(node) and is_up(node) for node in nodes)
     return up - voter_count(nodes) // 2 - 1
+
+
+def is_space_low(free: int | None, size: int, *, is_short: bool) -> bool:
+    """Whether ``SPACE_LOW`` holds.
+
+    Args:
+        free: The volume's free bytes, or None if they are unknown.
+        size: The volume's size in bytes, or 0 if it is unknown.
+        is_short: Whether the node reports ``space_short``, which replaces this condition.
+    """
+    if free is None or is_short:
+        return False
+    return free < min(size * _FREE_FRACTION_MIN, _FREE_BYTES_ENOUGH)
 
 
 def _warnings_of(node: Pod) -> Iterator[str]:
@@ -294,11 +318,11 @@ def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[
         yield Problem(f"{name} is running, but the leader does not hear from it.", action)
     conditions = _problems_of(node)
     for each in conditions:
-        if each["code"] not in (_YIELDED, _SECOND_CLUSTER):  # ``_second_cluster`` explains these
+        if each["code"] not in _EXPLAINED_SEPARATELY:
             is_outage = each["severity"] == Severity.OUTAGE
             yield Problem(f"{name}: {each['message'].rstrip('.')}.", each["remedy"], is_outage)
-    if _is_low_on_space(node) and not _message_of(node, _SPACE_SHORT):
-        yield Problem(f"{name} has less than 10% of its volume free.", "Grow it, or delete data.")
+    if _has_space_low(node):
+        yield Problem(f"{name} has {SPACE_LOW_MESSAGE}.", SPACE_LOW.remedy)
     if is_formed and not is_member:
         action = "It may be joining. If this persists, its log gives the reason."
         yield Problem(f"{name} is running but is not a member of this cluster.", action)
@@ -307,11 +331,10 @@ def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[
         yield Problem(f"{name} is {node['lag']} entries behind.", action)
 
 
-def _is_low_on_space(node: Pod) -> bool:
-    free, size = node.get("free_bytes"), node.get("volume_bytes")
-    return bool(
-        size and free is not None and free < min(size * _FREE_FRACTION_MIN, _FREE_BYTES_ENOUGH)
-    )
+def _has_space_low(node: Pod) -> bool:
+    """Whether ``SPACE_LOW`` holds on a node, judging by the figures that nodes before 0.8.0 report too."""
+    is_short = bool(_message_of(node, _SPACE_SHORT))
+    return is_space_low(node.get("free_bytes"), node.get("volume_bytes", 0), is_short=is_short)
 
 
 def _differences(reachable: list[Pod]) -> Iterator[Problem]:

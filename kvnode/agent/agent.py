@@ -437,6 +437,7 @@ class Agent:
         self._stack.push_async_callback(http.close)
         for component in (security, self._discovery, bypasses):
             component.report_to(replica.conditions)
+        replica.storage.disk_space.report_low_space(volume_size)
         replica.node.report_with(
             partial(report, space, volume_size, http.recorder, ownership.findings)
         )

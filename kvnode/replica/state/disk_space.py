@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from kvnode.conditions import Severity, declare
-from kvnode.diagnosis import FREE_SPACE
+from kvnode.diagnosis import FREE_SPACE, SPACE_LOW, SPACE_LOW_MESSAGE, is_space_low
 from kvnode.errors import KvnodeError
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
@@ -109,6 +109,15 @@ class DiskSpace:
         else:
             return ""
         return "; ".join(filter(None, (*problems, self._history.problem, self._cleaner.advice)))
+
+    def report_low_space(self, volume_bytes: int) -> None:
+        """Register ``SPACE_LOW`` for a volume of this size. It informs the operator and restricts nothing."""
+
+        def describe() -> str:
+            is_low = is_space_low(self.monitor.free, volume_bytes, is_short=bool(self.problem))
+            return f"it has {SPACE_LOW_MESSAGE}" if is_low else ""
+
+        self._node.conditions.watch(SPACE_LOW, describe)
 
     def _review_pause(self, free: int) -> None:
         """Report a shortage, and drop entries under strain if no quorum needs this node."""

@@ -1,0 +1,116 @@
+"""The condition ``space_low`` informs the operator, and restricts nothing."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from kvnode.diagnosis import Problem, analyze, is_space_low
+from kvnode.http.routes.operations.pods import as_document
+from kvnode.store.commands.kv import KvSet
+from tests.support import released
+from tests.support.cluster import Completion, SimulatedCluster
+
+GIB = 1 << 30
+VOLUME = 20 * GIB
+LOW = Problem("n0 has less than 10% of its volume free.", "Grow it, or delete data.")
+HAS_PROBLEMS = """
+import json, sys
+from kvnode.diagnosis import analyze
+print(bool(analyze(json.load(sys.stdin)).problems))
+"""
+
+
+@pytest.fixture
+def cluster() -> SimulatedCluster:
+    """Return a cluster whose leader, n0, reports its volume as a server's process does."""
+    cluster = SimulatedCluster(3).found()
+    cluster.led_by(0)
+    leader = cluster.machines[0]
+    leader.disk.capacity = VOLUME
+    space = leader.replica.storage.disk_space
+    space.report_low_space(VOLUME)
+    leader.replica.node.report_with(
+        lambda: {"free_bytes": space.monitor.free, "volume_bytes": VOLUME}
+    )
+    return cluster
+
+
+def pods_with_free(cluster: SimulatedCluster, free: int) -> list[dict]:
+    """Leave this much space on n0, and return the response of its ``/pods``."""
+    cluster.machines[0].leave_free(free)
+    cluster.run(2)
+    cluster.machines[0].replica.pods((), pods := Completion())
+    cluster.until(lambda: pods.calls)
+    return [as_document(pod) for pod in pods.value]
+
+
+def codes(pods: list[dict]) -> list[str]:
+    return [each["code"] for pod in pods for each in pod["conditions"]]
+
+
+@pytest.mark.parametrize(
+    ("free", "size", "is_low"),
+    [
+        (2 * GIB - 1, VOLUME, True),
+        (2 * GIB, VOLUME, False),
+        (10 * GIB - 1, 1000 * GIB, True),
+        (10 * GIB, 1000 * GIB, False),
+        (None, VOLUME, False),
+        (0, 0, False),
+    ],
+)
+def test_space_is_low_only_below_both_levels(free: int | None, size: int, is_low: bool) -> None:
+    assert is_space_low(free, size, is_short=False) is is_low
+
+
+def test_low_space_is_reported_once_until_space_is_freed(cluster) -> None:
+    pods = pods_with_free(cluster, GIB)
+    assert codes(pods) == ["space_low"]
+    assert analyze(pods).problems == [LOW]
+    assert analyze(pods).warnings == []
+    pods = pods_with_free(cluster, 3 * GIB)
+    assert codes(pods) == analyze(pods).problems == []
+
+
+def test_low_space_affects_neither_writes_nor_leadership_nor_readiness(cluster) -> None:
+    leader = cluster.machines[0]
+    assert codes(pods_with_free(cluster, GIB)) == ["space_low"]
+    cluster.submit(leader, KvSet(b"key", b"value"))
+    assert leader.replica.store.get(b"key").value == b"value"
+    assert leader.replica.node.is_leader
+    assert leader.replica.status().reason == ""
+
+
+def test_shortage_replaces_low_space(cluster) -> None:
+    pods = pods_with_free(cluster, cluster.machines[0].thresholds.reserve // 2)
+    assert codes(pods) == ["space_short"]
+    assert LOW not in analyze(pods).problems
+
+
+def test_low_space_does_not_displace_another_problem(cluster) -> None:
+    cluster.machines[0].replica.node.note_corruption("1.sst")
+    assert "corrupt" in pods_with_free(cluster, GIB)[0]["problem"]
+
+
+def test_low_space_is_found_on_a_node_that_does_not_report_the_condition(cluster) -> None:
+    pods = [pod | {"conditions": [], "problem": ""} for pod in pods_with_free(cluster, GIB)]
+    assert analyze(pods).problems == [LOW]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("free", "has_problems"), [(GIB, True), (3 * GIB, False)])
+def test_condition_does_not_change_the_verdict_of_0_7_0(cluster, free, has_problems) -> None:
+    new = pods_with_free(cluster, free)
+    old = [pod | {"conditions": [], "problem": ""} for pod in new]
+    for pods in (old, new):
+        verdict = subprocess.check_output(
+            [sys.executable, "-c", HAS_PROBLEMS],
+            input=json.dumps(pods),
+            env=released.ambient("0.7.0"),
+            text=True,
+        )
+        assert verdict == f"{has_problems}\n"
