@@ -7,6 +7,7 @@ import os
 import re
 import sys
 
+from kvnode.client.wording import token_lacks
 from kvnode.errors import (
     LEADERLESS,
     UNABLE_TO_SERVE,
@@ -125,7 +126,9 @@ def report(error: KvnodeError, *, offer_stale: bool = False) -> int:
     elif error.reason == Reason.ACLS_DISABLED:
         hint = "; start every node with --acl-enabled"
     elif isinstance(error, PermissionDenied | TransactionFailed) and error.permission:
-        hint = f"; the token lacks {error.permission}; set KVNODE_HTTP_TOKEN or --token-file to another"
+        hint = (
+            f"; {token_lacks(error.permission)}; set KVNODE_HTTP_TOKEN or --token-file to another"
+        )
     elif isinstance(error, PermissionDenied):
         hint = _permission_hint(error.reason)
     elif error.reason in LEADERLESS:

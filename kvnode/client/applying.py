@@ -31,6 +31,7 @@ from kvnode.client.planning.sources import read_key
 from kvnode.client.results import parse_boolean, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query
 from kvnode.client.transactions import Transaction
+from kvnode.client.wording import with_missing_permission
 from kvnode.errors import BadRequest, Conflict, Reason, TransactionFailed, ValueTooLarge
 
 _REREADS_MAX: Final = 5
@@ -192,13 +193,13 @@ class PlanWriter:
         """Replace or drop the changes of the keys that were written since they were read."""
         if error.reason != Reason.CAS_FAILED:
             reasons = "; ".join(f"{group[at].key}: {why}" for at, why in error.failures)
-            lacks = f"; the token lacks {error.permission}" if error.permission else ""
+            reasons = with_missing_permission(reasons, error.permission)
             prefix = (
                 ""
                 if self._effects.total() > self._effects["unchanged"]
                 else "nothing was written: "
             )
-            raise BadRequest(prefix + reasons + lacks) from error
+            raise BadRequest(prefix + reasons) from error
         failed = {at for at, _ in error.failures}
         if self._on_conflict == "fail":
             raise Conflict([group[at].key for at in sorted(failed)]) from None

@@ -27,6 +27,7 @@ from kvnode.client.routes import (
     string_list,
 )
 from kvnode.client.upkeep.watching import WAIT_S, watch
+from kvnode.client.wording import token_lacks
 from kvnode.errors import BadRequest
 
 
@@ -243,4 +244,4 @@ class Catalog:
 @lru_cache(maxsize=256)
 def _log_hidden_service(name: str, permission: str) -> None:
     """Log why a list of instances is empty. The cache prevents repeated log lines."""
-    LOG.warning("no instance of %r is visible, because the token lacks %s", name, permission)
+    LOG.warning("no instance of %r is visible, because %s", name, token_lacks(permission))

@@ -23,7 +23,7 @@ from kvnode.client.origin import (
 )
 from kvnode.client.results import parse_failures
 from kvnode.client.routes import Reply, display_url
-from kvnode.client.wording import advice_for, with_own_advice
+from kvnode.client.wording import advice_for, token_lacks, with_own_advice
 from kvnode.errors import (
     LEADERLESS,
     BadRequest,
@@ -215,7 +215,7 @@ def _permission_denied(text: str, permission: str) -> PermissionDenied:
     """Return an error whose traceback names the permission. Its message stays Consul's."""
     error = PermissionDenied(text, permission=permission)
     if permission:
-        error.add_note(f"the token lacks {permission}")
+        error.add_note(token_lacks(permission))
     return error
 
 

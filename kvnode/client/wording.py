@@ -79,3 +79,13 @@ def with_own_advice(message: str, reason: Reason | None) -> str:
         return message
     statement, separator, _ = message.rpartition("; ")
     return statement + separator + advice_for(reason)
+
+
+def token_lacks(permission: str) -> str:
+    """Return the clause that names a missing permission, such as ``key:write``."""
+    return f"the token lacks {permission}"
+
+
+def with_missing_permission(message: str, permission: str) -> str:
+    """Append the missing permission to a message. ``permission`` is empty if the server named none."""
+    return f"{message}; {token_lacks(permission)}" if permission else message

@@ -25,6 +25,7 @@ from kvnode.client import KvnodeClient
 from kvnode.client.catalog_results import ServiceInstance
 from kvnode.client.routes import Consistency
 from kvnode.client.upkeep import watching
+from kvnode.client.wording import token_lacks
 
 _STATUSES: Final = ("critical", "warning", "passing")
 _CONCURRENT_REQUESTS: Final = 8
@@ -57,7 +58,9 @@ def health(
             lambda kv: kv.instances(service, passing=False, consistency=consistency)
         )
         if not found:
-            fail(f"no such service: {service}, or the token lacks service:read or node:read for it")
+            fail(
+                f"no such service: {service}, or {token_lacks('service:read or node:read')} for it"
+            )
         if output is Output.json:
             emit_json([_as_json(instance) for instance in found])
         else:

@@ -42,6 +42,7 @@ from kvnode.cli.output import (
 from kvnode.client import KvnodeClient, KVPair
 from kvnode.client.results import parse_results
 from kvnode.client.transactions import Transaction
+from kvnode.client.wording import with_missing_permission
 from kvnode.errors import TransactionFailed
 from kvnode.text.decoding import decode_text
 
@@ -122,13 +123,13 @@ async def _commit(kv: KvnodeClient, operations: bytes, output: Output) -> None:
     try:
         reply = await kv.requester.request("PUT", "/v1/txn", body=operations, once=True)
     except TransactionFailed as error:
-        lacks = error.permission and f"; the token lacks {error.permission}"
+        message = with_missing_permission(f"nothing was changed: {error}", error.permission)
         keys = []
         with suppress(ValueError, LookupError):
             parsed = _key_operations(operations)
             failed = [parsed[position] for position, _ in error.failures]
             keys = [each["key"] for each in failed if each.get("verb") in _LOCKING]
-        fail(await with_holders(kv, f"nothing was changed: {error}{lacks}", keys))
+        fail(await with_holders(kv, message, keys))
     pairs = parse_results(reply.body)
     parsed = []
     with suppress(ValueError):

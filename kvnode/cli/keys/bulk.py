@@ -19,6 +19,7 @@ from kvnode.client.planning.sources import read_log_page, read_past
 from kvnode.client.results import parse_boolean, parse_pairs, parse_results
 from kvnode.client.routes import Reply, kv_path, make_query, next_after
 from kvnode.client.transactions import Transaction
+from kvnode.client.wording import with_missing_permission
 from kvnode.client.write_log import read_log
 from kvnode.errors import BadRequest, KvnodeError, Reason, TransactionFailed, ValueTooLarge
 from kvnode.formats import Item
@@ -139,8 +140,7 @@ async def _write_atomically(kv: KvnodeClient, items: Sequence[Item]) -> Reply | 
         return None
     except TransactionFailed as error:
         why = "; ".join(f"{items[position].key}: {why}" for position, why in error.failures)
-        if error.permission:
-            why += f"; the token lacks {error.permission}"
+        why = with_missing_permission(why, error.permission)
         raise BadRequest(f"nothing was written: {why}") from error
 
 
