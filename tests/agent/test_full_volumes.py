@@ -60,7 +60,9 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
                 await cluster.write(other, f"big/{number}", "x" * 100_000)
             assert free_bytes(victim) == 0
             assert "the volume is full" in await text_of(cluster, victim, "/health/ready")
-            assert "kvnode_volume_full 1.0" in await text_of(cluster, victim, "/metrics")
+            metrics = await text_of(cluster, victim, "/metrics")
+            assert "kvnode_volume_full 1.0" in metrics
+            assert 'kvnode_condition{code="space_low",severity="problem"} 0.0' in metrics
             assert await cluster.get(victim, "early", "&stale") == "1"
         relieve(victim)
 
