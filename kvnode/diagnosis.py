@@ -5,17 +5,16 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.conditions import READ_THE_LOG, Severity, declare
+from kvnode.net.documents.pods import ConditionJson, PodJson
+from kvnode.net.documents.usage import LimitJson
 from kvnode.net.error_texts import (
     ContactFailure,
     condition_code_of,
     contact_failure,
 )
-
-Pod = dict[str, Any]
-"""One node in the response of ``/pods``. Older versions omit some fields."""
 
 _YIELDED: Final = "cluster_yielded"
 _SECOND_CLUSTER: Final = "second_cluster"
@@ -39,10 +38,10 @@ class Problem(NamedTuple):
 class Diagnosis:
     """The state of a cluster."""
 
-    nodes: list[Pod] = field(default_factory=list)
+    nodes: list[PodJson] = field(default_factory=list)
     problems: list[Problem] = field(default_factory=list)
     leader: str = ""
-    limits: list[dict[str, Any]] | None = None
+    limits: list[LimitJson] | None = None
     """The response of ``/limits``, or None if it is unknown."""
 
     @property
@@ -104,7 +103,7 @@ _STOPPED: Final = _ProbeCause("Start it, or read the last lines of its log.")
 """Any other failure, usually a refused connection."""
 
 
-def analyze(pods: Sequence[Pod]) -> Diagnosis:
+def analyze(pods: Sequence[PodJson]) -> Diagnosis:
     """Find the leader and the problems in the response of ``/pods``."""
     total = voter_count(pods)
     # An unreachable address without a name is a leftover in --retry-join or DNS, which does no harm.
@@ -128,23 +127,23 @@ def analyze(pods: Sequence[Pod]) -> Diagnosis:
     return Diagnosis(nodes, problems, leader)
 
 
-def voter_count(pods: Sequence[Pod]) -> int:
+def voter_count(pods: Sequence[PodJson]) -> int:
     """Return the number of voters. One whose address a new node has taken is not among ``pods``."""
     return int(pods[0].get("voters", sum(map(is_voter, pods))))
 
 
-def is_voter(node: Pod) -> bool:
+def is_voter(node: PodJson) -> bool:
     """Whether a node counts toward the quorum."""
     default = "" if node["role"] == "read-replica" else "voter"
-    return bool(node.get("membership", default) == "voter")
+    return node.get("membership", default) == "voter"
 
 
-def is_up(node: Pod) -> bool:
+def is_up(node: PodJson) -> bool:
     """Whether a node takes part in the cluster. Raft's view takes precedence over the probe."""
     return bool(node["contact"] != "silent" if node.get("contact") else node["reachable"])
 
 
-def tolerance(nodes: Sequence[Pod]) -> int:
+def tolerance(nodes: Sequence[PodJson]) -> int:
     """Return how many more voters can fail without an outage; negative if too few are known to be up."""
     up = sum(is_voter(node) and is_up(node) for node in nodes)
     return up - voter_count(nodes) // 2 - 1
@@ -163,14 +162,14 @@ def is_space_low(free: int | None, size: int, *, is_short: bool) -> bool:
     return free < min(size * _FREE_FRACTION_MIN, _FREE_BYTES_ENOUGH)
 
 
-def _warnings_of(node: Pod) -> Iterator[str]:
+def _warnings_of(node: PodJson) -> Iterator[str]:
     """Yield a node's warnings, which are conditions and findings about its clients."""
     remedies = {each["message"]: each["remedy"] for each in node.get("conditions", ())}
     for line in node.get("warning", "").splitlines():
         yield f"{node['name']}: {line}. {remedies.get(line, '')}".rstrip()
 
 
-def _problems_of(node: Pod) -> list[dict[str, str]]:
+def _problems_of(node: PodJson) -> list[ConditionJson]:
     """Return a node's conditions, except warnings. An earlier release reports only the message of one."""
     message = node.get("problem", "")
     if node.get("conditions") or not message:
@@ -180,14 +179,14 @@ def _problems_of(node: Pod) -> list[dict[str, str]]:
     return [{"code": code, "severity": Severity.PROBLEM, "message": message, "remedy": remedy}]
 
 
-def _message_of(node: Pod, code: str) -> str:
+def _message_of(node: PodJson, code: str) -> str:
     """Return the message of one of a node's problems, or an empty string if it does not have it."""
     return next((each["message"] for each in _problems_of(node) if each["code"] == code), "")
 
 
-def _second_cluster(nodes: list[Pod]) -> Problem | None:
+def _second_cluster(nodes: list[PodJson]) -> Problem | None:
     """Explain that the nodes form several clusters, or that some have yielded to another cluster."""
-    clusters: dict[str, list[Pod]] = {}
+    clusters: dict[str, list[PodJson]] = {}
     for node in nodes:
         if node.get("cluster_id"):
             clusters.setdefault(node["cluster_id"], []).append(node)
@@ -224,12 +223,12 @@ def _second_cluster(nodes: list[Pod]) -> Problem | None:
     )
 
 
-def _cause(node: Pod) -> _ProbeCause:
+def _cause(node: PodJson) -> _ProbeCause:
     """Return the cause of a node's failed probe."""
     return _CAUSES.get(contact_failure(node["error"], node["address"]), _STOPPED)
 
 
-def _has_quorum(total: int, voters: list[Pod], leader: Pod | None) -> bool:
+def _has_quorum(total: int, voters: list[PodJson], leader: PodJson | None) -> bool:
     """Whether a majority works together. A failed probe alone does not show that a voter is down."""
     if leader is None or leader.get("contact"):
         return 2 * sum(map(is_up, voters)) > total
@@ -237,7 +236,7 @@ def _has_quorum(total: int, voters: list[Pod], leader: Pod | None) -> bool:
     return 2 * sum(node["reachable"] or _cause(node) is not _STOPPED for node in voters) > total
 
 
-def _has_stopped_pod(nodes: list[Pod]) -> bool:
+def _has_stopped_pod(nodes: list[PodJson]) -> bool:
     """Whether a node is a Kubernetes pod, judging by its DNS name, in which no process listens."""
     return any(
         _POD_ADDRESS.search(node["address"]) and not node["reachable"] and _cause(node) is _STOPPED
@@ -246,7 +245,7 @@ def _has_stopped_pod(nodes: list[Pod]) -> bool:
 
 
 def _quorum_problems(
-    total: int, nodes: list[Pod], voters: list[Pod], leader: str
+    total: int, nodes: list[PodJson], voters: list[PodJson], leader: str
 ) -> Iterator[Problem]:
     quorum, up = total // 2 + 1, sum(map(is_up, voters))
     down = [node for node in voters if not is_up(node)]
@@ -288,7 +287,7 @@ def _quorum_problems(
     yield Problem(summary, action, is_outage=True)
 
 
-def _failed_probe(node: Pod, *, has_quorum: bool) -> Problem:
+def _failed_probe(node: PodJson, *, has_quorum: bool) -> Problem:
     name, cause = node["name"] or node["address"], _cause(node)
     error = node["error"].rstrip(".")
     if is_up(node):
@@ -307,7 +306,7 @@ def _failed_probe(node: Pod, *, has_quorum: bool) -> Problem:
     return Problem(f"{name} is unreachable: {error}.", action)
 
 
-def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[Problem]:
+def _node_problems(node: PodJson, is_formed: bool, *, has_quorum: bool) -> Iterator[Problem]:
     name = node["name"] or node["address"]
     is_member = bool(node.get("membership", "voter"))
     if not node["reachable"]:
@@ -331,13 +330,13 @@ def _node_problems(node: Pod, is_formed: bool, *, has_quorum: bool) -> Iterator[
         yield Problem(f"{name} is {node['lag']} entries behind.", action)
 
 
-def _has_space_low(node: Pod) -> bool:
+def _has_space_low(node: PodJson) -> bool:
     """Whether ``SPACE_LOW`` holds on a node, judging by the figures that nodes before 0.8.0 report too."""
     is_short = bool(_message_of(node, _SPACE_SHORT))
     return is_space_low(node.get("free_bytes"), node.get("volume_bytes", 0), is_short=is_short)
 
 
-def _differences(reachable: list[Pod]) -> Iterator[Problem]:
+def _differences(reachable: list[PodJson]) -> Iterator[Problem]:
     if len({node["digest"] for node in reachable if node["digest"]}) > 1:
         yield Problem(
             "The nodes' data differs at the same index.",

@@ -54,7 +54,7 @@ from kvnode.agent.tasks.loop_monitor import LoopMonitor
 from kvnode.agent.tasks.memory_pressure import relieve_memory_pressure
 from kvnode.agent.tasks.metrics import NodeCollector, engine_of
 from kvnode.agent.tasks.outage import OutageMonitor
-from kvnode.agent.tasks.recent_activity import SAMPLES_MAX, sample_activity
+from kvnode.agent.tasks.recent_activity import SAMPLES_MAX, ActivitySample, sample_activity
 from kvnode.agent.tasks.replica_log import ReplicaLog
 from kvnode.agent.tasks.report import report
 from kvnode.agent.tasks.saved_registrations import SavedRegistrations
@@ -156,7 +156,7 @@ class Agent:
         self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
         self._started = asyncio.Event()
-        self._activity: deque[dict[str, Any]] = deque(maxlen=SAMPLES_MAX)
+        self._activity: deque[ActivitySample] = deque(maxlen=SAMPLES_MAX)
 
     async def run(self, *, has_adopted_name: bool = False) -> int:
         """Run the node until it is told to stop, and return the exit code.

@@ -1,1 +1,1 @@
-"""Addresses, socket options, retry backoff and other network helpers that several packages share."""
+"""Addresses, socket options, retry backoff, the API's JSON types and other shared network helpers."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, TypedDict
 
 from kvnode.http.request_counters import BLOCKING, ClientTraffic, RequestCounters
 from kvnode.process.histogram import quantile
@@ -15,6 +15,16 @@ INTERVAL_S: Final = 3
 SAMPLES_MAX: Final = 15 * 60 // INTERVAL_S
 
 
+class ActivitySample(TypedDict):
+    """One item of ``/ui/api/activity``: its Unix time, and the values of each graph by series name."""
+
+    time: float
+    traffic: dict[str, float]
+    latency: dict[str, float | None]
+    commits: dict[str, float]
+    lag: dict[str, int]
+
+
 class _Reading(NamedTuple):
     at: float
     traffic: ClientTraffic
@@ -22,12 +32,9 @@ class _Reading(NamedTuple):
 
 
 async def sample_activity(
-    samples: deque[dict[str, Any]], replica: ReplicaFacade, requests: RequestCounters
+    samples: deque[ActivitySample], replica: ReplicaFacade, requests: RequestCounters
 ) -> None:
-    """Append a sample of the node's counters every ``INTERVAL_S`` until cancelled.
-
-    Each sample has its Unix ``time``, and the values of each graph by series name.
-    """
+    """Append a sample of the node's counters every ``INTERVAL_S`` until cancelled."""
     clock = asyncio.get_running_loop().time
     before = _Reading(clock(), requests.client_traffic(), replica.status())
     while True:
@@ -37,7 +44,7 @@ async def sample_activity(
         before = after
 
 
-def _sample(before: _Reading, after: _Reading) -> dict[str, Any]:
+def _sample(before: _Reading, after: _Reading) -> ActivitySample:
     old, new, status = before.traffic, after.traffic, after.status
 
     def rate(first: int, last: int) -> float:

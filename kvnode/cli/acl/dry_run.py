@@ -86,7 +86,9 @@ class DryRun:
             ]
         )
 
-    def _response(self, kind: AclKind, body: JsonFields, existing: Item | None) -> Item:
+    def _response(
+        self, kind: AclKind, body: JsonFields, existing: Item | None
+    ) -> Mapping[str, object]:
         """Return the object as the server would show it after the write."""
         row_id = id_of(kind, existing) if existing else str(uuid.uuid4())
         if existing is None and body.text("ID"):

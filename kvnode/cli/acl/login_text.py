@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 
-from kvnode.cli.acl.text import Item
 from kvnode.cli.streams import one_line
+from kvnode.net.documents.acl import LoginExplanationJson, RuleOutcomeJson
 
 
 def format_prefixes(prefixes: Sequence[str]) -> str:
@@ -16,7 +16,7 @@ def format_prefixes(prefixes: Sequence[str]) -> str:
     return one_line(f"under {', '.join(prefixes)}") if prefixes else "in no folder"
 
 
-def format_explanation(explanation: Item) -> str:
+def format_explanation(explanation: LoginExplanationJson) -> str:
     """Format a response of ``/v1/acl/login/explain``."""
     lines = [
         f"{kind}.{name} = {json.dumps(value, ensure_ascii=False)}"
@@ -36,7 +36,7 @@ def format_explanation(explanation: Item) -> str:
     return "".join([f"{one_line(line)}\n" for line in lines])
 
 
-def _rule_lines(rule: Item) -> Iterator[str]:
+def _rule_lines(rule: RuleOutcomeJson) -> Iterator[str]:
     yield f"Rule {rule['ID'][:8]}: {rule['BindType']} {rule['BindName']}"
     for field in ("Selector", "BindPattern"):
         if rule.get(field):

@@ -6,12 +6,14 @@ import base64
 import json
 import re
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from kvnode.cli.streams import one_line
 from kvnode.client.acl import AclKind
+from kvnode.net.documents.acl import GrantsJson, ServiceIdentityJson, TemplateLinkJson
 
 Item = dict[str, Any]
+"""An ACL object of any kind. If a user wrote it, its fields may be unknown or have any case."""
 
 _INDEXES: Final = ("Hash", "CreateIndex", "ModifyIndex")
 _FIELDS: Final[dict[AclKind, tuple[str, ...]]] = {
@@ -92,19 +94,22 @@ def _value(name: str, value: Any) -> str:
 
 
 def _grants(item: Item) -> Iterator[str]:
+    grants = cast(GrantsJson, item)
     sections = {
-        "Policies": [f"{link['ID']} - {link['Name']}" for link in item.get("Policies") or ()],
-        "Roles": [f"{link['ID']} - {link['Name']}" for link in item.get("Roles") or ()],
+        "Policies": [f"{link['ID']} - {link['Name']}" for link in grants.get("Policies") or ()],
+        "Roles": [f"{link['ID']} - {link['Name']}" for link in grants.get("Roles") or ()],
         "Service Identities": [
             f"{each['ServiceName']} (Datacenters: {_datacenters(each)})"
-            for each in sorted(item.get("ServiceIdentities") or (), key=lambda s: s["ServiceName"])
+            for each in sorted(
+                grants.get("ServiceIdentities") or (), key=lambda s: s["ServiceName"]
+            )
         ],
         "Node Identities": [
             f"{each['NodeName']} (Datacenter: {each['Datacenter']})"
-            for each in item.get("NodeIdentities") or ()
+            for each in grants.get("NodeIdentities") or ()
         ],
         "Templated Policies": [
-            line for each in item.get("TemplatedPolicies") or () for line in _template(each)
+            line for each in grants.get("TemplatedPolicies") or () for line in _template(each)
         ],
     }
     for heading, lines in sections.items():
@@ -113,13 +118,13 @@ def _grants(item: Item) -> Iterator[str]:
             yield from (f"   {one_line(line)}" for line in lines)
 
 
-def _template(link: Item) -> Iterator[str]:
+def _template(link: TemplateLinkJson) -> Iterator[str]:
     yield link["TemplateName"]
     yield from (f"   Name: {name}" for name in (link.get("TemplateVariables") or {}).values())
     yield f"   Datacenters: {_datacenters(link)}"
 
 
-def _datacenters(link: Item) -> str:
+def _datacenters(link: ServiceIdentityJson | TemplateLinkJson) -> str:
     return ", ".join(link.get("Datacenters") or ["all"])
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvnode.cli.cluster.clients import (
     SERVER_TOO_OLD,
     address_table,
-    fetch,
+    cluster_usage,
     missing_members,
     token_table,
 )
@@ -34,7 +34,7 @@ def show_users(cluster: ClusterAccess, address: str) -> None:
 def _describe_users(cluster: ClusterAccess, address: str) -> list[str]:
     unknown = f"Warning: the users of {address} are unknown"
     try:
-        usage = fetch(cluster, "/usage/cluster", address=address)
+        usage = cluster_usage(cluster, address=address)
     except PermissionDenied:
         return [f"{unknown}: listing them requires operator:read"]
     except NotNow as error:

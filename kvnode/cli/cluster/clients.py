@@ -3,24 +3,31 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any, Final
 
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import table
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, Reason
+from kvnode.net.documents.usage import (
+    ClusterAddressJson,
+    ClusterTokenJson,
+    ClusterUsageJson,
+    LoadJson,
+)
 
 SERVER_TOO_OLD: Final = (
     "the clients of the whole cluster require a server with kvnode 0.8.0 or newer"
 )
-_LOAD: Final = {
-    "cost": "Cost",
-    "reads/s": "ReadsPerSecond",
-    "writes/s": "WritesPerSecond",
-    "bytes/s": "BytesPerSecond",
-    "denied/s": "DeniedPerSecond",
-    "rejected/s": "RejectedPerSecond",
-    "connections": "Connections",
+_LOAD: Final[dict[str, Callable[[LoadJson], float]]] = {
+    "cost": lambda load: load["Cost"],
+    "reads/s": lambda load: load["ReadsPerSecond"],
+    "writes/s": lambda load: load["WritesPerSecond"],
+    "bytes/s": lambda load: load["BytesPerSecond"],
+    "denied/s": lambda load: load["DeniedPerSecond"],
+    "rejected/s": lambda load: load["RejectedPerSecond"],
+    "connections": lambda load: load["Connections"],
 }
 
 
@@ -39,7 +46,13 @@ def fetch(cluster: ClusterAccess, path: str, **parameters: object) -> Any:
         raise
 
 
-def missing_members(usage: Any) -> dict[str, str]:
+def cluster_usage(cluster: ClusterAccess, **parameters: object) -> ClusterUsageJson | None:
+    """Return the clients of all members, or None if the server is too old to report them."""
+    usage: ClusterUsageJson | None = fetch(cluster, "/usage/cluster", **parameters)
+    return usage
+
+
+def missing_members(usage: ClusterUsageJson) -> dict[str, str]:
     """Return a warning for each member that did not report its clients, by its name."""
     return {
         member["Name"]: f"the clients of {member['Name']} are not shown: {member['Error']}"
@@ -48,7 +61,7 @@ def missing_members(usage: Any) -> dict[str, str]:
     }
 
 
-def token_table(tokens: list[Any]) -> str:
+def token_table(tokens: list[ClusterTokenJson]) -> str:
     """Return a table with the cluster-wide load of each token."""
     rows = [
         [token["Accessor"] or "-", _token_name(token), token["LastAddress"], *_load(token)]
@@ -59,19 +72,19 @@ def token_table(tokens: list[Any]) -> str:
     ).decode()
 
 
-def address_table(addresses: list[Any]) -> str:
+def address_table(addresses: list[ClusterAddressJson]) -> str:
     """Return a table with the cluster-wide load of each address."""
     rows = [[address["Address"], *_load(address)] for address in addresses]
     return table(("address", *_LOAD, "limit/s", "via", "main request"), rows).decode()
 
 
-def _token_name(token: Any) -> str:
+def _token_name(token: ClusterTokenJson) -> str:
     status = "" if token["Status"] == "valid" else f"({token['Status']}) "
     return f"{status}{token['Description']}".strip() or "-"
 
 
-def _load(client: Any) -> list[str]:
-    values = [client[field] for field in _LOAD.values()]
+def _load(client: ClusterTokenJson | ClusterAddressJson) -> list[str]:
+    values = [value_of(client) for value_of in _LOAD.values()]
     figures = [f"{value:.0f}" if value >= 10 else f"{value:.2g}" for value in values]
     busiest, *others = client["Nodes"]
     via = busiest["Node"] + (f"+{len(others)}" if others else "")

@@ -8,17 +8,15 @@ from urllib.parse import quote
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied, Reason
-
-Limit = dict[str, Any]
-"""One item in the response of ``GET /limits``."""
+from kvnode.net.documents.usage import LimitJson
 
 
-async def list_limits(kv: KvnodeClient) -> list[Limit]:
+async def list_limits(kv: KvnodeClient) -> list[LimitJson]:
     """Return the limits in force."""
     return list(await _request(kv, "GET", "/limits"))
 
 
-async def limits_if_available(kv: KvnodeClient) -> list[Limit] | None:
+async def limits_if_available(kv: KvnodeClient) -> list[LimitJson] | None:
     """Return the limits in force, or None if a single attempt to read them fails."""
     try:
         return list((await kv.requester.request("GET", "/limits", safe=True, retry=False)).json())
@@ -37,7 +35,7 @@ async def lift_limit(kv: KvnodeClient, client: str) -> bool:
     return bool(await _request(kv, "DELETE", _path(client)))
 
 
-def describe_client(limit: Limit) -> str:
+def describe_client(limit: LimitJson) -> str:
     """Return the address or the accessor ID of a limit, with the token's description if that is known."""
     description = f" ({limit['Description']!r})" if limit["Description"] else ""
     return f"{limit['Client']}{description}"

@@ -5,17 +5,18 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal
 from urllib.parse import quote
 
 from kvnode.cli.output import fail
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, Reason
+from kvnode.net.documents.usage import QuotaJson
 
 Limits = dict[str, int]
 """The limits of one quota by their query parameters, ``keys`` and ``bytes``."""
 
-FIELDS: Final = {"keys": "MaxKeys", "bytes": "MaxBytes"}
+FIELDS: Final[dict[str, Literal["MaxKeys", "MaxBytes"]]] = {"keys": "MaxKeys", "bytes": "MaxBytes"}
 """The JSON field of each limit."""
 _SIZE: Final = re.compile(r"([0-9]{1,19}) ?(?:([kmgt])(i?))?b?")
 
@@ -29,16 +30,16 @@ def parse_size(text: str, where: str) -> int:
     return int(match[1]) * unit
 
 
-async def list_quotas(kv: KvnodeClient) -> list[dict[str, Any]]:
+async def list_quotas(kv: KvnodeClient) -> list[QuotaJson]:
     """Return all quotas with their usage, as the API shows them."""
     return list(await _request(kv, "GET", "/quotas"))
 
 
-def limits_by_prefix(quotas: list[dict[str, Any]]) -> dict[str, Limits]:
+def limits_by_prefix(quotas: list[QuotaJson]) -> dict[str, Limits]:
     """Return the limits in the result of ``list_quotas``."""
     return {
         quota["Prefix"]: {
-            name: quota[field] for name, field in FIELDS.items() if quota[field] is not None
+            name: limit for name, field in FIELDS.items() if (limit := quota[field]) is not None
         }
         for quota in quotas
     }

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated
+from typing import Annotated, cast
 
 import typer
 
@@ -18,6 +18,7 @@ from kvnode.cli.inputs import argument_text, key_values
 from kvnode.cli.output import emit_json, emit_text, fail
 from kvnode.client import KvnodeClient
 from kvnode.client.results import parse_object
+from kvnode.net.documents.acl import LoginExplanationJson
 from kvnode.text.decoding import trim
 
 app = typer.Typer(
@@ -161,12 +162,12 @@ def explain(
         except ValueError as error:
             fail(f"--claims is not JSON: {error}; to read a file, pass @FILE", code=2)
 
-    async def request(kv: KvnodeClient) -> Item:
+    async def request(kv: KvnodeClient) -> LoginExplanationJson:
         if accessor_id:
             fields["AccessorID"] = (await objects.find(kv, "token", accessor_id))["AccessorID"]
         body = json.dumps(fields).encode()
         reply = await kv.requester.request("POST", "/v1/acl/login/explain", body=body, safe=True)
-        return parse_object(reply.body)
+        return cast(LoginExplanationJson, parse_object(reply.body))
 
     explanation = cluster.call(request)
     if output is Format.json:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Annotated
+from typing import Annotated, cast
 
 import typer
 
@@ -21,12 +21,14 @@ from kvnode.cli.output import (
 )
 from kvnode.client import KvnodeClient
 from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.net.documents.operator import AutopilotStateJson, ServerStateJson
 
 app = typer.Typer(
     help="Inspect and configure autopilot, which monitors the members.", no_args_is_help=True
 )
 
 _CONFIGURATION = "/v1/operator/autopilot/configuration"
+_STATE = "/v1/operator/autopilot/state"
 
 
 @app.command("get-config")
@@ -126,22 +128,29 @@ def health(
 
     Examples: kvnode operator autopilot health · kvnode operator autopilot health -o json
     """
-    found = cluster.call(lambda kv: request_object(kv, "/v1/operator/autopilot/state"))
+    found = cast(AutopilotStateJson, cluster.call(lambda kv: request_object(kv, _STATE)))
     if output is Output.json:
         emit_json(found)
     else:
-        columns = {
-            "name": "Name", "address": "Address", "role": "Status", "status": "NodeStatus",
-            "contact": "LastContact", "index": "LastIndex", "since": "StableSince", "voter": "Voter",
-        }  # fmt: skip
-        for server in found["Servers"].values():
-            server["Voter"] = str(server["Status"] in ("leader", "voter")).lower()
-            server["Status"] = "leader" if server["Status"] == "leader" else "follower"
-        rows = [
-            (*map(server.get, columns.values()), "healthy" if server["Healthy"] else "UNHEALTHY")
-            for server in sorted(found["Servers"].values(), key=lambda one: str(one["Name"]))
-        ]
-        emit_table((*columns, "health"), rows)
+        servers = sorted(found["Servers"].values(), key=lambda server: server["Name"])
+        emit_table(
+            ("name", "address", "role", "status", "contact", "index", "since", "voter", "health"),
+            [_health_row(server) for server in servers],
+        )
         print_message(f"failure tolerance: {found['FailureTolerance']}")
     if not found["Healthy"]:
         raise typer.Exit(1)
+
+
+def _health_row(server: ServerStateJson) -> tuple[object, ...]:
+    return (
+        server["Name"],
+        server["Address"],
+        "leader" if server["Status"] == "leader" else "follower",
+        server["NodeStatus"],
+        server["LastContact"],
+        server["LastIndex"],
+        server["StableSince"],
+        "true" if server["Status"] in ("leader", "voter") else "false",
+        "healthy" if server["Healthy"] else "UNHEALTHY",
+    )

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
 from kvnode.cli.cluster.address_users import confirm_address
-from kvnode.cli.cluster.clients import fetch
+from kvnode.cli.cluster.clients import cluster_usage
 from kvnode.cli.cluster.limits import (
     describe_client,
     describe_rate,
@@ -27,6 +27,7 @@ from kvnode.cli.output import (
 )
 from kvnode.errors import NotNow, PermissionDenied
 from kvnode.net.addresses import canonical_ip, is_ip
+from kvnode.net.documents.usage import ClusterTokenJson
 
 app = typer.Typer(help="Slow down the requests of one token or address.", no_args_is_help=True)
 
@@ -122,10 +123,10 @@ def delete(cluster: ClusterAccess, client: _Client, output: OutputOption = Outpu
     finish_effect(output, has_changed, done, reason, client=client)
 
 
-def _seen_token(cluster: ClusterAccess, accessor: str) -> dict[str, Any] | None:
+def _seen_token(cluster: ClusterAccess, accessor: str) -> ClusterTokenJson | None:
     """Return a token's recent usage, or None. This distinguishes a deleted token from a mistyped ID."""
     try:
-        usage = fetch(cluster, "/usage/cluster")
+        usage = cluster_usage(cluster)
     except (NotNow, PermissionDenied):
         return None
     tokens = [] if usage is None else usage["Tokens"]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, cast
 
 import typer
 
@@ -18,6 +18,7 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.inputs import file_bytes, key_values, path
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, print_message
 from kvnode.errors import PermissionDenied, Reason
+from kvnode.net.documents.acl import TokenJson
 from kvnode.text.decoding import decode_text, trim
 
 _POD_TOKEN: Final = "/var/run/secrets/kubernetes.io/serviceaccount/token"  # a path
@@ -84,7 +85,7 @@ def login(
         fail(f"--token-sink-file {token_sink_file}: {error.strerror}")
     try:
         with os.fdopen(descriptor, "w") as file:
-            token = get_token()
+            token = cast(TokenJson, get_token())
             file.write(token["SecretID"])
         Path(temporary).replace(token_sink_file)
     except PermissionDenied as denied:  # the usual advice, to pass another token, does not apply

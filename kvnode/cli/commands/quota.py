@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -69,7 +69,7 @@ def list_(cluster: ClusterAccess, output: OutputOption = Output.text) -> None:
     if output is Output.json:
         emit_json(quotas)
         return
-    numbers = ("Keys", "MaxKeys", "Bytes", "MaxBytes")
+    numbers: Final = ("Keys", "MaxKeys", "Bytes", "MaxBytes")
     emit_table(
         ("prefix", "keys", "max keys", "bytes", "max bytes"),
         [
@@ -102,8 +102,11 @@ async def _warn_if_exceeded(kv: KvnodeClient, prefix: str, limits: Limits) -> No
         quotas = {quota["Prefix"]: quota for quota in await list_quotas(kv)}
     except KvnodeError:
         return  # the quota is set, so the command has succeeded
+    quota = quotas.get(prefix.lstrip("/"))
+    if quota is None:
+        return
     for unit, limit in limits.items():
-        used = quotas.get(prefix.lstrip("/"), {}).get(unit.title()) or 0
+        used = quota["Keys"] if unit == "keys" else quota["Bytes"]
         if used > limit:
             print_message(
                 f"kvnode: warning: {prefix!r} already exceeds its quota of {unit} ({used} > {limit}), "

@@ -6,17 +6,19 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
 from kvnode.cli.cluster.diagnosis import diagnose
-from kvnode.cli.cluster.limits import Limit, describe_client, describe_rate
+from kvnode.cli.cluster.limits import describe_client, describe_rate
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
-from kvnode.diagnosis import Diagnosis, Pod, is_up, is_voter, tolerance
+from kvnode.diagnosis import Diagnosis, is_up, is_voter, tolerance
+from kvnode.net.documents.pods import PodJson
+from kvnode.net.documents.usage import LimitJson
 from kvnode.process.histogram import quantile
 
 _COUNTERS: Final = ("reads", "writes", "errors")
@@ -92,7 +94,7 @@ def traffic(before: Diagnosis, after: Diagnosis, elapsed_s: float) -> Traffic:
     return found
 
 
-def as_json(found: Diagnosis) -> dict[str, Any]:
+def as_json(found: Diagnosis) -> dict[str, object]:
     """Return the document of ``--output json``."""
     return {
         "healthy": not found.problems,
@@ -108,7 +110,7 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
     """Return a headline, a table of the nodes, the problems, the warnings and the client limits."""
     parts = [_headline(found) + "\n"]
     if found.nodes:
-        columns: dict[str, Callable[[Pod], object]] = {
+        columns: dict[str, Callable[[PodJson], object]] = {
             "name": lambda node: node["name"] or "?",
             "address": lambda node: node["address"],
             "role": _role,
@@ -137,7 +139,7 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
     return "\n".join(parts)
 
 
-def _limit_line(limit: Limit) -> str:
+def _limit_line(limit: LimitJson) -> str:
     rate = describe_rate(limit["RequestsPerSecond"])
     return f"Limit: {limit['Kind']} {describe_client(limit)} is limited to {rate}.\n"
 
@@ -158,15 +160,15 @@ def _headline(found: Diagnosis) -> str:
     return f"{state}: {found.leader} is the leader, and {margin} without an outage."
 
 
-def _role(node: Pod) -> str:
+def _role(node: PodJson) -> str:
     if not node["role"]:
         return "connected" if is_up(node) else "unreachable"
     if node["role"] in ("leader", "read-replica"):
-        return str(node["role"])
+        return node["role"]
     return "candidate" if "candidate" in node["role"] else "follower"
 
 
-def _disk(node: Pod) -> str:
+def _disk(node: PodJson) -> str:
     free, size = node.get("free_bytes"), node.get("volume_bytes")
     if free is None or not size:
         return _MISSING

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
+from typing import Any, cast
 
 import typer
 
@@ -19,6 +19,7 @@ from kvnode.cli.output import (
 )
 from kvnode.client import KvnodeClient
 from kvnode.errors import BadRequest, Reason
+from kvnode.net.documents.operator import UpgradeJson
 
 app = typer.Typer(help="Monitor and finalize a rolling upgrade.", no_args_is_help=True)
 
@@ -35,7 +36,7 @@ def status(
 
     Examples: kvnode operator upgrade status · kvnode operator upgrade status -o json
     """
-    found = cluster.call(lambda kv: _request(kv, "/upgrade"))
+    found = cast(UpgradeJson, cluster.call(lambda kv: _request(kv, "/upgrade")))
     if output is Output.json:
         emit_json(found)
         return
@@ -53,7 +54,7 @@ def status(
     print_message(_summary(found))
 
 
-def _summary(found: dict[str, Any]) -> str:
+def _summary(found: UpgradeJson) -> str:
     level, next_level = found["level"], found["next_level"]
     if level == next_level:
         return f"the cluster's feature level is {level}; no upgrade is pending"

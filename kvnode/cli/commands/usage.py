@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 from urllib.parse import quote
 
 import typer
@@ -11,6 +12,7 @@ import typer
 from kvnode.cli.cluster.clients import (
     SERVER_TOO_OLD,
     address_table,
+    cluster_usage,
     fetch,
     missing_members,
     token_table,
@@ -26,6 +28,10 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.errors import NotNow, PermissionDenied
+from kvnode.net.documents.usage import ClusterUsageJson, KeyUsageJson, NodeUsageJson, QuotaJson
+
+_ClientKind = Literal["Tokens", "Addresses"]
+_Row = Mapping[str, object]
 
 _COUNTS: Final = {
     "connections": "Connections",
@@ -35,7 +41,7 @@ _COUNTS: Final = {
     "rejected/s": "RejectedPerSecond",
 }
 _COSTS: Final = {"denied/s": "DeniedPerSecond", "bytes/s": "BytesPerSecond", "cost": "Cost"}
-_COLUMNS: Final = {
+_COLUMNS: Final[dict[_ClientKind, dict[str, str]]] = {
     "Tokens": {
         "node": "Node", "accessor": "Accessor", **_COUNTS, "description": "Description", **_COSTS,
         "status": "Status", "main request": "MainRequest",
@@ -73,8 +79,10 @@ def usage(
         _show_totals(cluster, limit, output)
         return
     path = "/usage/keys/" + quote(prefix.lstrip("/"), errors="surrogateescape")
-    keys = _get(cluster, path, limit=limit)
-    quotas, nodes, combined = [], [], None
+    keys: KeyUsageJson = _get(cluster, path, limit=limit)
+    quotas: list[QuotaJson] = []
+    nodes: list[NodeUsageJson] = []
+    combined = None
     try:
         quotas = _get(cluster, "/quotas")
         nodes = _addressed_nodes(cluster, limit)
@@ -101,14 +109,14 @@ def usage(
             )
 
 
-def _cell(row: dict[str, Any], field: str) -> object:
+def _cell(row: _Row, field: str) -> object:
     """Return a value or a dash, because an empty cell would shift the later columns for a script."""
     value = row.get(field, "")
     return "-" if value == "" else value
 
 
 def _show_totals(cluster: ClusterAccess, limit: int, output: Output) -> None:
-    combined = fetch(cluster, "/usage/cluster", limit=limit)
+    combined = cluster_usage(cluster, limit=limit)
     if combined is None:
         fail(f"{SERVER_TOO_OLD}; omit --clients to list those of the nodes in --http-addr")
     if output is Output.json:
@@ -121,7 +129,7 @@ def _show_totals(cluster: ClusterAccess, limit: int, output: Output) -> None:
         _warn(warning)
 
 
-def _addressed_nodes(cluster: ClusterAccess, limit: int) -> list[Any]:
+def _addressed_nodes(cluster: ClusterAccess, limit: int) -> list[NodeUsageJson]:
     """Return the clients of each node in ``--http-addr``. Earlier versions report them only in this way."""
     nodes = []
     for address in cluster.addresses:
@@ -132,11 +140,13 @@ def _addressed_nodes(cluster: ClusterAccess, limit: int) -> list[Any]:
     return nodes
 
 
-def _all_members(cluster: ClusterAccess, limit: int, addressed: set[str]) -> Any:
+def _all_members(
+    cluster: ClusterAccess, limit: int, addressed: set[str]
+) -> ClusterUsageJson | None:
     """Return the clients of the whole cluster, or None. Warn about the members that are missing."""
     reason = SERVER_TOO_OLD
     try:
-        combined = fetch(cluster, "/usage/cluster", limit=limit)
+        combined = cluster_usage(cluster, limit=limit)
     except NotNow as error:
         combined, reason = None, str(error)
     if combined is None:
@@ -148,15 +158,18 @@ def _all_members(cluster: ClusterAccess, limit: int, addressed: set[str]) -> Any
     return combined
 
 
-def _rows_by_node(kind: str, combined: Any, nodes: list[Any]) -> list[Any]:
+def _rows_by_node(
+    kind: _ClientKind, combined: ClusterUsageJson | None, nodes: list[NodeUsageJson]
+) -> list[_Row]:
     """Return the rows of the cluster's report, followed by those of the addressed nodes that it lacks."""
-    rows, covered = [], set()
+    rows: list[_Row] = []
+    covered = set()
     if combined is not None:
-        rows = [client | node for client in combined[kind] for node in client["Nodes"]]
+        rows = [{**client, **node} for client in combined[kind] for node in client["Nodes"]]
         covered = {member["Name"] for member in combined["Members"] if not member["Error"]}
     for node in nodes:
         if node["Node"] not in covered:
-            rows += [client | {"Node": node["Node"]} for client in node[kind]]
+            rows += [{**client, "Node": node["Node"]} for client in node[kind]]
     return rows
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 import uuid
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from functools import partial
 from itertools import chain
 from pathlib import Path
@@ -240,10 +240,10 @@ class AclRoutes:
         """Read a token by its accessor ID. The secret is hidden."""
         accessor = acl_requests.require_id(request, "token")
 
-        def to_json(engine: Engine, token: Token) -> dict[str, Any]:
+        def to_json(engine: Engine, token: Token) -> Mapping[str, object]:
             document = token_json(engine, token)
             if _EXPANDED.is_given(request.options):
-                document |= expansion_json(engine, token) | self._agent_json()
+                return {**document, **expansion_json(engine, token), **self._agent_json()}
             return document
 
         return self._rows.read(request, lambda engine: self._find_token(engine, accessor), to_json)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from hashlib import blake2b, sha256
-from typing import Any, Final
+from typing import Final, cast
 
 from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.acl.lookup import find, find_policy, find_template, policies_of, roles_of
@@ -23,6 +23,19 @@ from kvnode.acl.models import (  # fmt: skip
 )
 from kvnode.acl.templates import NAME
 from kvnode.gocompat.go_text import format_duration
+from kvnode.net.documents.acl import (
+    AuthMethodJson,
+    BindingRuleJson,
+    ExpansionJson,
+    GrantsJson,
+    PolicyJson,
+    RevisionJson,
+    RoleJson,
+    ServiceIdentityJson,
+    TemplateJson,
+    TemplateLinkJson,
+    TokenJson,
+)
 from kvnode.store.engine import RowSource
 
 _TEMPLATE_SCHEMA: Final = (
@@ -30,9 +43,9 @@ _TEMPLATE_SCHEMA: Final = (
 )
 
 
-def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
+def policy_json(policy: Policy, *, rules: bool = True) -> PolicyJson:
     """Return a policy as JSON. Lists omit the rules."""
-    document: dict[str, Any] = {
+    document: PolicyJson = {
         "ID": policy.row_id,
         "Name": policy.name,
         "Description": policy.description,
@@ -41,12 +54,12 @@ def policy_json(policy: Policy, *, rules: bool = True) -> dict[str, Any]:
         document["Rules"] = policy.rules
     if policy.datacenters or not rules:
         document["Datacenters"] = list(policy.datacenters) or None
-    return document | _hash_and_indexes(policy)
+    return {**document, **_hash_and_indexes(policy)}
 
 
-def template_json(template: Template) -> dict[str, Any]:
+def template_json(template: Template) -> TemplateJson:
     """Return a template as JSON. Built-in templates have no indexes."""
-    document: dict[str, Any] = {
+    document: TemplateJson = {
         "TemplateName": template.row_id,
         "Schema": _TEMPLATE_SCHEMA if NAME in template.text else "",
         "Template": template.text,
@@ -57,19 +70,25 @@ def template_json(template: Template) -> dict[str, Any]:
     return document
 
 
-def role_json(source: RowSource, role: Role) -> dict[str, Any]:
+def role_json(source: RowSource, role: Role) -> RoleJson:
     """Return a role as JSON."""
-    head = {"ID": role.row_id, "Name": role.name, "Description": role.description}
-    return head | _grants(source, role.grants) | _hash_and_indexes(role)
+    return {
+        "ID": role.row_id,
+        "Name": role.name,
+        "Description": role.description,
+        **_grants(source, role.grants),
+        **_hash_and_indexes(role),
+    }
 
 
-def token_json(source: RowSource, token: Token, secret: str = "") -> dict[str, Any]:
+def token_json(source: RowSource, token: Token, secret: str = "") -> TokenJson:
     """Return a token as JSON. The secret is hidden unless the caller supplies it."""
-    document: dict[str, Any] = {"AccessorID": token.row_id}
-    document["SecretID"] = secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN)
-    document["Description"] = token.description
-    document |= _grants(source, token.grants, token.roles)
-    document["Local"] = token.local
+    document: TokenJson = {
+        "AccessorID": token.row_id,
+        "SecretID": secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN),
+        "Description": token.description,
+    }
+    document = {**document, **_grants(source, token.grants, token.roles), "Local": token.local}
     if token.auth_method:
         document["AuthMethod"] = token.auth_method
     if token.person:
@@ -77,10 +96,10 @@ def token_json(source: RowSource, token: Token, secret: str = "") -> dict[str, A
     if token.expires:
         document["ExpirationTime"] = token.expires
     document["CreateTime"] = token.created or "0001-01-01T00:00:00Z"
-    return document | _hash_and_indexes(token)
+    return {**document, **_hash_and_indexes(token)}
 
 
-def expansion_json(source: RowSource, token: Token) -> dict[str, Any]:
+def expansion_json(source: RowSource, token: Token) -> ExpansionJson:
     """Return the fields that ``?expanded`` adds to a token: its roles and all its policies in full."""
     roles = roles_of(source, token)
     all_grants = [token.grants, *[role.grants for role in roles]]
@@ -112,9 +131,9 @@ def synthetic_policy(template: Template, name: str) -> Policy:
     return Policy(policy_id, f"synthetic-policy-{policy_id}", description, rules)
 
 
-def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
+def method_json(method: AuthMethod, *, config: bool = True) -> AuthMethodJson:
     """Return an auth method as JSON. Lists omit the configuration."""
-    document: dict[str, Any] = {}
+    document: AuthMethodJson = {}
     if method.token_ttl_ns:
         document["MaxTokenTTL"] = format_duration(method.token_ttl_ns)
     document |= {"Name": method.row_id, "Type": method.type}
@@ -129,9 +148,9 @@ def method_json(method: AuthMethod, *, config: bool = True) -> dict[str, Any]:
     return document | {"CreateIndex": method.create_index, "ModifyIndex": method.modify_index}
 
 
-def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
+def binding_rule_json(rule: BindingRule) -> BindingRuleJson:
     """Return a binding rule as JSON."""
-    document: dict[str, Any] = {
+    document: BindingRuleJson = {
         "ID": rule.row_id,
         "Description": rule.description,
         "AuthMethod": rule.method,
@@ -146,34 +165,42 @@ def binding_rule_json(rule: BindingRule) -> dict[str, Any]:
     return document | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
 
 
-def _grants(source: RowSource, grants: Grants, roles: tuple[str, ...] = ()) -> dict[str, Any]:
+def _grants(source: RowSource, grants: Grants, roles: tuple[str, ...] = ()) -> GrantsJson:
     """Return the linked policies, roles and identities. Links to deleted objects are omitted."""
     policies = [find_policy(source, policy_id) for policy_id in grants.policies]
-    fields = {
+    fields: GrantsJson = {
         "Policies": [{"ID": p.row_id, "Name": p.name} for p in policies if p is not None],
         "Roles": [
             {"ID": role.row_id, "Name": role.name}
             for role in [find(source, Role, role_id) for role_id in roles]
             if role is not None
         ],
-        "ServiceIdentities": [
-            {"ServiceName": name} | ({"Datacenters": datacenters} if datacenters else {})
-            for name, *datacenters in grants.services
-        ],
+        "ServiceIdentities": [_service_identity(*service) for service in grants.services],
         "NodeIdentities": [
             {"NodeName": name, "Datacenter": datacenter} for name, datacenter in grants.nodes
         ],
-        "TemplatedPolicies": [
-            {"TemplateName": template}
-            | ({"TemplateVariables": {"name": name}} if name else {})
-            | ({"Datacenters": datacenters} if datacenters else {})
-            for template, name, *datacenters in grants.templates
-        ],
+        "TemplatedPolicies": [_template_link(*link) for link in grants.templates],
     }
-    return {name: value for name, value in fields.items() if value}
+    return cast(GrantsJson, {name: value for name, value in fields.items() if value})
 
 
-def _hash_and_indexes(value: Policy | Role | Token) -> dict[str, Any]:
+def _service_identity(name: str, *datacenters: str) -> ServiceIdentityJson:
+    identity: ServiceIdentityJson = {"ServiceName": name}
+    if datacenters:
+        identity["Datacenters"] = list(datacenters)
+    return identity
+
+
+def _template_link(template: str, name: str, *datacenters: str) -> TemplateLinkJson:
+    link: TemplateLinkJson = {"TemplateName": template}
+    if name:
+        link["TemplateVariables"] = {"name": name}
+    if datacenters:
+        link["Datacenters"] = list(datacenters)
+    return link
+
+
+def _hash_and_indexes(value: Policy | Role | Token) -> RevisionJson:
     """Return the indexes, and a content hash that lets clients detect changes."""
     content = blake2b(to_document(value), digest_size=32).digest()
     return {

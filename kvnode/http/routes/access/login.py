@@ -55,6 +55,7 @@ from kvnode.http.routes.access.login_diagnosis import LoginDiagnosisRoutes
 from kvnode.http.routes.access.oidc import OidcRoutes
 from kvnode.http.routes.access.token_issuer import TokenIssuer, VerifiedClient, login_description
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.acl import AuthMethodJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.engine import Engine, RowSource
 
@@ -137,7 +138,7 @@ class LoginRoutes:
         """Read an auth method. Its credentials are shown only to a token that may write ACLs."""
         name = acl_requests.require_name(request, "auth method name")
 
-        def to_json(_: Engine, method: AuthMethod) -> dict[str, Any]:
+        def to_json(_: Engine, method: AuthMethod) -> AuthMethodJson:
             document = method_json(method)
             needs = ACL_WRITE(request, self._replica.store)
             if not all(self._access.allows(request.secret, permission) for permission in needs):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from functools import partial
-from typing import Any
 
 from kvnode import limits
 from kvnode.acl.lookup import find
@@ -26,6 +25,7 @@ from kvnode.http.routes.access import acl_requests
 from kvnode.http.routes.access.acl_serializers import binding_rule_json
 from kvnode.http.routes.access.token_issuer import EvaluatedLogin, TokenIssuer
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.acl import LoginExplanationJson, LoginVerdictJson, RuleOutcomeJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up
 
@@ -75,9 +75,13 @@ class LoginDiagnosisRoutes:
             if (verdict := self._verdict(login)) is not None:
                 break
         rules = await self._issuer.authenticator.compute(partial(_rules_json, login))
-        return json_response(
-            {"AuthMethod": method.row_id, "Identity": identity.fields, "Rules": rules, **verdict}
-        )
+        explanation: LoginExplanationJson = {
+            "AuthMethod": method.row_id,
+            "Identity": identity.fields,
+            "Rules": rules,
+            **verdict,
+        }
+        return json_response(explanation)
 
     async def _identify(self, fields: JsonFields) -> tuple[AuthMethod, Identity]:
         with acl_requests.decoding("LoginExplanation"):
@@ -116,11 +120,11 @@ class LoginDiagnosisRoutes:
             raise LoginError(f"cannot find auth method with name {quote(name)}")
         return method
 
-    def _verdict(self, login: EvaluatedLogin) -> dict[str, Any] | None:
+    def _verdict(self, login: EvaluatedLogin) -> LoginVerdictJson | None:
         """Return the result of the whole login, or None if its method or rules have just changed."""
         engine = self._replica.store.engine
         missing = [each.name for each in bindings.missing_links(engine, login.bindings)]
-        verdict = {"Missing": missing, "WritablePrefixes": [], "Error": ""}
+        verdict: LoginVerdictJson = {"Missing": missing, "WritablePrefixes": [], "Error": ""}
         try:
             token = self._issuer.grant(Token("", ""), login, engine)
             if token is None:
@@ -137,7 +141,7 @@ def _jwt_config(method: AuthMethod) -> JwtConfig:
     raise LoginError(f"an auth method of type {method.type} has no claims; pass a bearer token")
 
 
-def _rules_json(login: EvaluatedLogin) -> list[dict[str, Any]]:
+def _rules_json(login: EvaluatedLogin) -> list[RuleOutcomeJson]:
     return [
         {
             **binding_rule_json(outcome.rule),

@@ -29,6 +29,7 @@ from kvnode.http.routes.access.acl_crud import (
 )
 from kvnode.http.routes.access.acl_serializers import policy_json, synthetic_policy, template_json
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.acl import PolicyJson, TemplateJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import read_acl_rows
@@ -72,7 +73,7 @@ class TemplateRoutes:
         """Preview the policy that a template generates for a name."""
         body = request.body or b"{}"
 
-        def to_json(template: Template) -> dict[str, Any]:
+        def to_json(template: Template) -> PolicyJson:
             fields = acl_requests.decode_body(body, "TemplatedPolicyVariables")
             with acl_requests.decoding("TemplatedPolicyVariables"):
                 name = acl_requests.checked_variable(template.row_id, fields.text("Name"))
@@ -80,7 +81,9 @@ class TemplateRoutes:
 
         return self._read(request, to_json)
 
-    def _read(self, request: Request, to_json: Callable[[Template], dict[str, Any]]) -> Read:
+    def _read(
+        self, request: Request, to_json: Callable[[Template], PolicyJson | TemplateJson]
+    ) -> Read:
         name = request.name
         return self._rows.read(
             request,

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from kvnode import limits
 from kvnode.acl import sizes
@@ -38,6 +38,7 @@ from kvnode.http.routes.access.acl_crud import new_token
 from kvnode.http.routes.access.acl_serializers import token_json
 from kvnode.http.routes.access.token_writer import TokenWriter
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.acl import TokenJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up
 from kvnode.store.commands.acl import AclRow
@@ -119,7 +120,7 @@ class TokenIssuer:
         prefixes = Authorizer(rules, default_allow=not self._access.denies).writable_prefixes()
         return [prefix.decode("utf-8", "replace") for prefix in prefixes]
 
-    def _token_json(self, token: Token, secret: str) -> dict[str, Any]:
+    def _token_json(self, token: Token, secret: str) -> TokenJson:
         document = token_json(self._replica.store.engine, token, secret)
         if token.person:
             with suppress(PermissionDenied):  # each request with the token reports the reason

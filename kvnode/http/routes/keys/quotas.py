@@ -19,6 +19,7 @@ from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Group, Priority, Route, data_route
 from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.usage import PrefixUsageJson, QuotaJson
 from kvnode.store.commands.permissions import Access, Permission
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.encoding.records import KV, QUOTAS, stored_bytes
@@ -98,14 +99,14 @@ def _stored(result: Result) -> Response:
     return json_response(True)
 
 
-def _usage(prefix: bytes, keys: int, size: int) -> dict[str, Any]:
+def _usage(prefix: bytes, keys: int, size: int) -> PrefixUsageJson:
     return {"Prefix": prefix.decode("utf-8", "replace"), "Keys": keys, "Bytes": size}
 
 
-def _quotas(view: View) -> Iterator[dict[str, Any]]:
+def _quotas(view: View) -> Iterator[QuotaJson]:
     for row in view.rows(QUOTAS):
         prefix, keys_max, bytes_max, keys, size = decode_quota(*row)
-        yield _usage(prefix, keys, size) | {"MaxKeys": keys_max, "MaxBytes": bytes_max}
+        yield {**_usage(prefix, keys, size), "MaxKeys": keys_max, "MaxBytes": bytes_max}
 
 
 class _UsageQuery(NamedTuple):

@@ -21,6 +21,7 @@ from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.http.usage import DESCRIPTION_MAX
 from kvnode.net.addresses import canonical_ip, is_ip
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.usage import LimitJson
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.client_limits import CLIENT_LIMITS_MAX, RATE_SCALE, read_client_limits
 from kvnode.store.commands.client_limit import TOO_MANY_LIMITS, SetClientLimit
@@ -78,17 +79,16 @@ class ClientLimitRoutes:
 
         def respond(store: ReadableStore, *_: object) -> Response:
             limits = sorted(read_client_limits(store.engine).values(), key=lambda limit: limit.name)
-            return json_response(
-                [
-                    {
-                        "Client": limit.name,
-                        "Kind": "token" if limit.accessor else "address",
-                        "RequestsPerSecond": limit.rate,
-                        "Description": self._description(limit.accessor, request.secret),
-                    }
-                    for limit in limits
-                ]
-            )
+            document: list[LimitJson] = [
+                {
+                    "Client": limit.name,
+                    "Kind": "token" if limit.accessor else "address",
+                    "RequestsPerSecond": limit.rate,
+                    "Description": self._description(limit.accessor, request.secret),
+                }
+                for limit in limits
+            ]
+            return json_response(document)
 
         return Read(request.options.validated(), respond, v1=False)
 

@@ -26,6 +26,7 @@ from kvnode.http.route_permissions import OPERATOR_READ, OPERATOR_WRITE, whole
 from kvnode.http.router import Priority, Route, declare, operator_route
 from kvnode.http.unimplemented_options import SELECTORS
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.operator import AutopilotStateJson, ServerStateJson, UpgradeJson
 from kvnode.net.error_codes import ErrorCode
 from kvnode.replica.facade import (
     ClusterHealth,
@@ -258,7 +259,7 @@ class OperatorRoutes:
 
         def respond(found: ClusterHealth) -> Response:
             replicas = [m.node_id for m in self._replica.status().members if m.read_replica]
-            servers: dict[str, Any] = {
+            servers: dict[str, ServerStateJson] = {
                 server.node_id: {
                     "ID": server.node_id,
                     "Name": server.name,
@@ -276,7 +277,7 @@ class OperatorRoutes:
                 }
                 for server in found.servers
             }
-            document: dict[str, Any] = {
+            document: AutopilotStateJson = {
                 "Healthy": found.healthy,
                 "FailureTolerance": found.failure_tolerance,
                 "OptimisticFailureTolerance": found.failure_tolerance,
@@ -318,7 +319,7 @@ class OperatorRoutes:
         """Read the upgrade status and each member's version."""
 
         def respond(found: UpgradeStatus) -> Response:
-            document = {
+            document: UpgradeJson = {
                 "level": found.level,
                 "next_level": found.next_level,
                 "waiting_for": found.waiting_for,

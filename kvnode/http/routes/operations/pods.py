@@ -5,19 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from functools import partial
+from typing import cast
 
 import structlog
 
 from kvnode.acl.filtered_store import authorizer_of
 from kvnode.acl.rules import Access
 from kvnode.catalog.findings import Finding
-from kvnode.diagnosis import Pod
 from kvnode.http.context import HttpContext
 from kvnode.http.messages import JSON_TYPE, TEXT_TYPE, Response, dump_json
 from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Route, every_request, operator_route
+from kvnode.net.documents.pods import PodJson
 from kvnode.replica.facade import PodStatus
 from kvnode.replica.futures import wait_for
 
@@ -47,7 +48,7 @@ async def _list_pods(context: HttpContext, request: Request) -> Response:
     return Response(200, TEXT_TYPE, table(pods, note).encode())
 
 
-def pods_json(pods: list[PodStatus], request: Request) -> list[Pod]:
+def pods_json(pods: list[PodStatus], request: Request) -> list[PodJson]:
     """Describe the pods for a client. Each finding becomes a line in the warning of the first pod with it."""
     counts: Counter[Finding] = Counter()
     for pod in pods:
@@ -62,12 +63,12 @@ def pods_json(pods: list[PodStatus], request: Request) -> list[Pod]:
     return documents
 
 
-def as_document(pod: PodStatus) -> Pod:
+def as_document(pod: PodStatus) -> PodJson:
     """Describe one pod, without its findings."""
     document = pod._asdict()
     del document["findings"]
     document["conditions"] = [each._asdict() | {"remedy": each.remedy} for each in pod.conditions]
-    return document
+    return cast(PodJson, document)
 
 
 def _is_readable(finding: Finding, request: Request) -> bool:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from functools import partial
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Final
 
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.acl.permissions import Permission
@@ -23,6 +22,14 @@ from kvnode.http.usage import DESCRIPTION_MAX, UNKNOWN_TOKENS
 from kvnode.http.usage_report import ROWS_MAX, CombinedUsage, activity, combine, summarize
 from kvnode.net.addresses import canonical_ip
 from kvnode.net.api_error import ApiError
+from kvnode.net.documents.usage import (
+    AddressLoadJson,
+    ClusterClientJson,
+    ClusterUsageJson,
+    LoadJson,
+    NodeUsageJson,
+    TokenLoadJson,
+)
 from kvnode.replica.member_query import MemberReport
 from kvnode.replica.member_reports import ClientUsage, MainRequest, NodeUsage, UsageQuery
 
@@ -36,10 +43,6 @@ _LIMIT: Final = own_number(
 _ADDRESS: Final = Parameter(
     "address", "Return only this IP address, and the tokens that were seen at it."
 )
-_LOAD_FIELDS: Final = (
-    "Connections", "Watchers", "ReadsPerSecond", "WritesPerSecond", "RejectedPerSecond", "DeniedPerSecond",
-    "BytesPerSecond", "Cost",
-)  # fmt: skip
 
 
 def routes(
@@ -52,7 +55,7 @@ def routes(
         now = asyncio.get_running_loop().time()
         usage = summarize(admission, UsageQuery(_limit_of(request)), now, activity)
         view = _View(context, access, request.secret)
-        document = {
+        document: NodeUsageJson = {
             "Node": context.settings.node_name,
             "Connections": admission.connections,
             "MaxConnections": admission.connections_max,
@@ -111,22 +114,27 @@ class _View:
         tokens = combine({name: usage.tokens for name, usage in nodes.items()})
         addresses = combine({name: usage.addresses for name, usage in nodes.items()})
         is_truncated = any(usage.is_truncated for usage in nodes.values())
-        document = {
+        document: ClusterUsageJson = {
             "Members": [
                 {"Name": each.name, "Server": each.is_server, "Error": each.error}
                 for each in reports
             ],
-            "Tokens": [self._combined(each, self.token) for each in tokens[:limit]],
-            "Addresses": [self._combined(each, self.address) for each in addresses[:limit]],
+            "Tokens": [
+                {**self.token(each.total), **self._cluster_fields(each)} for each in tokens[:limit]
+            ],
+            "Addresses": [
+                {**self.address(each.total), **self._cluster_fields(each)}
+                for each in addresses[:limit]
+            ],
             "Anonymous": any(usage.has_anonymous for usage in nodes.values()),
             "Truncated": is_truncated or max(len(tokens), len(addresses)) > limit,
         }
         return json_response(document)
 
-    def address(self, client: ClientUsage) -> dict[str, Any]:
-        return {"Address": client.key} | self._load(client)
+    def address(self, client: ClientUsage) -> AddressLoadJson:
+        return {"Address": client.key, **self._load(client)}
 
-    def token(self, client: ClientUsage) -> dict[str, Any]:
+    def token(self, client: ClientUsage) -> TokenLoadJson:
         """Describe a token. Its description and auth method require ``acl:read``."""
         access = enforced(self._access)
         token = None
@@ -147,22 +155,30 @@ class _View:
             "AuthMethod": token.auth_method if token and has_details else "",
             "Status": status,
             "LastAddress": client.address,
-        } | self._load(client)
+            **self._load(client),
+        }
 
-    def _combined(
-        self, client: CombinedUsage, describe: Callable[[ClientUsage], dict[str, Any]]
-    ) -> dict[str, Any]:
-        nodes = [{"Node": name} | self._load(usage) for name, usage in client.by_node]
+    def _cluster_fields(self, client: CombinedUsage) -> ClusterClientJson:
         limits = self._replica.store.client_limits
         limit = limits.get(client.total.key) or limits.get(client.total.accessor)
-        rate = 0 if limit is None else limit.rate
-        return describe(client.total) | {"LimitPerSecond": rate, "Nodes": nodes}
-
-    def _load(self, client: ClientUsage) -> dict[str, Any]:
-        load = {
-            name: round(value, 2) for name, value in zip(_LOAD_FIELDS, client.load, strict=True)
+        return {
+            "LimitPerSecond": 0 if limit is None else limit.rate,
+            "Nodes": [{"Node": name, **self._load(usage)} for name, usage in client.by_node],
         }
-        return load | {"MainRequest": self._main_request(client.main_request)}
+
+    def _load(self, client: ClientUsage) -> LoadJson:
+        load = client.load
+        return {
+            "Connections": load.connections,
+            "Watchers": load.watchers,
+            "ReadsPerSecond": round(load.reads, 2),
+            "WritesPerSecond": round(load.writes, 2),
+            "RejectedPerSecond": round(load.rejected, 2),
+            "DeniedPerSecond": round(load.denied, 2),
+            "BytesPerSecond": round(load.transferred_bytes, 2),
+            "Cost": round(load.cost, 2),
+            "MainRequest": self._main_request(client.main_request),
+        }
 
     def _main_request(self, request: MainRequest) -> str:
         needs = [Permission("key", access, request.key) for access in (Access.READ, Access.LIST)]

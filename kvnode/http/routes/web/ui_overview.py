@@ -31,7 +31,7 @@ async def _cluster(context: HttpContext, request: Request) -> Response:
     members = pods_json(pods, request)
     diagnosis = analyze(members) if members else Diagnosis()
     body = {
-        "members": [member | {"up": is_up(member)} for member in members],
+        "members": [{**member, "up": is_up(member)} for member in members],
         "leader": diagnosis.leader,
         "problems": [problem._asdict() for problem in diagnosis.problems],
         "warnings": diagnosis.warnings,

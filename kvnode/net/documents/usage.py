@@ -1,0 +1,114 @@
+"""The responses of ``/usage``, ``/quotas`` and ``/limits``."""
+
+from typing import TypedDict
+
+
+class PrefixUsageJson(TypedDict):
+    """The number and the total size of the keys under a prefix."""
+
+    Prefix: str
+    Keys: int
+    Bytes: int
+
+
+class KeyUsageJson(PrefixUsageJson):
+    """The response of ``GET /usage/keys/``."""
+
+    Children: list[PrefixUsageJson]
+    Truncated: bool
+
+
+class QuotaJson(PrefixUsageJson):
+    """One item of ``GET /quotas``. None means no limit."""
+
+    MaxKeys: int | None
+    MaxBytes: int | None
+
+
+class LimitJson(TypedDict):
+    """One item of ``GET /limits``."""
+
+    Client: str
+    Kind: str
+    RequestsPerSecond: float
+    Description: str
+
+
+class LoadJson(TypedDict):
+    """The load that one client causes."""
+
+    Connections: int
+    Watchers: int
+    ReadsPerSecond: float
+    WritesPerSecond: float
+    RejectedPerSecond: float
+    DeniedPerSecond: float
+    BytesPerSecond: float
+    Cost: float
+    MainRequest: str
+
+
+class AddressLoadJson(LoadJson):
+    """The load of an IP address."""
+
+    Address: str
+
+
+class TokenLoadJson(LoadJson):
+    """The load of a token."""
+
+    Accessor: str
+    Description: str
+    AuthMethod: str
+    Status: str
+    LastAddress: str
+
+
+class NodeUsageJson(TypedDict):
+    """The response of ``GET /usage/clients``. Before 0.8.0, its rows lack some fields."""
+
+    Node: str
+    Connections: int
+    MaxConnections: int
+    Tokens: list[TokenLoadJson]
+    Addresses: list[AddressLoadJson]
+    Truncated: bool
+
+
+class NodeLoadJson(LoadJson):
+    """The part of a client's load that one member serves."""
+
+    Node: str
+
+
+class ClusterClientJson(TypedDict):
+    """The fields that ``/usage/cluster`` adds to a client. The busiest node is first."""
+
+    LimitPerSecond: float
+    Nodes: list[NodeLoadJson]
+
+
+class ClusterAddressJson(AddressLoadJson, ClusterClientJson):
+    """The load of an IP address on all members."""
+
+
+class ClusterTokenJson(TokenLoadJson, ClusterClientJson):
+    """The load of a token on all members."""
+
+
+class QueriedMemberJson(TypedDict):
+    """A member that was queried. ``Error`` is empty if it responded."""
+
+    Name: str
+    Server: bool
+    Error: str
+
+
+class ClusterUsageJson(TypedDict):
+    """The response of ``GET /usage/cluster``."""
+
+    Members: list[QueriedMemberJson]
+    Tokens: list[ClusterTokenJson]
+    Addresses: list[ClusterAddressJson]
+    Anonymous: bool
+    Truncated: bool
