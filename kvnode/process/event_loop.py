@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Callable
+from contextvars import copy_context
 
 
 def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
@@ -20,8 +21,16 @@ def on_signal(loop: asyncio.AbstractEventLoop, number: int, callback: Callable[[
     """Call ``callback`` in the loop, once for each signal.
 
     uvloop learns of a signal from both its wakeup socket and its Python handler. If a signal arrives while it
-    reads another from the socket, it calls back twice. Without that handler, it works like asyncio's loop.
+    reads another from the socket, it calls back twice. The socket alone loses signals when it is full, and
+    between two runs of the loop. Therefore only a Python handler schedules the callback.
     """
-    loop.add_signal_handler(number, callback)
-    signal.signal(number, lambda _number, _frame: None)
+    context = copy_context()  # otherwise the callback would inherit that of the interrupted task
+
+    def schedule(*_signal: object) -> None:
+        if not loop.is_closed():
+            loop.call_soon_threadsafe(callback, context=context)
+
+    # This makes the loop wake up for the signal, and restore the default handler when it closes.
+    loop.add_signal_handler(number, lambda: None)
+    signal.signal(number, schedule)
     signal.siginterrupt(number, False)
