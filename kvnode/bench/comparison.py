@@ -7,7 +7,7 @@ machine, so they vary less than separate runs do. The medians must therefore als
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import comb
+from math import comb, inf
 from statistics import median
 from typing import Final
 
@@ -21,6 +21,8 @@ _ROUNDS_MIN: Final = 5
 _MARGIN: Final = 0.1
 _BUSY_MARGIN: Final = 2.0
 """The margin for a run whose generator was a limit, because a busy machine may also slow the cluster."""
+_STALL_FACTOR: Final = 3.0
+"""The largest rise in a whole run's latency that one bad round of the baseline can excuse."""
 _UNTESTED: Final = "-"
 
 
@@ -83,10 +85,16 @@ def _has_worse_median(
 
 
 def _may_be_worse(label: str, baseline: RunSummary, run: RunSummary) -> bool:
-    """Also consider the latency of the whole run, because a median ignores stalls in a few rounds."""
-    limit = max(baseline.rounds[label]) * (1 + _MARGIN)
-    has_stalls = label.endswith(" ms") and run.figures.get(label, 0.0) > limit
-    return has_stalls or _has_worse_median(label, baseline, run)
+    return _has_stalls(label, baseline, run) or _has_worse_median(label, baseline, run)
+
+
+def _has_stalls(label: str, baseline: RunSummary, run: RunSummary) -> bool:
+    """Compare the figure of the whole run, because a median ignores stalls in a few rounds."""
+    old, new = baseline.figures.get(label, inf), run.figures.get(label, 0.0)
+    if label.endswith("per second"):
+        return new * (1 + _MARGIN) < min(old, *baseline.rounds[label])
+    limit = min(max(baseline.rounds[label]) * (1 + _MARGIN), old * _STALL_FACTOR)
+    return label.endswith(" ms") and new > limit
 
 
 def differing_settings(before: RunSummary, after: RunSummary) -> list[str]:
@@ -120,8 +128,8 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
         return Verdict(
             "failed", f"{after.name} is slower: {', '.join(worse)}.", detail, is_fatal=True
         )
-    if after.figures["unsuccessful"] > before.figures["unsuccessful"]:
-        text = f"Inconclusive: {after.name} has more unsuccessful requests."
+    if after.unsuccessful_percent > before.unsuccessful_percent:
+        text = f"Inconclusive: {after.name} has a larger share of unsuccessful requests."
         return Verdict("unknown", text, detail, is_fatal=True)
     doubtful = [label for label in tested if _may_be_worse(label, before, after)]
     # A late baseline can hide a slowdown of the tail, and a late second run can cause one.

@@ -12,7 +12,13 @@ from typing import Any, Final, NamedTuple
 
 from kvnode.bench.capacity import RateStep
 from kvnode.bench.lateness import generator_limit, is_starved
-from kvnode.bench.thresholds import FAILURES, Threshold, missed_rate, unsuccessful
+from kvnode.bench.thresholds import (
+    FAILURES,
+    Threshold,
+    missed_rate,
+    unsuccessful,
+    unsuccessful_percent,
+)
 from kvnode.bench.verdicts import Verdict, verdicts
 from kvnode.errors import BadRequest
 
@@ -49,6 +55,7 @@ class RunSummary:
     """The load generator's lateness by percentile."""
     is_generator_limit: bool
     is_generator_starved: bool
+    unsuccessful_percent: float
     rounds: dict[str, list[float]]
     """The value in each round for some labels of ``figures``. A latency is infinite if it is a failure."""
     leader_changes: list[float]
@@ -100,6 +107,7 @@ class RunSummary:
             lateness_ms=dict(document.get("generator", {}).get("lateness_ms", {})),
             is_generator_limit=bool(generator_limit(document)),
             is_generator_starved=is_starved(document),
+            unsuccessful_percent=unsuccessful_percent(document) or 0.0,
             rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],

@@ -59,8 +59,7 @@ class Threshold(NamedTuple):
         elif self.metric == "gap":
             figure = run["longest_gap_ms"]
         elif self.metric == "errors":
-            sent = run["requests"] + unsuccessful(run)
-            figure = 100 * unsuccessful(run) / sent if sent else None
+            figure = unsuccessful_percent(run)
         else:
             scope = run["operations"][self.operation] if self.operation else run
             figure = scope["all_latency_ms"][self.metric]
@@ -70,6 +69,12 @@ class Threshold(NamedTuple):
 def unsuccessful(run: Mapping[str, Any]) -> int:
     """Return the number of requests with an error or without a response."""
     return sum(each[name] for each in run["operations"].values() for name in FAILURES)
+
+
+def unsuccessful_percent(run: Mapping[str, Any]) -> float | None:
+    """Return the share of unsuccessful requests, or None if no request was sent."""
+    sent = run["requests"] + unsuccessful(run)
+    return 100 * unsuccessful(run) / sent if sent else None
 
 
 def missed_rate(run: Mapping[str, Any]) -> bool:

@@ -25,6 +25,7 @@ def measured(
     stalls=0,
     tail_ms=0,
     cpu=0.1,
+    outage_s=0,
 ) -> RunSummary:
     """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
     random = Random(seed)
@@ -32,7 +33,7 @@ def measured(
     results = Results(settings, lambda: 0)
     results.begin(1)
     run_s = 0.005 * random.uniform(0.97, 1.03)
-    for second in range(1, rounds + 1):
+    for second in range(1 + outage_s, rounds + 1):
         round_s = run_s * random.uniform(0.95, 1.05) + (0.5 if second <= stalls else 0)
         for number in range(rate):
             operation, factor = (Operation.GET, 1) if number % 5 else (Operation.PUT, put_factor)
@@ -106,3 +107,28 @@ def test_generator_obstructs_only_what_it_could_explain(before, after, state):
     runs = measured(1, **before), measured(1, **after)
     assert any(run.is_generator_limit for run in runs)
     assert compare(*runs).state == state
+
+
+def test_outage_in_a_few_rounds_is_not_green():
+    verdict = compare(measured(1), measured(1, outage_s=3))
+    assert verdict.is_fatal
+    assert "slowdown of total per second" in verdict.detail
+
+
+def test_equal_wait_for_the_last_responses_is_not_an_outage():
+    run = measured(1)
+    run.figures["total per second"] /= 2
+    assert not compare(run, run).is_fatal
+
+
+@pytest.mark.parametrize(("stalls", "is_fatal"), [(0, False), (3, True)])
+def test_one_bad_round_of_the_baseline_does_not_excuse_stalls(stalls, is_fatal):
+    baseline = measured(1)
+    baseline.rounds["total p99 ms"][0] = 2000
+    assert compare(baseline, measured(1, stalls=stalls)).is_fatal == is_fatal
+
+
+def test_failures_are_compared_by_their_share():
+    long, short = measured(1, rounds=40, failures=16), measured(1, failures=15)
+    assert "larger share of unsuccessful" in compare(long, short).text
+    assert not compare(short, long).is_fatal
