@@ -39,18 +39,3 @@ data:
 binaryData: {{ toJson $files }}
 {{- end }}
 {{- end }}
-
-{{- /* Non-empty unless all pods are known to have a revision that does not mount the ConfigMap. */ -}}
-{{- define "kvnode.mayMountSettings" -}}
-{{- $voters := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.fullname" .) -}}
-{{- $readers := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.readName" .) -}}
-{{- /* scripts/grow-volumes.sh deletes a StatefulSet, but not its pods. */ -}}
-{{- if or (not $voters) (and .Values.readReplicas.enabled (not $readers)) }}true{{ end -}}
-{{- range compact (list $voters $readers) -}}
-{{- $isObserved := eq (int .metadata.generation) (int .status.observedGeneration) -}}
-{{- if not (and $isObserved (eq .status.currentRevision .status.updateRevision)) }}true{{ end -}}
-{{- range .spec.template.spec.volumes -}}
-{{- if eq (dig "configMap" "name" "" .) (include "kvnode.named" (list $ "settings")) }}true{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}

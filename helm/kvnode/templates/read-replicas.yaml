@@ -118,28 +118,3 @@ spec:
 {{- end }}
 {{- end }}
 {{- end }}
-
-{{- /*
-The read replicas' `spec.replicas`, or empty to leave it to the autoscaler. Helm 4 cannot roll back to a revision that has the field
-once the autoscaler has changed it. However, removing the field resets it to 1 unless server-side apply knows another owner. The
-current count therefore stays if a reset would delete pods and their claims. An autoscaler never scales up from 0.
-*/ -}}
-{{- define "kvnode.readerCount" -}}
-{{- $values := .Values.readReplicas -}}
-{{- if not $values.autoscaling.enabled -}}
-{{- $values.replicas -}}
-{{- else -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.readName" .) -}}
-{{- $count := int .spec.replicas -}}
-{{- $isServerSide := false -}}
-{{- $wasScaled := false -}}
-{{- range .metadata.managedFields -}}
-{{- if and (eq .operation "Apply") (hasPrefix "helm" .manager) }}{{ $isServerSide = not (hasPrefix "v3." $.Capabilities.HelmVersion.Version) }}{{ end -}}
-{{- if eq (.subresource | default "") "scale" }}{{ $wasScaled = true }}{{ end -}}
-{{- end -}}
-{{- $wasOmitted := dig "metadata" "annotations" "kvnode/replicas" "" . -}}
-{{- $canOmit := or $wasOmitted (eq $count 1) (and $isServerSide $wasScaled) -}}
-{{- if or (eq $count 0) (not $canOmit) }}{{ max $count (int $values.autoscaling.minReplicas) }}{{ end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
