@@ -1,4 +1,33 @@
 {{/*
+Everything that depends on the cluster: `lookup`, .Capabilities, and whether this is an install or an upgrade. The other
+templates learn about the cluster only through these helpers.
+
+`lookup` reads StatefulSets, ConfigMaps and claims in the release's namespace, and no Secrets. Use it only to preserve
+what a running release already has. Under `helm template` and Argo CD it finds nothing, so every rendering looks like a
+new install. docs/operations/kubernetes/gitops.md lists the values to set there.
+
+  Helper            With a running release                        Under `helm template` and Argo CD
+  settleName        keeps a name that starts with a digit         puts the chart's name before the digit
+  settleVoters      keeps an unset count and StorageClass         defaults to 3 pods and global.storageClass
+  restores          never restores in an upgrade                  follows restore.enabled
+  awaitsRestore     waits only if the pods already do             follows restore.enabled
+  settlePeerSecret  keeps the decision of the install             adds a secret with ACLs, unless the user may have one
+  settleDnsToken    adds no token to DNS that runs without one    adds a token with ACLs, unless the user may have one
+  claimClass        keeps the class of an existing claim          defaults to global.storageClass
+  claimSize         ignores a smaller size, rejects a larger one  uses the size in the values
+  readerCount       keeps the autoscaler's count                  omits the count if autoscaling is enabled
+  settingsFiles     keeps the file while old pods may mount it    copies `settings`
+
+Argo CD knows the cluster's APIs, but a plain `helm template` does not:
+
+  Helper            With a cluster                                Under `helm template`
+  hasPrometheus     skips monitors and alerts without their API   renders them
+  hasGateway        skips the HTTPRoute without its API           renders it
+  isOffline         runs Jobs as hooks                            omits the test pod and the version check, and adapts
+                                                                  the Jobs to `kubectl apply` (see kvnode.hookJob)
+*/}}
+
+{{/*
 Non-empty under a plain `helm template`, which knows no kinds at all, unlike Helm with a cluster, Flux and Argo CD. Its output
 goes to `kubectl apply`, which treats hooks as ordinary objects.
 */}}
@@ -15,20 +44,33 @@ goes to `kubectl apply`, which treats hooks as ordinary objects.
 {{- if or (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1") (include "kvnode.isOffline" .) -}}true{{- end -}}
 {{- end -}}
 
-{{/*
-Non-empty if `lookup` reaches a cluster. Every namespace has the first object. The list, which needs another permission, serves for
-a namespace that Helm is about to create.
-*/}}
-{{- define "kvnode.canLookUp" -}}
-{{- if or (lookup "v1" "ConfigMap" .Release.Namespace "kube-root-ca.crt") (lookup "v1" "ConfigMap" .Release.Namespace "") -}}true{{- end -}}
+{{/* An existing StatefulSet as JSON, or {}. Arguments: (list $ name). */}}
+{{- define "kvnode.liveStatefulSet" -}}
+{{- lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (last .) | default dict | toJson -}}
+{{- end -}}
+
+{{/* An existing ConfigMap as JSON, or {}. Arguments: (list $ name). An empty name lists all ConfigMaps. */}}
+{{- define "kvnode.liveConfigMap" -}}
+{{- lookup "v1" "ConfigMap" (first .).Release.Namespace (last .) | default dict | toJson -}}
 {{- end -}}
 
 {{/*
-The spec of an existing StatefulSet as JSON. Arguments: (list $ name). It is empty under Argo CD and `helm template`, so use
-it only to preserve what a running release already has. docs/operations/kubernetes/gitops.md lists each use.
+Non-empty if `lookup` reaches a cluster. Every namespace has the first object. The list, which needs another permission,
+serves for a namespace that Helm is about to create.
 */}}
+{{- define "kvnode.canLookUp" -}}
+{{- $rootCa := include "kvnode.liveConfigMap" (list . "kube-root-ca.crt") | fromJson -}}
+{{- if or $rootCa (include "kvnode.liveConfigMap" (list . "") | fromJson) -}}true{{- end -}}
+{{- end -}}
+
+{{/* The spec of an existing StatefulSet as JSON, or {}. Arguments: (list $ name). */}}
 {{- define "kvnode.liveSpec" -}}
-{{- (lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (last .)).spec | default dict | toJson -}}
+{{- (include "kvnode.liveStatefulSet" . | fromJson).spec | default dict | toJson -}}
+{{- end -}}
+
+{{/* Like kvnode.liveSpec, for the voters. */}}
+{{- define "kvnode.liveVoters" -}}
+{{- include "kvnode.liveSpec" (list . (include "kvnode.fullname" .)) -}}
 {{- end -}}
 
 {{/* Like kvnode.liveSpec, for the StatefulSet's template of the data claims. */}}
@@ -43,10 +85,44 @@ it only to preserve what a running release already has. docs/operations/kubernet
 {{/* The kvnode container of the existing voters, as JSON. It is empty whenever kvnode.liveSpec is. */}}
 {{- define "kvnode.liveContainer" -}}
 {{- $container := dict -}}
-{{- range include "kvnode.liveSpec" (list . (include "kvnode.fullname" .)) | fromJson | dig "template" "spec" "containers" list -}}
+{{- range include "kvnode.liveVoters" . | fromJson | dig "template" "spec" "containers" list -}}
 {{- if eq .name "kvnode" }}{{ $container = . }}{{ end -}}
 {{- end -}}
 {{- toJson $container -}}
+{{- end -}}
+
+{{/*
+Set fullnameOverride if the voters' name starts with a digit. Chart 0.1.0 kept that digit, which Kubernetes accepts
+since 1.36, and a new name would create a new cluster.
+*/}}
+{{- define "kvnode.settleName" -}}
+{{- if and (regexMatch "^[0-9]" .Release.Name) (not .Values.fullnameOverride) -}}
+{{- $name := default .Chart.Name .Values.nameOverride -}}
+{{- $old := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) -}}
+{{- $old = trunc 52 $old | trimSuffix "-" -}}
+{{- if include "kvnode.liveSpec" (list . $old) | fromJson }}{{ $_ := set .Values "fullnameOverride" $old }}{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Keep the voters' count, which `kubectl scale` changes, and their StorageClass, which is immutable.
+Arguments: (dict "root" $ "isCountUnset" bool).
+*/}}
+{{- define "kvnode.settleVoters" -}}
+{{- $values := .root.Values -}}
+{{- $globalClass := $values.global.storageClass -}}
+{{- $voters := list .root (include "kvnode.fullname" .root) -}}
+{{- $present := include "kvnode.liveSpec" $voters | fromJson -}}
+{{- if .isCountUnset }}{{ $_ := set $values "replicas" (dig "replicas" 3 $present | int) }}{{ end -}}
+{{- if and (or .isCountUnset $globalClass) (not $values.persistence.perPod.storageClass) -}}
+{{- $class := include "kvnode.liveClaim" $voters | fromJson | dig "storageClassName" "" -}}
+{{- $_ := set $values.persistence.perPod "storageClass" ($present | empty | ternary $globalClass $class) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Non-empty if this operation runs the restore Job. */}}
+{{- define "kvnode.restores" -}}
+{{- if and .Values.restore.enabled .Release.IsInstall -}}true{{- end -}}
 {{- end -}}
 
 {{/* Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run that Job, so it never starts the wait. */}}
@@ -67,8 +143,8 @@ without a secret, and if so creates one that still accepts them.
 {{- define "kvnode.settlePeerSecret" -}}
 {{- $secret := .Values.peerSecret -}}
 {{- if and $secret.withAcl (not $secret.generate) (not $secret.existingSecret) -}}
-{{- $present := lookup "v1" "ConfigMap" .Release.Namespace (include "kvnode.named" (list . "bootstrap")) -}}
-{{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" (default dict $present) -}}
+{{- $present := include "kvnode.liveConfigMap" (list . (include "kvnode.named" (list . "bootstrap"))) | fromJson -}}
+{{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" $present -}}
 {{- $isNew := and .Release.IsInstall (not $present) (not (include "kvnode.mayHaveOwnPeerSecret" .)) -}}
 {{- if or $recorded (and .Values.acl.enabled $isNew) -}}
 {{- $_ := set $secret "generate" true -}}
@@ -117,6 +193,33 @@ claim keeps its class, because the field is immutable. Arguments: (dict "root" $
 {{- include "kvnode.storageClass" $class -}}
 {{- end -}}
 
+{{/*
+The size in a claim template. Arguments: (dict "root" $ "own" StatefulSet "size" string). It is immutable, and
+Kubernetes' error does not name it. A smaller size, which a rollback past an expansion leaves in the values, is ignored
+so that later upgrades work.
+*/}}
+{{- define "kvnode.claimSize" -}}
+{{- with (include "kvnode.liveClaim" (list .root .own) | fromJson).resources -}}
+{{- $live := include "kvnode.amount" .requests.storage | float64 -}}
+{{- if gt (include "kvnode.amount" $.size | float64) (addf $live 1) -}}
+{{- fail (cat
+  (printf "the volumes of %s have %v," $.own .requests.storage)
+  (printf "and Kubernetes cannot change that to %v in a StatefulSet;" $.size)
+  (printf "first run: scripts/grow-volumes.sh %s %s %v" $.root.Release.Namespace $.own $.size)) -}}
+{{- end -}}
+{{- end -}}
+{{- include "kvnode.keptSize" . | default .size -}}
+{{- end -}}
+
+{{/* The existing claim template's size if it exceeds "size", otherwise empty. Arguments: as for kvnode.claimSize. */}}
+{{- define "kvnode.keptSize" -}}
+{{- with (include "kvnode.liveClaim" (list .root .own) | fromJson).resources -}}
+{{- if lt (include "kvnode.amount" $.size | float64) (include "kvnode.amount" .requests.storage | float64) -}}
+{{- .requests.storage -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- /*
 The read replicas' `spec.replicas`, or empty to leave it to the autoscaler. Helm 4 cannot roll back to a revision that has the field
 once the autoscaler has changed it. However, removing the field resets it to 1 unless server-side apply knows another owner. The
@@ -127,7 +230,7 @@ current count therefore stays if a reset would delete pods and their claims. An 
 {{- if not $values.autoscaling.enabled -}}
 {{- $values.replicas -}}
 {{- else -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.readName" .) -}}
+{{- with include "kvnode.liveStatefulSet" (list . (include "kvnode.readName" .)) | fromJson -}}
 {{- $count := int .spec.replicas -}}
 {{- $isServerSide := false -}}
 {{- $wasScaled := false -}}
@@ -142,10 +245,34 @@ current count therefore stays if a reset would delete pods and their claims. An 
 {{- end -}}
 {{- end -}}
 
-{{- /* Non-empty unless all pods are known to have a revision that does not mount the ConfigMap. */ -}}
+{{/*
+The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwnVolume" bool "notice" string). It is:
+- unchanged, while Helm or Flux finds pods that may mount it;
+- the current settings, if one of `extraObjects` or a Job may mount it, or if there is no `lookup` to find out;
+- otherwise only the notice.
+*/}}
+{{- define "kvnode.settingsFiles" -}}
+{{- $files := dict -}}
+{{- with .root -}}
+{{- $name := include "kvnode.named" (list . "settings") -}}
+{{- $live := include "kvnode.liveConfigMap" (list . $name) | fromJson -}}
+{{- $isOurs := eq (dig "metadata" "labels" "app.kubernetes.io/component" "" $live) "server" -}}
+{{- if and $isOurs (not $.hasOwnVolume) (include "kvnode.mayMountSettings" .) -}}
+{{- $files = $live.binaryData | default dict -}}
+{{- range $file, $text := $live.data }}{{ $_ := set $files $file (b64enc $text) }}{{ end -}}
+{{- else if .Values.settings -}}
+{{- $others := print (include (print .Template.BasePath "/extra.yaml") .) (tpl (toYaml .Values.jobs.extraVolumes) .) -}}
+{{- $isCopy := or (contains $name $others) (not (or $live (include "kvnode.canLookUp" .))) -}}
+{{- $files = dict "settings.json" ($isCopy | ternary (toPrettyJson .Values.settings) $.notice | b64enc) -}}
+{{- end -}}
+{{- end -}}
+{{- toJson $files -}}
+{{- end -}}
+
+{{- /* Non-empty unless all pods are known to have a revision that does not mount the settings ConfigMap. */ -}}
 {{- define "kvnode.mayMountSettings" -}}
-{{- $voters := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.fullname" .) -}}
-{{- $readers := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvnode.readName" .) -}}
+{{- $voters := include "kvnode.liveStatefulSet" (list . (include "kvnode.fullname" .)) | fromJson -}}
+{{- $readers := include "kvnode.liveStatefulSet" (list . (include "kvnode.readName" .)) | fromJson -}}
 {{- /* scripts/grow-volumes.sh deletes a StatefulSet, but not its pods. */ -}}
 {{- if or (not $voters) (and .Values.readReplicas.enabled (not $readers)) }}true{{ end -}}
 {{- range compact (list $voters $readers) -}}

@@ -371,20 +371,9 @@ volumes:
 {{- /*
 Claim template for perPod storage. Arguments: (dict "root" $ "own" StatefulSet "selector" map "size" string
 "class" string); "class" is optional.
-
-The size is immutable, and Kubernetes' error does not name it. A smaller size, which a rollback past an expansion leaves in
-the values, is ignored so that later upgrades work.
 */ -}}
 {{- define "kvnode.claimTemplate" -}}
 {{- $perPod := .root.Values.persistence.perPod -}}
-{{- $size := .size -}}
-{{- with (include "kvnode.liveClaim" (list .root .own) | fromJson).resources -}}
-{{- $live := include "kvnode.amount" .requests.storage | float64 -}}
-{{- $wanted := include "kvnode.amount" $size | float64 -}}
-{{- if gt $wanted (addf $live 1) -}}
-{{- fail (printf "the volumes of %s have %v, and Kubernetes cannot change that to %v in a StatefulSet; first run: scripts/grow-volumes.sh %s %s %v" $.own .requests.storage $size $.root.Release.Namespace $.own $size) -}}
-{{- else if lt $wanted $live }}{{ $size = .requests.storage }}{{ end -}}
-{{- end -}}
 metadata:
   name: data
   {{- /* Claim templates are immutable, so the labels must not include the chart version. */}}
@@ -402,7 +391,7 @@ spec:
   {{- end }}
   resources:
     requests:
-      storage: {{ $size | quote }}
+      storage: {{ include "kvnode.claimSize" . | quote }}
   {{- with $perPod.selector }}
   selector:
     {{- toYaml . | nindent 4 }}

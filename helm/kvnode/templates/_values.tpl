@@ -3,34 +3,18 @@ Normalize .Values in place. Every template includes this first.
 - Missing values get their defaults. A value is missing if its key is empty (`podAnnotations:`), or after
   `--reuse-values` from an older chart.
 - `global` and `openshift` are applied to the values that the templates read.
-- `peerSecret.generate` is turned on for a new install with ACLs.
-- `acl.dnsToken` is decided if it is unset.
+- The kvnode.settle* helpers of _live.tpl set the values that depend on the running release.
 - Pull Secrets and Ingress hosts given as strings are converted to maps.
 */}}
 {{- define "kvnode.values" -}}
 {{- if not (hasKey .Values "complete") -}}
 {{- $_ := set .Values "complete" true -}}
-{{- $scaled := kindIs "invalid" .Values.replicas -}}
+{{- $isCountUnset := kindIs "invalid" .Values.replicas -}}
 {{- include "kvnode.filled" (list .Values (.Files.Get "files/defaults.json" | fromJson) false) -}}
-{{- if and (regexMatch "^[0-9]" .Release.Name) (not .Values.fullnameOverride) -}}
-{{- /*
-Chart 0.1.0 kept a leading digit, which Kubernetes accepts since 1.36. Keep that name: a new one would create a new
-cluster.
-*/ -}}
-{{- $name := default .Chart.Name .Values.nameOverride -}}
-{{- $old := contains $name .Release.Name | ternary .Release.Name (printf "%s-%s" .Release.Name $name) | trunc 52 | trimSuffix "-" -}}
-{{- if include "kvnode.liveSpec" (list . $old) | fromJson }}{{ $_ := set .Values "fullnameOverride" $old }}{{ end -}}
-{{- end -}}
+{{- include "kvnode.settleName" . -}}
+{{- include "kvnode.settleVoters" (dict "root" . "isCountUnset" $isCountUnset) -}}
 {{- $global := .Values.global -}}
 {{- $image := .Values.image -}}
-{{- $voters := list . (include "kvnode.fullname" .) -}}
-{{- $present := include "kvnode.liveSpec" $voters | fromJson -}}
-{{- if $scaled }}{{ $_ := set .Values "replicas" (dig "replicas" 3 $present | int) }}{{ end -}}
-{{- if and (or $scaled $global.storageClass) (not .Values.persistence.perPod.storageClass) -}}
-{{- /* The StorageClass of an existing claim template is immutable. */ -}}
-{{- $class := include "kvnode.liveClaim" $voters | fromJson | dig "storageClassName" "" -}}
-{{- $_ := set .Values.persistence.perPod "storageClass" ($present | empty | ternary $global.storageClass $class) -}}
-{{- end -}}
 {{- with $global.imageRegistry -}}
 {{- $_ := set $image "repository" (printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image.repository "")) -}}
 {{- end -}}

@@ -21,7 +21,7 @@ This runs after a restore, which imports ACLs only into a cluster that has none,
 restored objects that it deleted. It needs retries because some nodes may not have ACLs enabled yet during a rolling restart.
 A late retry is harmless, because it reads the current ConfigMap. Without pods it could only fail, so the upgrade that starts them runs it.
 */}}
-{{- $restores := and .Values.restore.enabled .Release.IsInstall }}
+{{- $restores := not (empty (include "kvnode.restores" .)) }}
 {{- $deadline := add 900 ($restores | ternary .Values.restore.activeDeadlineSeconds 0) }}
 {{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "acl" "hook" "post-install,post-upgrade,post-rollback" "weight" 5 "keep" $restores "persists" (include "kvnode.isOffline" .) "retries" 8 "deadline" $deadline "pod" (include "kvnode.aclPod" .) "input" (include "kvnode.aclDocument" .)) }}
 {{- end }}
