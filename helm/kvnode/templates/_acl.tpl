@@ -39,7 +39,7 @@ dns:
 name: {{ .root.Values.acl.existingSecret | quote }}
 key: {{ .root.Values.acl.existingSecretKey | quote }}
 {{- else -}}
-name: {{ include "kvnode.fullname" .root }}-acl
+name: {{ include "kvnode.aclName" .root }}
 key: {{ .key }}
 {{- end -}}
 {{- end -}}

@@ -12,12 +12,13 @@
 {{- end -}}
 
 {{- define "kvnode.allAlerts" -}}
-{{- $pods := printf "namespace=%q,pod=~\"%s-[0-9]+\"" .Release.Namespace (include "kvnode.fullname" .) -}}
+{{- $matchers := printf "namespace=%q,pod=~\"%s-[0-9]+\"" .Release.Namespace (include "kvnode.fullname" .) -}}
+{{- $pods := printf "{%s}" $matchers -}}
 {{- $rule := .Values.metrics.prometheusRule -}}
 - alert: KvnodeNoLeader
   expr: >-
-    sum by (namespace) (kvnode_raft_is_leader{ {{- $pods -}} }) == 0
-    or absent(kvnode_raft_is_leader{ {{- $pods -}} }) == 1
+    sum by (namespace) (kvnode_raft_is_leader{{ $pods }}) == 0
+    or absent(kvnode_raft_is_leader{{ $pods }}) == 1
   for: 1m
   labels:
     severity: critical
@@ -27,7 +28,7 @@
       Writes fail, and only pods that are still ready serve stale reads. Check that a majority of the pods is running and
       that they can reach each other on port {{ .Values.ports.raft }}. `GET /health/ready` on each pod reports the failing check.
 - alert: KvnodeNodeWithoutLeader
-  expr: kvnode_raft_leader_lost_seconds{ {{- $pods -}} } > 30
+  expr: kvnode_raft_leader_lost_seconds{{ $pods }} > 30
   for: 1m
   labels:
     severity: warning
@@ -38,8 +39,8 @@
       have one.
 - alert: KvnodeMemberUnreachable
   expr: >-
-    (kvnode_raft_members{ {{- $pods -}} } - 1 - kvnode_raft_peers_connected{ {{- $pods -}} })
-    * kvnode_raft_is_leader{ {{- $pods -}} } > 0
+    (kvnode_raft_members{{ $pods }} - 1 - kvnode_raft_peers_connected{{ $pods }})
+    * kvnode_raft_is_leader{{ $pods }} > 0
   for: 10m
   labels:
     severity: warning
@@ -50,8 +51,8 @@
       operator raft list-peers` and remove it with `kvnode operator raft remove-peer --name NAME`.
 - alert: KvnodeNoFailureTolerated
   expr: >-
-    (kvnode_raft_voters_connected{ {{- $pods -}} } <= floor(kvnode_raft_voters{ {{- $pods -}} } / 2) + 1)
-    and kvnode_raft_is_leader{ {{- $pods -}} } == 1 and kvnode_raft_voters{ {{- $pods -}} } > 2
+    (kvnode_raft_voters_connected{{ $pods }} <= floor(kvnode_raft_voters{{ $pods }} / 2) + 1)
+    and kvnode_raft_is_leader{{ $pods }} == 1 and kvnode_raft_voters{{ $pods }} > 2
   for: 5m
   labels:
     severity: critical
@@ -61,9 +62,9 @@
       The leader reaches just enough voters for a quorum. Do not drain or restart healthy pods.
 - alert: KvnodeMajorityOnOneHost
   expr: >-
-    max by (namespace) (count by (namespace, node) (kube_pod_info{ {{- $pods -}} , node!=""}))
-    >= ceil(count by (namespace) (kube_pod_info{ {{- $pods -}} }) / 2)
-    and count by (namespace) (kube_pod_info{ {{- $pods -}} }) > 2
+    max by (namespace) (count by (namespace, node) (kube_pod_info{ {{- $matchers -}} , node!=""}))
+    >= ceil(count by (namespace) (kube_pod_info{{ $pods }}) / 2)
+    and count by (namespace) (kube_pod_info{{ $pods }}) > 2
   for: 30m
   labels:
     severity: warning
@@ -75,8 +76,8 @@
       at a time. This alert requires kube-state-metrics.
 - alert: KvnodeEvenVoters
   expr: >-
-    kvnode_raft_voters{ {{- $pods -}} } and kvnode_raft_voters{ {{- $pods -}} } % 2 == 0
-    and kvnode_raft_is_leader{ {{- $pods -}} } == 1
+    kvnode_raft_voters{{ $pods }} and kvnode_raft_voters{{ $pods }} % 2 == 0
+    and kvnode_raft_is_leader{{ $pods }} == 1
   for: 1h
   labels:
     severity: info
@@ -85,7 +86,7 @@
     description: >-
       The cluster tolerates no more failures than with one voter fewer, and every write waits for one more voter.
 - alert: KvnodeLeaderChanges
-  expr: max by (namespace) (increase(kvnode_raft_leader_changes_total{ {{- $pods -}} }[15m])) >= 5
+  expr: max by (namespace) (increase(kvnode_raft_leader_changes_total{{ $pods }}[15m])) >= 5
   for: 5m
   labels:
     severity: warning
@@ -94,7 +95,7 @@
     description: >-
       Check for CPU throttling, a slow disk or packet loss.
 - alert: KvnodeCommitsStalled
-  expr: kvnode_raft_commit_stalled_seconds{ {{- $pods -}} } > 0
+  expr: kvnode_raft_commit_stalled_seconds{{ $pods }} > 0
   for: 1m
   labels:
     severity: critical
@@ -104,7 +105,7 @@
       The followers respond to {{`{{ $labels.pod }}`}}, but no quorum stores its log entries. Check their disks, and whether
       the network drops large packets.
 - alert: KvnodeFollowerBehind
-  expr: kvnode_raft_follower_lag{ {{- $pods -}} } > 10000
+  expr: kvnode_raft_follower_lag{{ $pods }} > 10000
   for: 10m
   labels:
     severity: warning
@@ -113,7 +114,7 @@
     description: >-
       A follower that falls behind the retained log needs a snapshot. Check whether its disk is slower than the others.
 - alert: KvnodeFollowerStuck
-  expr: kvnode_raft_follower_stuck_seconds{ {{- $pods -}} } > 0
+  expr: kvnode_raft_follower_stuck_seconds{{ $pods }} > 0
   for: 1m
   labels:
     severity: critical
@@ -125,8 +126,8 @@
       `snapshot_send_failed` in its log and the leader's.
 - alert: KvnodeVolumeFull
   expr: >-
-    kvnode_volume_free_bytes{ {{- $pods -}} } < {{ $rule.volumeFreeBytes | int64 }}
-    or kvnode_volume_low{ {{- $pods -}} } == 1 or kvnode_log_spare_missing{ {{- $pods -}} } == 1
+    kvnode_volume_free_bytes{{ $pods }} < {{ $rule.volumeFreeBytes | int64 }}
+    or kvnode_volume_low{{ $pods }} == 1 or kvnode_log_spare_missing{{ $pods }} == 1
   for: 5m
   labels:
     severity: critical
@@ -135,7 +136,7 @@
     description: >-
       Writes are rejected if the other voters lack space too. Delete keys or expand the volume.
 - alert: KvnodeVolumeFillsUp
-  expr: predict_linear(kvnode_volume_free_bytes{ {{- $pods -}} }[6h], 3 * 86400) < 0
+  expr: predict_linear(kvnode_volume_free_bytes{{ $pods }}[6h], 3 * 86400) < 0
   for: 1h
   labels:
     severity: warning
@@ -143,7 +144,7 @@
     summary: {{`"the volume of {{ $labels.pod }} will be full in three days"`}}
     description: >-
       This prediction is based on the last six hours.
-{{- $backup := printf "kvnode_backup_last_success_timestamp_seconds{%s}" $pods }}
+{{- $backup := print "kvnode_backup_last_success_timestamp_seconds" $pods }}
 {{- $age := $rule.backupMaxAgeSeconds | int64 }}
 - alert: KvnodeBackupMissing
   {{- /*
@@ -161,11 +162,11 @@
     description: >-
       No snapshot was saved in the last {{ $age }} seconds. Read the log of the backup Job, or set `backup.enabled`.
 {{- if .Values.backup.enabled }}
-{{- $cronJob := printf "namespace=%q,cronjob=%q" .Release.Namespace (include "kvnode.named" (list . "backup" "CronJob")) }}
+{{- $cronJob := printf "{namespace=%q,cronjob=%q}" .Release.Namespace (include "kvnode.backupName" .) }}
 - alert: KvnodeBackupJobFailed
   expr: >-
-    (kube_cronjob_status_last_schedule_time{ {{- $cronJob -}} } and kube_cronjob_status_active{ {{- $cronJob -}} } == 0)
-    unless kube_cronjob_status_last_successful_time{ {{- $cronJob -}} } >= kube_cronjob_status_last_schedule_time{ {{- $cronJob -}} }
+    (kube_cronjob_status_last_schedule_time{{ $cronJob }} and kube_cronjob_status_active{{ $cronJob }} == 0)
+    unless kube_cronjob_status_last_successful_time{{ $cronJob }} >= kube_cronjob_status_last_schedule_time{{ $cronJob }}
   for: 15m
   labels:
     severity: warning
@@ -176,7 +177,7 @@
 - alert: KvnodeSlow
   expr: >-
     histogram_quantile(0.99, sum by (namespace, pod, kind, le)
-    (rate(kvnode_http_client_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > {{ $rule.latencySeconds }}
+    (rate(kvnode_http_client_duration_seconds_bucket{{ $pods }}[5m]))) > {{ $rule.latencySeconds }}
   for: 10m
   labels:
     severity: warning
@@ -187,7 +188,7 @@
 - alert: KvnodeSlowDisk
   expr: >-
     histogram_quantile(0.99, sum by (namespace, pod, le)
-    (rate(kvnode_log_sync_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > 0.5
+    (rate(kvnode_log_sync_duration_seconds_bucket{{ $pods }}[5m]))) > 0.5
   for: 10m
   labels:
     severity: warning
@@ -198,7 +199,7 @@
 - alert: KvnodeSlowCommits
   expr: >-
     histogram_quantile(0.99, sum by (namespace, pod, le)
-    (rate(kvnode_raft_commit_duration_seconds_bucket{ {{- $pods -}} }[5m]))) > 0.5
+    (rate(kvnode_raft_commit_duration_seconds_bucket{{ $pods }}[5m]))) > 0.5
   for: 10m
   labels:
     severity: warning
@@ -209,7 +210,7 @@
 - alert: KvnodeChecksLate
   expr: >-
     histogram_quantile(0.99, sum by (namespace, pod, le)
-    (rate(kvnode_check_lateness_seconds_bucket{ {{- $pods -}} }[5m]))) > 10
+    (rate(kvnode_check_lateness_seconds_bucket{{ $pods }}[5m]))) > 10
   for: 10m
   labels:
     severity: warning
@@ -219,7 +220,7 @@
       The 99th percentile of the delay is {{`{{ $value | humanizeDuration }}`}}, so failures are detected late. Lengthen the
       checks' intervals, shorten their timeouts, or register them on more nodes.
 - alert: KvnodeWritesFailing
-  expr: rate(kvnode_raft_writes_failed_total{ {{- $pods -}} }[5m]) > 0
+  expr: rate(kvnode_raft_writes_failed_total{{ $pods }}[5m]) > 0
   for: 15m
   labels:
     severity: warning
@@ -229,8 +230,8 @@
       Writes time out, lose their leader or find none. Some of them may have taken effect.
 - alert: KvnodeErrors
   expr: >-
-    sum by (namespace, pod) (rate(kvnode_http_client_errors_total{ {{- $pods -}} }[5m]))
-    / sum by (namespace, pod) (rate(kvnode_http_client_requests_total{ {{- $pods -}} }[5m])) > 0.05
+    sum by (namespace, pod) (rate(kvnode_http_client_errors_total{{ $pods }}[5m]))
+    / sum by (namespace, pod) (rate(kvnode_http_client_requests_total{{ $pods }}[5m])) > 0.05
   for: 10m
   labels:
     severity: warning
@@ -239,7 +240,7 @@
     description: >-
       The usual causes are a missing leader and overload.
 - alert: KvnodeOverloaded
-  expr: rate(kvnode_http_rejected_total{ {{- $pods -}} }[5m]) > 0
+  expr: rate(kvnode_http_rejected_total{{ $pods }}[5m]) > 0
   for: 10m
   labels:
     severity: warning
@@ -248,7 +249,7 @@
     description: >-
       The node reached its limit on connections or concurrent requests.
 - alert: KvnodeHistoryConflict
-  expr: kvnode_raft_history_conflict{ {{- $pods -}} } == 1
+  expr: kvnode_raft_history_conflict{{ $pods }} == 1
   for: 1m
   labels:
     severity: critical
@@ -258,7 +259,7 @@
       Each side may hold writes that the other lacks, so delete no volume yet. `kvnode status` names the side that
       serves. Save the other side's keys with `kvnode kv export --stale`, and then replace its volumes.
 - alert: KvnodeDataCorrupt
-  expr: max_over_time(kvnode_scrub_corrupt{ {{- $pods -}} }[15m]) == 1
+  expr: max_over_time(kvnode_scrub_corrupt{{ $pods }}[15m]) == 1
   labels:
     severity: critical
   annotations:
@@ -267,7 +268,7 @@
       Check its disk. If `kvnode status` still reports the corruption, run `kvnode leave` in the pod, which then
       restarts and copies the data from the leader.
 - alert: KvnodeClockSkew
-  expr: abs(kvnode_clock_skew_seconds{ {{- $pods -}} }) > 5
+  expr: abs(kvnode_clock_skew_seconds{{ $pods }}) > 5
   for: 5m
   labels:
     severity: warning
@@ -275,7 +276,7 @@
     summary: {{`"the clock of {{ $labels.pod }} is off by {{ $value | humanizeDuration }}"`}}
     description: Check NTP on its host. The node may reject valid certificates and logins.
 - alert: KvnodeIdentityConflict
-  expr: increase(kvnode_peers_identity_conflicts_total{ {{- $pods -}} }[15m]) > 0
+  expr: increase(kvnode_peers_identity_conflicts_total{{ $pods }}[15m]) > 0
   labels:
     severity: critical
   annotations:
@@ -283,7 +284,7 @@
     description: >-
       A volume was copied, or a pod was force-deleted while its host was partitioned. Stop one of the two processes.
 - alert: KvnodeCertificateExpires
-  expr: kvnode_tls_certificate_expiry_seconds{ {{- $pods -}} } < 7 * 86400 or kvnode_tls_ca_expiry_seconds{ {{- $pods -}} } < 7 * 86400
+  expr: kvnode_tls_certificate_expiry_seconds{{ $pods }} < 7 * 86400 or kvnode_tls_ca_expiry_seconds{{ $pods }} < 7 * 86400
   for: 1h
   labels:
     severity: critical
@@ -292,7 +293,7 @@
     description: >-
       Renewal is overdue. Nodes load a new certificate without a restart.
 - alert: KvnodeCertificateRefused
-  expr: increase(kvnode_tls_reload_failures_total{ {{- $pods -}} }[1h]) > 0
+  expr: increase(kvnode_tls_reload_failures_total{{ $pods }}[1h]) > 0
   labels:
     severity: warning
   annotations:
@@ -300,7 +301,7 @@
     description: >-
       The node continues to use the old one. The log event reload_refused gives the reason.
 - alert: KvnodeAclsBypassable
-  expr: kvnode_acl_peer_port_unprotected{ {{- $pods -}} } > 0 or kvnode_acl_weaker_members{ {{- $pods -}} } > 0
+  expr: kvnode_acl_peer_port_unprotected{{ $pods }} > 0 or kvnode_acl_weaker_members{{ $pods }} > 0
   for: 1h
   labels:
     severity: warning
@@ -309,8 +310,8 @@
     description: The peer port requires neither a secret nor TLS, or a member has weaker ACL settings. See the log events peer_port_unprotected and member_acl_weaker.
 - alert: KvnodePeerRefused
   expr: >-
-    increase(kvnode_peers_secret_refused_total{ {{- $pods -}} }[15m]) > 0
-    or increase(kvnode_peers_tls_refused_total{ {{- $pods -}} }[15m]) > 0
+    increase(kvnode_peers_secret_refused_total{{ $pods }}[15m]) > 0
+    or increase(kvnode_peers_tls_refused_total{{ $pods }}[15m]) > 0
   for: 15m
   labels:
     severity: warning

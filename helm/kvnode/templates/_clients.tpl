@@ -8,6 +8,12 @@
 - name: CONSUL_HTTP_ADDR
   value: {{ include "kvnode.scheme" . }}://{{ include "kvnode.fullname" . }}:{{ .Values.service.port }}
 {{- if include "kvnode.https" . }}
+{{ include "kvnode.tlsEnv" . }}
+{{- end }}
+{{- end -}}
+
+{{/* The TLS files of the `kvnode` command. */}}
+{{- define "kvnode.tlsEnv" -}}
 - name: CONSUL_CACERT
   value: /etc/kvnode/tls/ca.crt
 {{- if .Values.tls.verifyClients }}
@@ -16,6 +22,13 @@
 - name: CONSUL_CLIENT_KEY
   value: /etc/kvnode/tls/tls.key
 {{- end }}
+{{- end -}}
+
+{{/* kvnode.clientEnv, and a token if ACLs are enabled. Takes the same arguments as kvnode.tokenRef. */}}
+{{- define "kvnode.jobEnv" -}}
+{{ include "kvnode.clientEnv" .root }}
+{{- with include "kvnode.tokenEnv" . }}
+{{ . }}
 {{- end }}
 {{- end -}}
 

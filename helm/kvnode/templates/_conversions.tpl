@@ -26,10 +26,14 @@
 {{- mulf (regexFind "^[0-9.]+([eE][-+]?[0-9]+)?" $text | float64) (get $units (regexFind "([numkMGTPE]|[KMGTPE]i)$" $text) | default 1.0) -}}
 {{- end -}}
 
+{{- define "kvnode.shutdownSeconds" -}}
+{{- include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) -}}
+{{- end -}}
+
 {{/* Default for majority_wait_s: the rest of the grace period, up to 30 seconds. Empty if `settings` has a value. */}}
 {{- define "kvnode.majorityWait" -}}
 {{- if not (hasKey .Values.settings "majority_wait_s") -}}
-{{- $stop := include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) | float64 -}}
+{{- $stop := include "kvnode.shutdownSeconds" . | float64 -}}
 {{- $room := subf (float64 .Values.terminationGracePeriodSeconds) .Values.preStopSeconds $stop 1.0 -}}
 {{- max 0 (min 30 (floor $room)) -}}
 {{- end -}}

@@ -24,7 +24,7 @@ annotations:
 {{- end }}
 {{- end -}}
 
-{{/* Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool "account" name), and optionally "persists". */}}
+{{/* Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool), and optionally "account" name and "persists". */}}
 {{- define "kvnode.jobPod" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 restartPolicy: {{ empty .persists | ternary "Never" "OnFailure" }}

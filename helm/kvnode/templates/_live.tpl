@@ -143,7 +143,7 @@ without a secret, and if so creates one that still accepts them.
 {{- define "kvnode.settlePeerSecret" -}}
 {{- $secret := .Values.peerSecret -}}
 {{- if and $secret.withAcl (not $secret.generate) (not $secret.existingSecret) -}}
-{{- $present := include "kvnode.liveConfigMap" (list . (include "kvnode.named" (list . "bootstrap"))) | fromJson -}}
+{{- $present := include "kvnode.liveConfigMap" (list . (include "kvnode.bootstrapName" .)) | fromJson -}}
 {{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" $present -}}
 {{- $isNew := and .Release.IsInstall (not $present) (not (include "kvnode.mayHaveOwnPeerSecret" .)) -}}
 {{- if or $recorded (and .Values.acl.enabled $isNew) -}}
@@ -254,7 +254,7 @@ The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwn
 {{- define "kvnode.settingsFiles" -}}
 {{- $files := dict -}}
 {{- with .root -}}
-{{- $name := include "kvnode.named" (list . "settings") -}}
+{{- $name := include "kvnode.settingsName" . -}}
 {{- $live := include "kvnode.liveConfigMap" (list . $name) | fromJson -}}
 {{- $isOurs := eq (dig "metadata" "labels" "app.kubernetes.io/component" "" $live) "server" -}}
 {{- if and $isOurs (not $.hasOwnVolume) (include "kvnode.mayMountSettings" .) -}}
@@ -279,7 +279,7 @@ The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwn
 {{- $isObserved := eq (int .metadata.generation) (int .status.observedGeneration) -}}
 {{- if not (and $isObserved (eq .status.currentRevision .status.updateRevision)) }}true{{ end -}}
 {{- range .spec.template.spec.volumes -}}
-{{- if eq (dig "configMap" "name" "" .) (include "kvnode.named" (list $ "settings")) }}true{{ end -}}
+{{- if eq (dig "configMap" "name" "" .) (include "kvnode.settingsName" $) }}true{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -44,6 +44,27 @@ that kind, the prefix is truncated and a hash is added to keep names unique.
 {{- include "kvnode.named" (list . "headless" "Service") -}}
 {{- end -}}
 
+{{- define "kvnode.backupName" -}}
+{{- include "kvnode.named" (list . "backup" "CronJob") -}}
+{{- end -}}
+
+{{- define "kvnode.leaderName" -}}
+{{- include "kvnode.named" (list . "leader" "Service") -}}
+{{- end -}}
+
+{{- define "kvnode.bootstrapName" -}}
+{{- include "kvnode.named" (list . "bootstrap") -}}
+{{- end -}}
+
+{{- define "kvnode.settingsName" -}}
+{{- include "kvnode.named" (list . "settings") -}}
+{{- end -}}
+
+{{/* Name of the ACL Job, its ConfigMap and the Secret with the tokens. */}}
+{{- define "kvnode.aclName" -}}
+{{- include "kvnode.fullname" . }}-acl
+{{- end -}}
+
 {{/* Labels that select all pods of this release. Never change them: selectors are immutable. */}}
 {{- define "kvnode.releaseLabels" -}}
 app.kubernetes.io/name: {{ include "kvnode.name" . | quote }}
@@ -56,7 +77,7 @@ app.kubernetes.io/component: server
 {{- end -}}
 
 {{/*
-Name, namespace, labels and annotations of an object. The last four arguments are optional:
+Name, namespace, labels and annotations of an object. Only "root" is required, and "name" defaults to kvnode.fullname:
 (dict "root" $ "name" "…" "component" "server" "labels" map "annotations" map "namespace" "…")
 */}}
 {{- define "kvnode.metadata" -}}
@@ -66,7 +87,7 @@ Name, namespace, labels and annotations of an object. The last four arguments ar
   "app.kubernetes.io/version" .root.Chart.AppVersion
   "app.kubernetes.io/component" (.component | default "server") -}}
 {{- $release := include "kvnode.releaseLabels" .root | fromYaml -}}
-name: {{ .name | quote }}
+name: {{ .name | default (include "kvnode.fullname" .root) | quote }}
 namespace: {{ .namespace | default .root.Release.Namespace | quote }}
 labels:
   {{- toYaml (merge $release $own (.labels | default dict) .root.Values.commonLabels) | nindent 2 }}
@@ -118,4 +139,9 @@ matchExpressions:
 {{- else -}}
 {{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
 {{- end -}}
+{{- end -}}
+
+{{- define "kvnode.imageFields" -}}
+image: {{ include "kvnode.image" . | quote }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
 {{- end -}}

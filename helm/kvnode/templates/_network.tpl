@@ -8,7 +8,7 @@ not the default, because a user's alias of one pod would then name the cluster.
 {{- $services := list (include "kvnode.fullname" .) (include "kvnode.headless" .) -}}
 {{- $types := list .Values.service.type -}}
 {{- if .Values.leaderService.enabled -}}
-{{- $services = append $services (include "kvnode.named" (list . "leader" "Service")) -}}
+{{- $services = append $services (include "kvnode.leaderName" .) -}}
 {{- $types = append $types .Values.leaderService.type -}}
 {{- end -}}
 {{- if .Values.readReplicas.enabled -}}

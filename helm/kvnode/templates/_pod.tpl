@@ -84,8 +84,7 @@ initContainers:
 {{- end }}
 containers:
   - name: kvnode
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     args:
       - agent
       - --node-name=$(POD_NAME)
@@ -164,28 +163,13 @@ containers:
         containerPort: {{ .Values.ports.raft }}
         protocol: TCP
     startupProbe:
-      httpGet:
-        path: /health/startup
-        port: http
-        {{- if include "kvnode.https" . }}
-        scheme: HTTPS
-        {{- end }}
+      {{- include "kvnode.httpGet" (dict "root" . "path" "/health/startup") | nindent 6 }}
       {{- toYaml .Values.probes.startup | nindent 6 }}
     livenessProbe:
-      httpGet:
-        path: /health/live
-        port: http
-        {{- if include "kvnode.https" . }}
-        scheme: HTTPS
-        {{- end }}
+      {{- include "kvnode.httpGet" (dict "root" . "path" "/health/live") | nindent 6 }}
       {{- toYaml .Values.probes.liveness | nindent 6 }}
     readinessProbe:
-      httpGet:
-        path: /health/ready?stale
-        port: http
-        {{- if include "kvnode.https" . }}
-        scheme: HTTPS
-        {{- end }}
+      {{- include "kvnode.httpGet" (dict "root" . "path" "/health/ready?stale") | nindent 6 }}
       {{- toYaml .Values.probes.readiness | nindent 6 }}
     {{- if .Values.preStopSeconds }}
     lifecycle:
@@ -211,6 +195,16 @@ containers:
 volumes:
   {{- include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podVolumes" $) "more" .Values.extraVolumes "key" "name") | nindent 2 }}
 {{- end -}}
+{{- end -}}
+
+{{- /* The request of a probe. Arguments: (dict "root" $ "path" string). */ -}}
+{{- define "kvnode.httpGet" -}}
+httpGet:
+  path: {{ .path }}
+  port: http
+  {{- if include "kvnode.https" .root }}
+  scheme: HTTPS
+  {{- end }}
 {{- end -}}
 
 {{- /* Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `extraVolumes` can replace entries. */ -}}
@@ -252,14 +246,7 @@ volumes:
   value: {{ include "kvnode.scheme" . }}://localhost:{{ .Values.ports.http }}
 {{- end }}
 {{- if include "kvnode.https" . }}
-- name: CONSUL_CACERT
-  value: /etc/kvnode/tls/ca.crt
-{{- if .Values.tls.verifyClients }}
-- name: CONSUL_CLIENT_CERT
-  value: /etc/kvnode/tls/tls.crt
-- name: CONSUL_CLIENT_KEY
-  value: /etc/kvnode/tls/tls.key
-{{- end }}
+{{ include "kvnode.tlsEnv" . }}
 {{- end }}
 {{- end -}}
 
@@ -326,7 +313,7 @@ volumes:
 {{- if not $reader }}
 - name: bootstrap
   configMap:
-    name: {{ include "kvnode.named" (list . "bootstrap") }}
+    name: {{ include "kvnode.bootstrapName" . }}
 {{- end }}
 {{- if .Values.tls.enabled }}
 - name: tls

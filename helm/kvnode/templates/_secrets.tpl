@@ -24,7 +24,7 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- $spaced = append (append $spaced (include "kvnode.readName" .)) (printf "*.%s" (include "kvnode.readHeadless" .)) -}}
 {{- end -}}
 {{- if .Values.leaderService.enabled -}}
-{{- $spaced = append $spaced (include "kvnode.named" (list . "leader" "Service")) -}}
+{{- $spaced = append $spaced (include "kvnode.leaderName" .) -}}
 {{- end -}}
 {{- range $name := $spaced -}}
 {{- /* OpenSSL ignores a wildcard that is followed by only one label. */ -}}
@@ -48,7 +48,17 @@ other.
 {{- end -}}
 {{- end -}}
 
+{{- define "kvnode.generatesTls" -}}
+{{- if and .Values.tls.enabled (eq .Values.tls.source "generated") -}}true{{- end -}}
+{{- end -}}
+
+{{- define "kvnode.generatesPeerSecret" -}}
+{{- if and .Values.peerSecret.generate (not .Values.peerSecret.existingSecret) -}}true{{- end -}}
+{{- end -}}
+
 {{/* Non-empty if a Job generates Secrets. */}}
 {{- define "kvnode.makesSecrets" -}}
-{{- if or (include "kvnode.acl" .) (and .Values.tls.enabled (eq .Values.tls.source "generated")) (and .Values.peerSecret.generate (not .Values.peerSecret.existingSecret)) -}}true{{- end -}}
+{{- if or (include "kvnode.acl" .) (include "kvnode.generatesTls" .) (include "kvnode.generatesPeerSecret" .) -}}
+true
+{{- end -}}
 {{- end -}}

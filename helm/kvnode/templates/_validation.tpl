@@ -23,13 +23,13 @@
 {{- end -}}
 {{- end -}}
 {{- if hasKey .Values.settings "majority_wait_s" -}}
-{{- $shutdown := include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) | float64 -}}
+{{- $shutdown := include "kvnode.shutdownSeconds" . | float64 -}}
 {{- $wait := include "kvnode.seconds" .Values.settings.majority_wait_s | float64 -}}
 {{- if ge (addf $shutdown $wait .Values.preStopSeconds) (float64 .Values.terminationGracePeriodSeconds) -}}
 {{- fail (printf "terminationGracePeriodSeconds: %v must exceed the sum of preStopSeconds (%v), settings.shutdown_s (%v) and settings.majority_wait_s (%v), or pods would be killed during graceful shutdown" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $shutdown $wait) -}}
 {{- end -}}
 {{- end -}}
-{{- $stop := include "kvnode.seconds" (.Values.settings.shutdown_s | default 20) | float64 -}}
+{{- $stop := include "kvnode.shutdownSeconds" . | float64 -}}
 {{- if .Values.membership.automaticRemoval -}}
 {{- $removal := hasKey .Values.settings "removal_timeout_s" | ternary .Values.settings.removal_timeout_s 30 -}}
 {{- $stop = addf $stop (include "kvnode.seconds" $removal | float64) -}}

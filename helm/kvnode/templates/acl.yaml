@@ -5,7 +5,7 @@ the cluster, and deletes the objects that it created earlier and the values no l
 because Argo CD runs it on every sync.
 */ -}}
 {{- if include "kvnode.acl" . }}
-{{- $name := printf "%s-acl" (include "kvnode.fullname" .) }}
+{{- $name := include "kvnode.aclName" . }}
 {{- $reviewer := printf "%s-reviewer" (include "kvnode.fullname" .) }}
 apiVersion: v1
 kind: ConfigMap
@@ -57,13 +57,12 @@ subjects:
 {{- end }}
 
 {{- define "kvnode.aclPod" -}}
-{{- $name := printf "%s-acl" (include "kvnode.fullname" .) -}}
+{{- $name := include "kvnode.aclName" . -}}
 {{- $reviewer := printf "%s-reviewer" (include "kvnode.fullname" .) -}}
-{{ include "kvnode.jobPod" (dict "root" . "account" "" "fsGroup" false "persists" (include "kvnode.isOffline" .)) }}
+{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false "persists" (include "kvnode.isOffline" .)) }}
 containers:
   - name: acl
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     # Images before 0.3.0 cannot prune, and a digest or a custom tag does not reveal the version.
     # The owner omits the release's name, so that a release takes over the objects that it restores from another.
     command:
@@ -80,8 +79,7 @@ containers:
         echo "this image cannot delete the ACL objects that were removed from the values" >&2
         exec kvnode acl apply /etc/kvnode/access/access.json
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- include "kvnode.tokenEnv" (dict "root" . "key" "management") | nindent 6 }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "management") | nindent 6 }}
     {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}
     volumeMounts:
       - name: access

@@ -1,6 +1,6 @@
 {{- include "kvnode.values" . -}}
 {{- if .Values.backup.enabled }}
-{{- $name := include "kvnode.named" (list . "backup" "CronJob") }}
+{{- $name := include "kvnode.backupName" . }}
 {{- $claim := default $name .Values.backup.existingClaim }}
 {{- $s3 := .Values.backup.s3 }}
 {{- if not (or .Values.backup.existingClaim $s3.url) }}
@@ -62,11 +62,10 @@ spec:
 metadata:
   {{- include "kvnode.jobPodMetadata" (dict "root" .root "component" "backup") | nindent 2 }}
 spec:
-  {{- include "kvnode.jobPod" (dict "root" .root "account" "" "fsGroup" true) | nindent 2 }}
+  {{- include "kvnode.jobPod" (dict "root" .root "fsGroup" true) | nindent 2 }}
   containers:
     - name: claim
-      image: {{ include "kvnode.image" .root | quote }}
-      imagePullPolicy: {{ .root.Values.image.pullPolicy }}
+      {{- include "kvnode.imageFields" .root | nindent 6 }}
       command: [sh, -euc, 'file=$(mktemp /backup/.writable-XXXXXX); rm "$file"; echo "backups can be written"']
       {{- include "kvnode.jobContainer" (dict "root" .root) | nindent 6 }}
       volumeMounts:
@@ -79,7 +78,7 @@ spec:
 {{- end -}}
 
 {{- define "kvnode.backupPod" -}}
-{{- $claim := .Values.backup.existingClaim | default (include "kvnode.named" (list . "backup" "CronJob")) -}}
+{{- $claim := .Values.backup.existingClaim | default (include "kvnode.backupName" .) -}}
 {{- $s3 := .Values.backup.s3 -}}
 {{ include "kvnode.jobPod" (dict "root" . "account" (empty $s3.url | ternary "" $s3.serviceAccountName) "fsGroup" true) }}
 {{- $upload := .Values.backup.upload.image }}
@@ -90,18 +89,14 @@ initContainers:
 containers:
 {{- end }}
   - name: save
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     command:
       - sh
       - -euc
       - |
         {{- .Files.Get "files/backup.sh" | nindent 8 }}
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "management") | nindent 6 }}
       {{- if $s3.url }}
       {{- include "kvnode.s3Env" . | nindent 6 }}
       - name: S3_URL

@@ -7,7 +7,7 @@ In all other cases, a patch of `data` would have no effect. Omitting the object 
 whose target matches nothing. The file is therefore in `binaryData`: a pod mounts it alike, but the API server rejects the same key
 in `data`. kvnode.settingsFiles in _live.tpl decides its content.
 */ -}}
-{{- $name := include "kvnode.named" (list . "settings") }}
+{{- $name := include "kvnode.settingsName" . }}
 {{- $reference := printf `"name":%q` $name }}
 {{- $hasOwnVolume := contains $reference (tpl (toYaml .Values.extraVolumes) . | fromYamlArray | toJson) }}
 {{- $notice := cat

@@ -5,7 +5,7 @@
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.fullname" .) "component" "client" "annotations" (merge (dict) .Values.ingress.annotations $annotations)) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" . "component" "client" "annotations" (merge (dict) .Values.ingress.annotations $annotations)) | nindent 2 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ . | quote }}

@@ -20,18 +20,14 @@ spec:
 {{- end }}
 
 {{- define "kvnode.loadTestPod" -}}
-{{ include "kvnode.jobPod" (dict "root" . "account" "" "fsGroup" false) }}
+{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false) }}
 containers:
   - name: load
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     args:
       {{- concat (list "bench" "--verify" "--prefix=load-test/$(POD_NAME)/") .Values.loadTest.args | toYaml | nindent 6 }}
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "jobs") }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}
       - name: POD_NAME
         valueFrom:
           fieldRef:

@@ -3,7 +3,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.fullname" .)) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .) | nindent 2 }}
 spec:
   podSelector:
     {{- include "kvnode.nodeSelector" . | nindent 4 }}

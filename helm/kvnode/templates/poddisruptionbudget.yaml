@@ -3,7 +3,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.fullname" .)) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .) | nindent 2 }}
 spec:
   maxUnavailable: {{ .Values.podDisruptionBudget.maxUnavailable }}
   {{- with .Values.podDisruptionBudget.unhealthyPodEvictionPolicy }}

@@ -3,7 +3,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.fullname" .) "labels" .Values.metrics.prometheusRule.labels) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" . "labels" .Values.metrics.prometheusRule.labels) | nindent 2 }}
 spec:
   groups:
     - name: {{ include "kvnode.fullname" . }}

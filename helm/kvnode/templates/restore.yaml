@@ -11,18 +11,14 @@
 {{ include "kvnode.jobPod" (dict "root" . "account" (empty $url | ternary "" .Values.backup.s3.serviceAccountName) "fsGroup" true) }}
 containers:
   - name: restore
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     command:
       - sh
       - -euc
       - |
         {{- .Files.Get "files/restore.sh" | nindent 8 }}
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "management") | nindent 6 }}
       - name: TIMEOUT
         value: {{ .Values.restore.activeDeadlineSeconds | int64 | quote }}
       - name: SNAPSHOT

@@ -4,7 +4,7 @@
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $fullname) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .) | nindent 2 }}
 rules:
   {{- if .Values.membership.automaticRemoval }}
   # A pod needs spec.replicas to distinguish a scale-down from a restart.
@@ -36,7 +36,7 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $fullname) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .) | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role

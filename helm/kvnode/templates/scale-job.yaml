@@ -16,14 +16,10 @@ every sync, including the first, so the Job checks that the StatefulSet exists a
 {{ include "kvnode.jobPod" (dict "root" . "account" $name "fsGroup" false) }}
 containers:
   - name: scale
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     args: [kubernetes, scale-down, "--to={{ int .Values.replicas }}", "--statefulset={{ include "kvnode.fullname" . }}"]
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "jobs") }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}
     {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}
     volumeMounts:
       - name: api-access

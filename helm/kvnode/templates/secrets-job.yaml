@@ -6,11 +6,11 @@ it without a restart.
 */ -}}
 {{- if include "kvnode.makesSecrets" . }}
 {{- $name := include "kvnode.named" (list . "secrets" "CronJob") }}
-{{- $generated := and .Values.tls.enabled (eq .Values.tls.source "generated") }}
+{{- $generated := include "kvnode.generatesTls" . }}
 {{- $names := list }}
 {{- if $generated }}{{ $names = concat $names (list (include "kvnode.tlsSecretName" .) (printf "%s-ca" (include "kvnode.tlsSecretName" .))) }}{{ end }}
-{{- if and .Values.peerSecret.generate (not .Values.peerSecret.existingSecret) }}{{ $names = append $names (include "kvnode.peerSecretName" .) }}{{ end }}
-{{- if include "kvnode.acl" . }}{{ $names = append $names (printf "%s-acl" (include "kvnode.fullname" .)) }}{{ end }}
+{{- if include "kvnode.generatesPeerSecret" . }}{{ $names = append $names (include "kvnode.peerSecretName" .) }}{{ end }}
+{{- if include "kvnode.acl" . }}{{ $names = append $names (include "kvnode.aclName" .) }}{{ end }}
 {{- $mend := dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" $names "verbs" (list "get" "patch") }}
 {{- /* RBAC cannot limit "create" to a name, so this permission exists only while the hook runs. */}}
 {{- $make := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
@@ -57,8 +57,7 @@ spec:
 {{ include "kvnode.jobPod" (dict "root" .root "account" .name "fsGroup" false) }}
 containers:
   - name: secrets
-    image: {{ include "kvnode.image" .root | quote }}
-    imagePullPolicy: {{ .root.Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" .root | nindent 4 }}
     args:
       - kubernetes
       - ensure-secrets
@@ -70,7 +69,8 @@ containers:
       {{- end }}
       {{- end }}
       {{- /* The renewal CronJob cannot read the StatefulSet, so only the hook creates an automatic peer secret. */}}
-      {{- if and .root.Values.peerSecret.generate (not .root.Values.peerSecret.existingSecret) (or .automatic (not .root.Values.peerSecret.automatic)) }}
+      {{- $mayCreate := or .automatic (not .root.Values.peerSecret.automatic) }}
+      {{- if and (include "kvnode.generatesPeerSecret" .root) $mayCreate }}
       - --peer-secret={{ include "kvnode.peerSecretName" .root }}
       - --peer-secret-key={{ .root.Values.peerSecret.key }}
       {{- if .automatic }}
@@ -78,7 +78,7 @@ containers:
       {{- end }}
       {{- end }}
       {{- if include "kvnode.acl" .root }}
-      - --token-secret={{ include "kvnode.fullname" .root }}-acl
+      - --token-secret={{ include "kvnode.aclName" .root }}
       {{- range include "kvnode.tokenKeys" .root | fromYamlArray }}
       - --token-key={{ . }}
       {{- end }}

@@ -1,11 +1,12 @@
 {{- include "kvnode.values" . -}}
-{{- if and .Values.metrics.serviceMonitor.enabled (include "kvnode.hasPrometheus" .) }}
+{{- $monitor := .Values.metrics.serviceMonitor -}}
+{{- if and $monitor.enabled (include "kvnode.hasPrometheus" .) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.fullname" .) "labels" .Values.metrics.serviceMonitor.labels "annotations" .Values.metrics.serviceMonitor.annotations "namespace" .Values.metrics.serviceMonitor.namespace) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" . "labels" $monitor.labels "annotations" $monitor.annotations "namespace" $monitor.namespace) | nindent 2 }}
 spec:
-  {{- if .Values.metrics.serviceMonitor.namespace }}
+  {{- if $monitor.namespace }}
   namespaceSelector:
     matchNames: [{{ .Release.Namespace | quote }}]
   {{- end }}
@@ -23,5 +24,5 @@ spec:
         values: [peers, reader-peers]
       {{- end }}
   endpoints:
-    - {{- include "kvnode.endpoint" (dict "root" . "monitor" .Values.metrics.serviceMonitor) | nindent 6 }}
+    - {{- include "kvnode.endpoint" (dict "root" . "monitor" $monitor) | nindent 6 }}
 {{- end }}

@@ -6,7 +6,7 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $fullname "annotations" .Values.statefulSetAnnotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" . "annotations" .Values.statefulSetAnnotations) | nindent 2 }}
 spec:
   serviceName: {{ include "kvnode.headless" . }}
   replicas: {{ .Values.replicas }}

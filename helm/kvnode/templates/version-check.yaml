@@ -32,11 +32,10 @@ refer to, because this upgrade may be about to create or correct those.
 {{- end -}}
 
 {{- define "kvnode.versionCheckPod" -}}
-{{ include "kvnode.jobPod" (dict "root" . "account" "" "fsGroup" false) }}
+{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false) }}
 containers:
   - name: version-check
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     command:
       - python3
       - -c
@@ -44,10 +43,7 @@ containers:
         {{- .Files.Get "files/version_check.py" | nindent 8 }}
       - /etc/kvnode/settings
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "jobs") }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}
     {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}
     volumeMounts:
       - name: kvnode-checked

@@ -12,16 +12,12 @@ spec:
 
 {{- define "kvnode.testPod" -}}
 {{- $fullname := include "kvnode.fullname" . -}}
-{{ include "kvnode.jobPod" (dict "root" . "account" "" "fsGroup" false) }}
+{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false) }}
 containers:
   - name: test
-    image: {{ include "kvnode.image" . | quote }}
-    imagePullPolicy: {{ .Values.image.pullPolicy }}
+    {{- include "kvnode.imageFields" . | nindent 4 }}
     env:
-      {{- include "kvnode.clientEnv" . | nindent 6 }}
-      {{- with include "kvnode.tokenEnv" (dict "root" . "key" "jobs") }}
-      {{- . | nindent 6 }}
-      {{- end }}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}
       - name: STATEFULSET
         value: {{ $fullname | quote }}
       - name: POD_DOMAIN
