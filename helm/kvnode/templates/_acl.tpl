@@ -70,20 +70,33 @@ key: {{ .key }}
 {{- range $key, $policy := include "kvnode.storedTokens" . | fromYaml -}}
 {{- $name := $policy.Name -}}
 {{- if not (has $name $listed) }}{{ $policies = append $policies $policy }}{{ end -}}
-{{- $tokens = append $tokens (dict "SecretID" (printf "@/etc/kvnode/acl/%s" $key) "Description" $name "Policies" (list (dict "Name" $name))) -}}
+{{- $tokens = append $tokens (dict
+  "SecretID" (printf "@/etc/kvnode/acl/%s" $key)
+  "Description" $name
+  "Policies" (list (dict "Name" $name))) -}}
 {{- end -}}
 {{- $document := dict "Policies" (concat $policies $acl.policies) "Roles" $acl.roles "Tokens" $tokens -}}
 {{- /* Images before 0.5.0 reject this list, even if it is empty. */ -}}
 {{- with $acl.templates }}{{ $_ := set $document "Templates" . }}{{ end -}}
 {{- if $acl.kubernetes.enabled -}}
-{{- $config := dict "Host" "https://kubernetes.default.svc" "CACert" "@/etc/kvnode/reviewer/ca.crt" "ServiceAccountJWT" "@/etc/kvnode/reviewer/token" -}}
-{{- $_ := set $document "AuthMethods" (list (dict "Name" "kubernetes" "Type" "kubernetes" "MaxTokenTTL" $acl.kubernetes.maxTokenTTL "Config" $config)) -}}
+{{- $config := dict
+  "Host" "https://kubernetes.default.svc"
+  "CACert" "@/etc/kvnode/reviewer/ca.crt"
+  "ServiceAccountJWT" "@/etc/kvnode/reviewer/token" -}}
+{{- $_ := set $document "AuthMethods" (list (dict
+  "Name" "kubernetes"
+  "Type" "kubernetes"
+  "MaxTokenTTL" $acl.kubernetes.maxTokenTTL
+  "Config" $config)) -}}
 {{- $rules := list -}}
-{{- range $acl.kubernetes.bindingRules }}{{ $rules = append $rules (merge (dict "AuthMethod" "kubernetes") .) }}{{ end -}}
+{{- range $acl.kubernetes.bindingRules -}}
+{{- $rules = append $rules (merge (dict "AuthMethod" "kubernetes") .) -}}
+{{- end -}}
 {{- $_ := set $document "BindingRules" $rules -}}
 {{- end -}}
 {{- if $acl.oidc.enabled -}}
-{{- $_ := set $document "AuthMethods" (append ($document.AuthMethods | default list) (include "kvnode.oidcMethod" $acl.oidc | fromYaml)) -}}
+{{- $method := include "kvnode.oidcMethod" $acl.oidc | fromYaml -}}
+{{- $_ := set $document "AuthMethods" (append ($document.AuthMethods | default list) $method) -}}
 {{- $rules := $document.BindingRules | default list -}}
 {{- range $acl.oidc.bindingRules }}{{ $rules = append $rules (merge (dict "AuthMethod" "sso") .) }}{{ end -}}
 {{- $_ := set $document "BindingRules" $rules -}}
@@ -91,12 +104,28 @@ key: {{ .key }}
 {{- toPrettyJson $document -}}
 {{- end -}}
 
-{{/* The auth method for people. Argument: the `acl.oidc` values. The ACL Job reads the client secret from its mount. */}}
+{{/*
+The auth method for people. Argument: the `acl.oidc` values. The ACL Job reads the client secret from its mount.
+*/}}
 {{- define "kvnode.oidcMethod" -}}
 {{- range list "discoveryURL" "clientID" "existingSecret" -}}
-{{- if not (get $ .) }}{{ fail (printf "acl.oidc.enabled requires acl.oidc.%s; see docs/operations/sign-in.md" .) }}{{ end -}}
+{{- if not (get $ .) -}}
+{{- fail (printf "acl.oidc.enabled requires acl.oidc.%s; see docs/operations/sign-in.md" .) -}}
 {{- end -}}
-{{- $config := dict "OIDCDiscoveryURL" .discoveryURL "OIDCClientID" .clientID "OIDCClientSecret" "@/etc/kvnode/oidc/client-secret" "AllowedRedirectURIs" .allowedRedirectURIs "OIDCScopes" .scopes "ClaimMappings" .claimMappings "ListClaimMappings" .listClaimMappings -}}
+{{- end -}}
+{{- $config := dict
+  "OIDCDiscoveryURL" .discoveryURL
+  "OIDCClientID" .clientID
+  "OIDCClientSecret" "@/etc/kvnode/oidc/client-secret"
+  "AllowedRedirectURIs" .allowedRedirectURIs
+  "OIDCScopes" .scopes
+  "ClaimMappings" .claimMappings
+  "ListClaimMappings" .listClaimMappings -}}
 {{- with .caCert }}{{ $_ := set $config "OIDCDiscoveryCACert" . }}{{ end -}}
-{{- toYaml (dict "Name" "sso" "Type" "oidc" "DisplayName" .displayName "MaxTokenTTL" .maxTokenTTL "Config" (merge $config .extraConfig)) -}}
+{{- toYaml (dict
+  "Name" "sso"
+  "Type" "oidc"
+  "DisplayName" .displayName
+  "MaxTokenTTL" .maxTokenTTL
+  "Config" (merge $config .extraConfig)) -}}
 {{- end -}}

@@ -25,8 +25,9 @@
   annotations:
     summary: kvnode in {{`{{ $labels.namespace }}`}} has no leader
     description: >-
-      Writes fail, and only pods that are still ready serve stale reads. Check that a majority of the pods is running and
-      that they can reach each other on port {{ .Values.ports.raft }}. `GET /health/ready` on each pod reports the failing check.
+      Writes fail, and only pods that are still ready serve stale reads. Check that a majority of the pods is running
+      and that they can reach each other on port {{ .Values.ports.raft }}. `GET /health/ready` on each pod reports the
+      failing check.
 - alert: KvnodeNodeWithoutLeader
   expr: kvnode_raft_leader_lost_seconds{{ $pods }} > 30
   for: 1m
@@ -102,8 +103,8 @@
   annotations:
     summary: kvnode in {{`{{ $labels.namespace }}`}} has a leader, but commits no writes
     description: >-
-      The followers respond to {{`{{ $labels.pod }}`}}, but no quorum stores its log entries. Check their disks, and whether
-      the network drops large packets.
+      The followers respond to {{`{{ $labels.pod }}`}}, but no quorum stores its log entries. Check their disks, and
+      whether the network drops large packets.
 - alert: KvnodeFollowerBehind
   expr: kvnode_raft_follower_lag{{ $pods }} > 10000
   for: 10m
@@ -166,13 +167,16 @@
 - alert: KvnodeBackupJobFailed
   expr: >-
     (kube_cronjob_status_last_schedule_time{{ $cronJob }} and kube_cronjob_status_active{{ $cronJob }} == 0)
-    unless kube_cronjob_status_last_successful_time{{ $cronJob }} >= kube_cronjob_status_last_schedule_time{{ $cronJob }}
+    unless kube_cronjob_status_last_successful_time{{ $cronJob }}
+    >= kube_cronjob_status_last_schedule_time{{ $cronJob }}
   for: 15m
   labels:
     severity: warning
   annotations:
     summary: the last backup Job of kvnode in {{`{{ $labels.namespace }}`}} failed
-    description: The save, the deletion of old snapshots or the `backup.upload` container failed. This alert requires kube-state-metrics.
+    description: >-
+      The save, the deletion of old snapshots or the `backup.upload` container failed. This alert requires
+      kube-state-metrics.
 {{- end }}
 - alert: KvnodeSlow
   expr: >-
@@ -206,7 +210,8 @@
   annotations:
     summary: {{`"the leader {{ $labels.pod }} has high commit latency"`}}
     description: >-
-      The 99th percentile is {{`{{ $value | humanizeDuration }}`}}. Check the voters' disks and the network between them.
+      The 99th percentile is {{`{{ $value | humanizeDuration }}`}}. Check the voters' disks and the network between
+      them.
 - alert: KvnodeChecksLate
   expr: >-
     histogram_quantile(0.99, sum by (namespace, pod, le)
@@ -217,8 +222,8 @@
   annotations:
     summary: {{`"{{ $labels.pod }} starts its health checks late"`}}
     description: >-
-      The 99th percentile of the delay is {{`{{ $value | humanizeDuration }}`}}, so failures are detected late. Lengthen the
-      checks' intervals, shorten their timeouts, or register them on more nodes.
+      The 99th percentile of the delay is {{`{{ $value | humanizeDuration }}`}}, so failures are detected late. Lengthen
+      the checks' intervals, shorten their timeouts, or register them on more nodes.
 - alert: KvnodeWritesFailing
   expr: rate(kvnode_raft_writes_failed_total{{ $pods }}[5m]) > 0
   for: 15m
@@ -284,7 +289,9 @@
     description: >-
       A volume was copied, or a pod was force-deleted while its host was partitioned. Stop one of the two processes.
 - alert: KvnodeCertificateExpires
-  expr: kvnode_tls_certificate_expiry_seconds{{ $pods }} < 7 * 86400 or kvnode_tls_ca_expiry_seconds{{ $pods }} < 7 * 86400
+  expr: >-
+    kvnode_tls_certificate_expiry_seconds{{ $pods }} < 7 * 86400
+    or kvnode_tls_ca_expiry_seconds{{ $pods }} < 7 * 86400
   for: 1h
   labels:
     severity: critical
@@ -307,7 +314,9 @@
     severity: warning
   annotations:
     summary: {{`"the ACLs of {{ $labels.pod }} can be bypassed"`}}
-    description: The peer port requires neither a secret nor TLS, or a member has weaker ACL settings. See the log events peer_port_unprotected and member_acl_weaker.
+    description: >-
+      The peer port requires neither a secret nor TLS, or a member has weaker ACL settings. See the log events
+      peer_port_unprotected and member_acl_weaker.
 - alert: KvnodePeerRefused
   expr: >-
     increase(kvnode_peers_secret_refused_total{{ $pods }}[15m]) > 0

@@ -1,6 +1,8 @@
 {{/* Non-empty if the pods call the API server to read their StatefulSet's size, list Services or label themselves. */}}
 {{- define "kvnode.usesApi" -}}
-{{- if or .Values.membership.automaticRemoval .Values.leaderService.enabled .Values.syncServices.enabled -}}true{{- end -}}
+{{- if or .Values.membership.automaticRemoval .Values.leaderService.enabled .Values.syncServices.enabled -}}
+true
+{{- end -}}
 {{- end -}}
 
 {{/* Environment of a client pod: the address of the client Service and the TLS files. */}}

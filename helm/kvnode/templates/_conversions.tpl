@@ -19,11 +19,18 @@
 {{- $sum -}}
 {{- end -}}
 
-{{/* Convert a quantity such as 0.5, 100m or 1Gi to a number. Helm formats large plain numbers like 1.073741824e+09. */}}
+{{/*
+Convert a quantity such as 0.5, 100m or 1Gi to a number. Helm formats large plain numbers like 1.073741824e+09.
+*/}}
 {{- define "kvnode.amount" -}}
 {{- $text := toString . -}}
-{{- $units := dict "n" 1e-9 "u" 1e-6 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18 "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0 "Ti" 1099511627776.0 "Pi" 1125899906842624.0 "Ei" 1152921504606846976.0 -}}
-{{- mulf (regexFind "^[0-9.]+([eE][-+]?[0-9]+)?" $text | float64) (get $units (regexFind "([numkMGTPE]|[KMGTPE]i)$" $text) | default 1.0) -}}
+{{- $units := dict
+  "n" 1e-9 "u" 1e-6 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "E" 1e18
+  "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0
+  "Ti" 1099511627776.0 "Pi" 1125899906842624.0 "Ei" 1152921504606846976.0 -}}
+{{- $number := regexFind "^[0-9.]+([eE][-+]?[0-9]+)?" $text | float64 -}}
+{{- $unit := regexFind "([numkMGTPE]|[KMGTPE]i)$" $text -}}
+{{- mulf $number (get $units $unit | default 1.0) -}}
 {{- end -}}
 
 {{- define "kvnode.shutdownSeconds" -}}

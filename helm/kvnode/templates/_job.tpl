@@ -6,25 +6,39 @@
 {{/* Like kvnode.metadata, for a Job or CronJob. Pass "pod" true for a pod that has no Job. */}}
 {{- define "kvnode.jobMetadata" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
-{{- $labels := merge (dict) (.pod | default false | ternary $jobs.podLabels nil | default dict) ($jobs.labels | default dict) -}}
-{{- $annotations := merge (dict) (.annotations | default dict) (.pod | default false | ternary $jobs.podAnnotations nil | default dict) ($jobs.annotations | default dict) -}}
-{{- include "kvnode.metadata" (dict "root" .root "name" .name "component" .component "labels" $labels "annotations" $annotations) -}}
+{{- $podLabels := and .pod $jobs.podLabels | default dict -}}
+{{- $podAnnotations := and .pod $jobs.podAnnotations | default dict -}}
+{{- $labels := merge (dict) $podLabels ($jobs.labels | default dict) -}}
+{{- $annotations := merge (dict) (.annotations | default dict) $podAnnotations ($jobs.annotations | default dict) -}}
+{{- include "kvnode.metadata" (dict "root" .root
+  "name" .name
+  "component" .component
+  "labels" $labels
+  "annotations" $annotations) -}}
 {{- end -}}
 
-{{/* Labels and annotations of a Job pod. Arguments: (dict "root" $ "component" name), and optionally "podAnnotations". */}}
+{{/*
+Labels and annotations of a Job pod. Arguments: (dict "root" $ "component" name), and optionally "podAnnotations".
+*/}}
 {{- define "kvnode.jobPodMetadata" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 {{- $own := include "kvnode.releaseLabels" .root | fromYaml -}}
 {{- $own = merge $own (dict "app.kubernetes.io/component" .component) -}}
 labels:
   {{- toYaml (merge $own ($jobs.podLabels | default dict) (.root.Values.commonLabels | default dict)) | nindent 2 }}
-{{- with merge (dict) (.podAnnotations | default dict) ($jobs.podAnnotations | default dict) (.root.Values.commonAnnotations | default dict) }}
+{{- with merge (dict)
+  (.podAnnotations | default dict)
+  ($jobs.podAnnotations | default dict)
+  (.root.Values.commonAnnotations | default dict) }}
 annotations:
   {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end -}}
 
-{{/* Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool), and optionally "account" name and "persists". */}}
+{{/*
+Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool), and optionally "account" name and
+"persists".
+*/}}
 {{- define "kvnode.jobPod" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 restartPolicy: {{ empty .persists | ternary "Never" "OnFailure" }}
@@ -58,13 +72,19 @@ tolerations:
 {{- end }}
 {{- end -}}
 
-{{/* Resources and security context of a Job container. Arguments: (dict "root" $ "resources" map); "resources" is optional. */}}
+{{/*
+Resources and security context of a Job container. Arguments: (dict "root" $ "resources" map); "resources" is optional.
+*/}}
 {{- define "kvnode.jobContainer" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
 {{- $resources := $jobs.resources | default dict }}
 {{- if hasKey . "resources" }}
-{{- /* If one of the section's default entries is missing, the user removed it. Inherit only the other entries from `jobs`. */}}
-{{- $others := dict "requests" (omit ($resources.requests | default dict) "cpu" "memory") "limits" (omit ($resources.limits | default dict) "memory") }}
+{{- /*
+If one of the section's default entries is missing, the user removed it. Inherit only the other entries from `jobs`.
+*/}}
+{{- $others := dict
+  "requests" (omit ($resources.requests | default dict) "cpu" "memory")
+  "limits" (omit ($resources.limits | default dict) "memory") }}
 {{- $resources = merge (dict) .resources $others }}
 {{- end }}
 {{- with $resources }}
@@ -85,9 +105,11 @@ securityContext:
 {{- $spec := last . | fromYaml -}}
 {{- $lists := list (list $spec "volumes" $jobs.extraVolumes "name") -}}
 {{- range concat ($spec.initContainers | default list) $spec.containers -}}
-{{- $lists = concat $lists (list (list . "env" $jobs.extraEnv "name") (list . "volumeMounts" $jobs.extraVolumeMounts "mountPath")) -}}
+{{- $lists = append $lists (list . "env" $jobs.extraEnv "name") -}}
+{{- $lists = append $lists (list . "volumeMounts" $jobs.extraVolumeMounts "mountPath") -}}
 {{- if $jobs.extraEnvFrom -}}
-{{- $_ := set . "envFrom" (concat (.envFrom | default list) (tpl (toYaml $jobs.extraEnvFrom) $root | fromYamlArray)) -}}
+{{- $sources := tpl (toYaml $jobs.extraEnvFrom) $root | fromYamlArray -}}
+{{- $_ := set . "envFrom" (concat (.envFrom | default list) $sources) -}}
 {{- end -}}
 {{- end -}}
 {{- range $lists -}}
@@ -129,7 +151,9 @@ securityContext:
 
 {{/* Non-empty if a hook Job runs before the release's objects are created or updated. */}}
 {{- define "kvnode.runsFirst" -}}
-{{- if or (include "kvnode.makesSecrets" .) .Values.membership.preUpgradeHook .Values.versionCheck.enabled -}}true{{- end -}}
+{{- if or (include "kvnode.makesSecrets" .) .Values.membership.preUpgradeHook .Values.versionCheck.enabled -}}
+true
+{{- end -}}
 {{- end -}}
 
 {{/* Annotations for the objects that a hook Job needs. They exist only during the install or upgrade. */}}
@@ -140,13 +164,14 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end -}}
 
 {{/*
-A hook Job. Arguments: (dict "root" $ "name" name "component" name "hook" events "retries" number "deadline" seconds
-"pod" yaml), and optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure,
-"finalExitCode" for a failure that must not be retried, "podAnnotations" map, and "input" for data that it reads from elsewhere.
+A hook Job. Arguments:
+(dict "root" $ "name" name "component" name "hook" events "retries" number "deadline" seconds "pod" yaml), and
+optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure, "finalExitCode" for a
+failure that must not be retried, "podAnnotations" map, and "input" for data that it reads from elsewhere.
 
-`kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and are deleted as soon
-as they finish, so that a return to earlier values runs them again. A failure would then leave no trace, so a Job with "persists"
-retries until it succeeds.
+`kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and are deleted
+as soon as they finish, so that a return to earlier values runs them again. A failure would then leave no trace, so a
+Job with "persists" retries until it succeeds.
 */}}
 {{- define "kvnode.hookJob" -}}
 {{- $isOffline := include "kvnode.isOffline" .root -}}
@@ -154,7 +179,8 @@ retries until it succeeds.
 {{- $pod := include "kvnode.withJobExtras" (list .root .pod) -}}
 {{- $name := .name -}}
 {{- if $isOffline -}}
-{{- $name = printf "%s-%s" (trunc 54 $name | trimSuffix "-") (list $name $metadata $pod .input | toJson | sha256sum | trunc 8) -}}
+{{- $hash := list $name $metadata $pod .input | toJson | sha256sum | trunc 8 -}}
+{{- $name = printf "%s-%s" (trunc 54 $name | trimSuffix "-") $hash -}}
 {{- end -}}
 {{- $deletion := .keep | empty | ternary "before-hook-creation,hook-succeeded" "before-hook-creation" -}}
 {{- $annotations := dict "helm.sh/hook" .hook "helm.sh/hook-delete-policy" $deletion -}}
@@ -164,7 +190,10 @@ retries until it succeeds.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "kvnode.jobMetadata" (dict "root" .root "name" $name "component" .component "annotations" $annotations) | nindent 2 }}
+  {{- include "kvnode.jobMetadata" (dict "root" .root
+    "name" $name
+    "component" .component
+    "annotations" $annotations) | nindent 2 }}
 spec:
   backoffLimit: {{ empty .persists | ternary .retries 2147483647 }}
   {{- with .finalExitCode }}
@@ -195,7 +224,10 @@ ServiceAccount, Role and RoleBinding for a Job. With "hook", they exist only whi
 {{- define "kvnode.jobAccount" -}}
 {{- $annotations := dict -}}
 {{- with .hook }}{{ $annotations = include "kvnode.hookAnnotations" . | fromYaml }}{{ end -}}
-{{- $metadata := include "kvnode.metadata" (dict "root" .root "name" .name "component" .component "annotations" $annotations) -}}
+{{- $metadata := include "kvnode.metadata" (dict "root" .root
+  "name" .name
+  "component" .component
+  "annotations" $annotations) -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:

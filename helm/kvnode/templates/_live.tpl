@@ -28,8 +28,8 @@ Argo CD knows the cluster's APIs, but a plain `helm template` does not:
 */}}
 
 {{/*
-Non-empty under a plain `helm template`, which knows no kinds at all, unlike Helm with a cluster, Flux and Argo CD. Its output
-goes to `kubectl apply`, which treats hooks as ordinary objects.
+Non-empty under a plain `helm template`, which knows no kinds at all, unlike Helm with a cluster, Flux and Argo CD. Its
+output goes to `kubectl apply`, which treats hooks as ordinary objects.
 */}}
 {{- define "kvnode.isOffline" -}}
 {{- if not (.Capabilities.APIVersions.Has "apps/v1/StatefulSet") -}}true{{- end -}}
@@ -41,7 +41,9 @@ goes to `kubectl apply`, which treats hooks as ordinary objects.
 {{- end -}}
 
 {{- define "kvnode.hasGateway" -}}
-{{- if or (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1") (include "kvnode.isOffline" .) -}}true{{- end -}}
+{{- if or (.Capabilities.APIVersions.Has "gateway.networking.k8s.io/v1") (include "kvnode.isOffline" .) -}}
+true
+{{- end -}}
 {{- end -}}
 
 {{/* An existing StatefulSet as JSON, or {}. Arguments: (list $ name). */}}
@@ -125,7 +127,9 @@ Arguments: (dict "root" $ "isCountUnset" bool).
 {{- if and .Values.restore.enabled .Release.IsInstall -}}true{{- end -}}
 {{- end -}}
 
-{{/* Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run that Job, so it never starts the wait. */}}
+{{/*
+Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run that Job, so it never starts the wait.
+*/}}
 {{- define "kvnode.awaitsRestore" -}}
 {{- $isWaiting := false -}}
 {{- range (include "kvnode.liveContainer" . | fromJson).env -}}
@@ -135,10 +139,10 @@ Arguments: (dict "root" $ "isCountUnset" bool).
 {{- end -}}
 
 {{/*
-Turn on peerSecret.generate, and set peerSecret.automatic, for a new install with ACLs: without a secret, the peer port bypasses
-them. The bootstrap ConfigMap records the decision for later upgrades; unlike the StatefulSet, it is not deleted to grow volumes.
-Without `lookup` (Argo CD, helm template) every rendering looks like a new install. The Job therefore checks whether pods run
-without a secret, and if so creates one that still accepts them.
+Turn on peerSecret.generate, and set peerSecret.automatic, for a new install with ACLs: without a secret, the peer port
+bypasses them. The bootstrap ConfigMap records the decision for later upgrades; unlike the StatefulSet, it is not
+deleted to grow volumes. Without `lookup` (Argo CD, helm template) every rendering looks like a new install. The Job
+therefore checks whether pods run without a secret, and if so creates one that still accepts them.
 */}}
 {{- define "kvnode.settlePeerSecret" -}}
 {{- $secret := .Values.peerSecret -}}
@@ -154,10 +158,10 @@ without a secret, and if so creates one that still accepts them.
 {{- end -}}
 
 {{/*
-Decide whether DNS uses the chart's token. By default, pods that already serve DNS without it continue to do so: the token may
-expose more names, and queries would fail until the Job has registered it at the end of the upgrade. Nor may it override a token
-from the values. The chart cannot see into `extraEnvFrom` and configuration files, so those count unless the pods already use
-the chart's token.
+Decide whether DNS uses the chart's token. By default, pods that already serve DNS without it continue to do so: the
+token may expose more names, and queries would fail until the Job has registered it at the end of the upgrade. Nor may
+it override a token from the values. The chart cannot see into `extraEnvFrom` and configuration files, so those count
+unless the pods already use the chart's token.
 */}}
 {{- define "kvnode.settleDnsToken" -}}
 {{- $acl := .Values.acl -}}
@@ -170,10 +174,14 @@ the chart's token.
 {{- $chartsToken := include "kvnode.tokenRef" (dict "root" . "key" "dns") | fromYaml -}}
 {{- $isUsed := false -}}
 {{- range $live.env -}}
-{{- if deepEqual (pick (dig "valueFrom" "secretKeyRef" dict .) "name" "key") $chartsToken }}{{ $isUsed = true }}{{ end -}}
+{{- if deepEqual (pick (dig "valueFrom" "secretKeyRef" dict .) "name" "key") $chartsToken -}}
+{{- $isUsed = true -}}
+{{- end -}}
 {{- end -}}
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
-{{- $hasOwn := or (pick $given "acl_dns_token" "acl_default_token") (regexMatch `(?i)acl.(dns.|default.)?token\b|\btokens\b` $given.hcl) -}}
+{{- $hasOwn := or
+  (pick $given "acl_dns_token" "acl_default_token")
+  (regexMatch `(?i)acl.(dns.|default.)?token\b|\btokens\b` $given.hcl) -}}
 {{- $mayHaveOwn := include "kvnode.hasHiddenSettings" . -}}
 {{- $_ := set $acl "dnsToken" (and (not $hasOwn) (or $isUsed (not (or $mayHaveOwn $servesDns)))) -}}
 {{- end -}}
@@ -221,9 +229,10 @@ so that later upgrades work.
 {{- end -}}
 
 {{- /*
-The read replicas' `spec.replicas`, or empty to leave it to the autoscaler. Helm 4 cannot roll back to a revision that has the field
-once the autoscaler has changed it. However, removing the field resets it to 1 unless server-side apply knows another owner. The
-current count therefore stays if a reset would delete pods and their claims. An autoscaler never scales up from 0.
+The read replicas' `spec.replicas`, or empty to leave it to the autoscaler. Helm 4 cannot roll back to a revision that
+has the field once the autoscaler has changed it. However, removing the field resets it to 1 unless server-side apply
+knows another owner. The current count therefore stays if a reset would delete pods and their claims. An autoscaler
+never scales up from 0.
 */ -}}
 {{- define "kvnode.readerCount" -}}
 {{- $values := .Values.readReplicas -}}
@@ -235,7 +244,9 @@ current count therefore stays if a reset would delete pods and their claims. An 
 {{- $isServerSide := false -}}
 {{- $wasScaled := false -}}
 {{- range .metadata.managedFields -}}
-{{- if and (eq .operation "Apply") (hasPrefix "helm" .manager) }}{{ $isServerSide = not (hasPrefix "v3." $.Capabilities.HelmVersion.Version) }}{{ end -}}
+{{- if and (eq .operation "Apply") (hasPrefix "helm" .manager) -}}
+{{- $isServerSide = not (hasPrefix "v3." $.Capabilities.HelmVersion.Version) -}}
+{{- end -}}
 {{- if eq (.subresource | default "") "scale" }}{{ $wasScaled = true }}{{ end -}}
 {{- end -}}
 {{- $wasOmitted := dig "metadata" "annotations" "kvnode/replicas" "" . -}}

@@ -105,7 +105,9 @@ annotations:
 {{- end -}}
 {{- end -}}
 
-{{/* Read replicas have their own names and selector, so that the main Services and disruption budget cover only voters. */}}
+{{/*
+Read replicas have their own names and selector, so that the main Services and disruption budget cover only voters.
+*/}}
 {{- define "kvnode.readName" -}}
 {{- include "kvnode.named" (list . "read" "StatefulSet") -}}
 {{- end -}}

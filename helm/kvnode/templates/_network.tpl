@@ -1,8 +1,8 @@
 {{/*
-The setting cluster_hosts: each address that leads to an arbitrary pod. The nodes derive the shorter names and the cluster IPs
-from a Service's full name. `*` is added only if clients can also use an address that the chart does not know. It is
-not the default, because a user's alias of one pod would then name the cluster.
-`settings.cluster_hosts` replaces the chart's names, and `extraClusterHosts` extends either list.
+The setting cluster_hosts: each address that leads to an arbitrary pod. The nodes derive the shorter names and the
+cluster IPs from a Service's full name. `*` is added only if clients can also use an address that the chart does not
+know. It is not the default, because a user's alias of one pod would then name the cluster. `settings.cluster_hosts`
+replaces the chart's names, and `extraClusterHosts` extends either list.
 */}}
 {{- define "kvnode.clusterHosts" -}}
 {{- $services := list (include "kvnode.fullname" .) (include "kvnode.headless" .) -}}
@@ -16,12 +16,16 @@ not the default, because a user's alias of one pod would then name the cluster.
 {{- $types = append $types .Values.readReplicas.service.type -}}
 {{- end -}}
 {{- $hosts := list -}}
-{{- range $services }}{{ $hosts = append $hosts (printf "%s.$(POD_NAMESPACE).svc.%s" . $.Values.clusterDomain) }}{{ end -}}
+{{- range $services -}}
+{{- $hosts = append $hosts (printf "%s.$(POD_NAMESPACE).svc.%s" . $.Values.clusterDomain) -}}
+{{- end -}}
 {{- $outside := without $types "ClusterIP" | empty | ternary list (list "*") -}}
 {{- if .Values.ingress.enabled -}}
 {{- range .Values.ingress.hosts }}{{ $outside = append $outside .host }}{{ end -}}
 {{- end -}}
-{{- if .Values.httpRoute.enabled }}{{ $outside = concat $outside (.Values.httpRoute.hostnames | default (list "*")) }}{{ end -}}
+{{- if .Values.httpRoute.enabled -}}
+{{- $outside = concat $outside (.Values.httpRoute.hostnames | default (list "*")) -}}
+{{- end -}}
 {{- if .Values.openshift.route.enabled }}{{ $outside = append $outside .Values.openshift.route.host }}{{ end -}}
 {{- range $outside -}}
 {{- $host := tpl (. | default "*") $ | default "*" -}}
@@ -46,9 +50,12 @@ do not apply to the Service type are rejected here, because Kubernetes would dro
 {{- $service := .service -}}
 {{- $path := .path -}}
 {{- $balancer := list "loadBalancerClass" "loadBalancerIP" "loadBalancerSourceRanges" -}}
-{{- range eq $service.type "ClusterIP" | ternary (concat $balancer (list "nodePort" "externalTrafficPolicy")) (eq $service.type "NodePort" | ternary $balancer list) -}}
+{{- $external := concat $balancer (list "nodePort" "externalTrafficPolicy") -}}
+{{- $unsupported := dict "ClusterIP" $external "NodePort" $balancer -}}
+{{- range get $unsupported $service.type | default list -}}
 {{- if get $service . -}}
-{{- fail (printf "%s.%s: not supported by a Service of type %s; remove it or change %s.type" $path . $service.type $path) -}}
+{{- fail (printf "%s.%s: not supported by a Service of type %s; remove it or change %s.type"
+  $path . $service.type $path) -}}
 {{- end -}}
 {{- end -}}
 {{- $spec := dict "type" $service.type -}}
@@ -60,7 +67,9 @@ do not apply to the Service type are rejected here, because Kubernetes would dro
 {{- with $service.nodePort }}{{ $_ := set $port "nodePort" . }}{{ end -}}
 {{- /* Azure would use appProtocol for a LoadBalancer's health probe and treat the redirect from / as a failure. */ -}}
 {{- $https := and (include "kvnode.https" .root) (ne $service.type "LoadBalancer") -}}
-{{- with $service.appProtocol | default ($https | empty | ternary "" "https") }}{{ $_ := set $port "appProtocol" . }}{{ end -}}
+{{- with $service.appProtocol | default ($https | empty | ternary "" "https") -}}
+{{- $_ := set $port "appProtocol" . -}}
+{{- end -}}
 {{- $more := dict "root" .root "own" (list $port | toYaml) "more" ($service.extraPorts | default list) "key" "name" -}}
 {{- $_ := set $spec "ports" (include "kvnode.replaced" $more | fromYamlArray) -}}
 {{- toYaml $spec -}}

@@ -55,28 +55,40 @@ tolerations:
 {{- $affinity := $reads.affinity | default .Values.affinity | deepCopy }}
 {{- if eq .Values.spread.hosts "hard" }}
 {{- $apart := dict "labelSelector" (dict "matchLabels" $selector) "topologyKey" "kubernetes.io/hostname" }}
-{{- $affinity = merge $affinity (dict "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $apart))) }}
+{{- $required := dict "requiredDuringSchedulingIgnoredDuringExecution" (list $apart) }}
+{{- $affinity = merge $affinity (dict "podAntiAffinity" $required) }}
 {{- end }}
 {{- with $affinity }}
 affinity:
   {{- include "kvnode.evaluated" (dict "value" . "root" $.root) | nindent 2 }}
 {{- end }}
 {{- $spread := list }}
-{{- range $key, $how := dict "kubernetes.io/hostname" .Values.spread.hosts "topology.kubernetes.io/zone" .Values.spread.zones }}
+{{- range $key, $how := dict
+  "kubernetes.io/hostname" .Values.spread.hosts
+  "topology.kubernetes.io/zone" .Values.spread.zones }}
 {{- if or (eq $how "soft") (and (eq $how "hard") (ne $key "kubernetes.io/hostname")) }}
-{{- $spread = append $spread (dict "maxSkew" 1 "topologyKey" $key "whenUnsatisfiable" (eq $how "hard" | ternary "DoNotSchedule" "ScheduleAnyway") "labelSelector" (dict "matchLabels" $selector)) }}
+{{- $spread = append $spread (dict
+  "maxSkew" 1
+  "topologyKey" $key
+  "whenUnsatisfiable" (eq $how "hard" | ternary "DoNotSchedule" "ScheduleAnyway")
+  "labelSelector" (dict "matchLabels" $selector)) }}
 {{- end }}
 {{- end }}
 {{- /* A constraint without a selector would match no pods. */}}
 {{- $more := list }}
 {{- range $reads.topologySpreadConstraints | default .Values.topologySpreadConstraints }}
 {{- $constraint := . }}
-{{- if not (hasKey . "labelSelector") }}{{ $constraint = merge (dict "labelSelector" (dict "matchLabels" $selector)) . }}{{ end }}
+{{- if not (hasKey . "labelSelector") }}
+{{- $constraint = merge (dict "labelSelector" (dict "matchLabels" $selector)) . }}
+{{- end }}
 {{- $more = append $more $constraint }}
 {{- end }}
 {{- if or $spread $more }}
 topologySpreadConstraints:
-  {{- include "kvnode.replaced" (dict "root" $.root "own" (toYaml $spread) "more" $more "key" "topologyKey") | nindent 2 }}
+  {{- include "kvnode.replaced" (dict "root" $.root
+    "own" (toYaml $spread)
+    "more" $more
+    "key" "topologyKey") | nindent 2 }}
 {{- end }}
 {{- with .Values.initContainers }}
 initContainers:
@@ -141,10 +153,18 @@ containers:
       {{- include "kvnode.evaluated" (dict "value" . "root" $.root) | nindent 6 }}
       {{- end }}
     env:
-      {{- $env := include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podEnv" .) "more" .Values.extraEnv "key" "name") }}
+      {{- $env := include "kvnode.replaced" (dict "root" .
+        "own" (include "kvnode.podEnv" .)
+        "more" .Values.extraEnv
+        "key" "name") }}
       {{- $env | nindent 6 }}
-      {{- /* A variable, because images before 0.5.0 would reject the flag. It must follow POD_NAMESPACE, which `extraEnv` can move. */}}
-      {{- $isReplaced := or (hasKey .Values.settings "cluster_hosts") (regexMatch "(?m)name: KVNODE_CLUSTER_HOSTS$" $env) }}
+      {{- /*
+      A variable, because images before 0.5.0 would reject the flag. It must follow POD_NAMESPACE, which `extraEnv` can
+      move.
+      */}}
+      {{- $isReplaced := or
+        (hasKey .Values.settings "cluster_hosts")
+        (regexMatch "(?m)name: KVNODE_CLUSTER_HOSTS$" $env) }}
       {{- if or .Values.extraClusterHosts (not $isReplaced) }}
       - name: KVNODE_CLUSTER_HOSTS
         value: {{ include "kvnode.clusterHosts" . | quote }}
@@ -188,12 +208,18 @@ containers:
       {{- toYaml . | nindent 6 }}
     {{- end }}
     volumeMounts:
-      {{- include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podMounts" $) "more" .Values.extraVolumeMounts "key" "mountPath") | nindent 6 }}
+      {{- include "kvnode.replaced" (dict "root" .
+        "own" (include "kvnode.podMounts" $)
+        "more" .Values.extraVolumeMounts
+        "key" "mountPath") | nindent 6 }}
   {{- with .Values.extraContainers }}
   {{- include "kvnode.evaluated" (dict "value" . "root" $.root) | nindent 2 }}
   {{- end }}
 volumes:
-  {{- include "kvnode.replaced" (dict "root" . "own" (include "kvnode.podVolumes" $) "more" .Values.extraVolumes "key" "name") | nindent 2 }}
+  {{- include "kvnode.replaced" (dict "root" .
+    "own" (include "kvnode.podVolumes" $)
+    "more" .Values.extraVolumes
+    "key" "name") | nindent 2 }}
 {{- end -}}
 {{- end -}}
 
@@ -207,7 +233,9 @@ httpGet:
   {{- end }}
 {{- end -}}
 
-{{- /* Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `extraVolumes` can replace entries. */ -}}
+{{- /*
+Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `extraVolumes` can replace entries.
+*/ -}}
 {{- define "kvnode.podEnv" -}}
 - name: POD_NAME
   valueFrom:
@@ -223,7 +251,9 @@ httpGet:
   value: "true"
 {{- end }}
 {{- if and .Values.dnsService.enabled (not (hasKey .Values.settings "dns_resolve_aliases")) }}
-{{- /* Neither CoreDNS nor a pod's resolver follows a CNAME. A variable, because images before 0.5.0 would reject the flag. */}}
+{{- /*
+Neither CoreDNS nor a pod's resolver follows a CNAME. A variable, because images before 0.5.0 would reject the flag.
+*/}}
 - name: KVNODE_DNS_RESOLVE_ALIASES
   value: "true"
 {{- end }}
@@ -253,7 +283,9 @@ httpGet:
 {{- /* Non-empty if the chart provides /tmp, because the values mount nothing there. */ -}}
 {{- define "kvnode.hasTmp" -}}
 {{- $paths := list (clean .Values.persistence.mountPath) -}}
-{{- range tpl (toYaml .Values.extraVolumeMounts) . | fromYamlArray }}{{ $paths = append $paths (toString .mountPath | clean) }}{{ end -}}
+{{- range tpl (toYaml .Values.extraVolumeMounts) . | fromYamlArray -}}
+{{- $paths = append $paths (toString .mountPath | clean) -}}
+{{- end -}}
 {{- if not (has "/tmp" $paths) }}true{{ end -}}
 {{- end -}}
 
@@ -386,13 +418,14 @@ spec:
 {{- end -}}
 
 {{- /*
-Pod annotations. They hold `settings`, so each revision of the StatefulSet has its own, and a wrong setting cannot reach a pod
-that has not been updated.
+Pod annotations. They hold `settings`, so each revision of the StatefulSet has its own, and a wrong setting cannot reach
+a pod that has not been updated.
 */ -}}
 {{- define "kvnode.podAnnotations" -}}
 {{- $annotations := merge (dict) .Values.podAnnotations .Values.commonAnnotations -}}
 {{- /* Otherwise the cluster autoscaler never evicts a pod that has an emptyDir. */ -}}
-{{- $annotations = merge $annotations (dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "kvnode-tmp") -}}
+{{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "kvnode-tmp" -}}
+{{- $annotations = merge $annotations $evictable -}}
 {{- if .Values.settings -}}
 {{- $_ := set $annotations "kvnode/settings" (toJson .Values.settings) -}}
 {{- end -}}

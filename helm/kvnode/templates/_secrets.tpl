@@ -7,7 +7,8 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- end -}}
 
 {{- define "kvnode.tlsSecretName" -}}
-{{- default (include "kvnode.named" (list . "tls")) (eq .Values.tls.source "existingSecret" | ternary .Values.tls.existingSecret "") -}}
+{{- $existing := eq .Values.tls.source "existingSecret" | ternary .Values.tls.existingSecret "" -}}
+{{- $existing | default (include "kvnode.named" (list . "tls")) -}}
 {{- end -}}
 
 {{/* List of DNS names for the certificate that all pods share. Arguments: (list $ namespace). */}}
@@ -21,7 +22,8 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- $spaced = append $spaced $service -}}
 {{- end -}}
 {{- if .Values.readReplicas.enabled -}}
-{{- $spaced = append (append $spaced (include "kvnode.readName" .)) (printf "*.%s" (include "kvnode.readHeadless" .)) -}}
+{{- $spaced = append $spaced (include "kvnode.readName" .) -}}
+{{- $spaced = append $spaced (printf "*.%s" (include "kvnode.readHeadless" .)) -}}
 {{- end -}}
 {{- if .Values.leaderService.enabled -}}
 {{- $spaced = append $spaced (include "kvnode.leaderName" .) -}}
@@ -29,7 +31,8 @@ http{{ if include "kvnode.https" . }}s{{ end }}
 {{- range $name := $spaced -}}
 {{- /* OpenSSL ignores a wildcard that is followed by only one label. */ -}}
 {{- if not (hasPrefix "*" $name) }}{{ $names = append $names $name }}{{ end -}}
-{{- $names = concat $names (list (printf "%s.%s" $name $namespace) (printf "%s.%s.svc" $name $namespace) (printf "%s.%s.svc.%s" $name $namespace $clusterDomain)) -}}
+{{- $host := printf "%s.%s" $name $namespace -}}
+{{- $names = concat $names (list $host (printf "%s.svc" $host) (printf "%s.svc.%s" $host $clusterDomain)) -}}
 {{- end -}}
 {{- toYaml (concat $names .Values.tls.extraNames) -}}
 {{- end -}}

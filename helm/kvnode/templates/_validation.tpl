@@ -3,7 +3,8 @@
 {{- if not .Values.enabled -}}
 {{- fail "enabled: false works only in a parent chart that declares `condition: kvnode.enabled`" -}}
 {{- end -}}
-{{- if and .Values.extraClusterHosts (list .Values.extraEnv .Values.extraArgs | toJson | regexMatch `"KVNODE_CLUSTER_HOSTS"|"--?cluster-hosts`) -}}
+{{- $extras := list .Values.extraEnv .Values.extraArgs | toJson -}}
+{{- if and .Values.extraClusterHosts (regexMatch `"KVNODE_CLUSTER_HOSTS"|"--?cluster-hosts` $extras) -}}
 {{- fail "extraClusterHosts: it would have no effect, because extraEnv or extraArgs sets cluster_hosts; list all names in one place" -}}
 {{- end -}}
 {{- if and (gt (len .Values.service.ipFamilies) 1) (not (contains "DualStack" .Values.service.ipFamilyPolicy)) -}}
@@ -14,7 +15,10 @@
 {{- fail (printf "readReplicas.autoscaling: minReplicas (%v) is above maxReplicas (%v)" .minReplicas .maxReplicas) -}}
 {{- end -}}
 {{- end -}}
-{{- range $what, $of := dict "resources" .Values.resources "readReplicas.resources" .Values.readReplicas.resources "backup.resources" .Values.backup.resources -}}
+{{- range $what, $of := dict
+  "resources" .Values.resources
+  "readReplicas.resources" .Values.readReplicas.resources
+  "backup.resources" .Values.backup.resources -}}
 {{- range $name, $request := $of.requests -}}
 {{- $limit := get ($of.limits | default dict) $name -}}
 {{- if and $limit (gt (include "kvnode.amount" $request | float64) (include "kvnode.amount" $limit | float64)) -}}
@@ -26,7 +30,8 @@
 {{- $shutdown := include "kvnode.shutdownSeconds" . | float64 -}}
 {{- $wait := include "kvnode.seconds" .Values.settings.majority_wait_s | float64 -}}
 {{- if ge (addf $shutdown $wait .Values.preStopSeconds) (float64 .Values.terminationGracePeriodSeconds) -}}
-{{- fail (printf "terminationGracePeriodSeconds: %v must exceed the sum of preStopSeconds (%v), settings.shutdown_s (%v) and settings.majority_wait_s (%v), or pods would be killed during graceful shutdown" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $shutdown $wait) -}}
+{{- fail (printf "terminationGracePeriodSeconds: %v must exceed the sum of preStopSeconds (%v), settings.shutdown_s (%v) and settings.majority_wait_s (%v), or pods would be killed during graceful shutdown"
+  .Values.terminationGracePeriodSeconds .Values.preStopSeconds $shutdown $wait) -}}
 {{- end -}}
 {{- end -}}
 {{- $stop := include "kvnode.shutdownSeconds" . | float64 -}}
@@ -35,7 +40,8 @@
 {{- $stop = addf $stop (include "kvnode.seconds" $removal | float64) -}}
 {{- end -}}
 {{- if ge (addf $stop .Values.preStopSeconds) (float64 .Values.terminationGracePeriodSeconds) -}}
-{{- fail (printf "terminationGracePeriodSeconds: %v must exceed preStopSeconds (%v) plus the time for settings.shutdown_s and removal_timeout_s (%v), or pods would be killed during graceful shutdown" .Values.terminationGracePeriodSeconds .Values.preStopSeconds $stop) -}}
+{{- fail (printf "terminationGracePeriodSeconds: %v must exceed preStopSeconds (%v) plus the time for settings.shutdown_s and removal_timeout_s (%v), or pods would be killed during graceful shutdown"
+  .Values.terminationGracePeriodSeconds .Values.preStopSeconds $stop) -}}
 {{- end -}}
 {{- if eq (int .Values.ports.http) (int .Values.ports.raft) -}}
 {{- fail (printf "ports: http and raft are both %v; they must differ" .Values.ports.http) -}}
@@ -63,13 +69,16 @@
 {{- fail "backup: upload cannot be combined with s3.url, because it reads the snapshots from a claim" -}}
 {{- end -}}
 {{- end -}}
-{{- if and .Values.restore.enabled (not (or .Values.restore.existingClaim .Values.restore.s3Url)) -}}
+{{- $restore := .Values.restore -}}
+{{- if and $restore.enabled (not (or $restore.existingClaim $restore.s3Url)) -}}
 {{- fail "restore: set existingClaim or s3Url to the location of the snapshot" -}}
 {{- end -}}
-{{- if and .Values.restore.enabled .Values.restore.source (regexMatch "^s3://.*[^/]$|\\.(snap|age)$" (.Values.restore.s3Url | default .Values.restore.file)) -}}
+{{- $location := $restore.s3Url | default $restore.file -}}
+{{- if and $restore.enabled $restore.source (regexMatch "^s3://.*[^/]$|\\.(snap|age)$" $location) -}}
 {{- fail "restore.source: it selects among the snapshots in a directory or S3 prefix, but file or s3Url names one snapshot; remove one of the two" -}}
 {{- end -}}
-{{- if and (or (and .Values.backup.enabled $s3.url) (and .Values.restore.enabled .Values.restore.s3Url)) (not (or $s3.existingSecret $s3.serviceAccountName)) -}}
+{{- $usesS3 := or (and .Values.backup.enabled $s3.url) (and $restore.enabled $restore.s3Url) -}}
+{{- if and $usesS3 (not (or $s3.existingSecret $s3.serviceAccountName)) -}}
 {{- fail "backup.s3: set existingSecret (a Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY) or serviceAccountName" -}}
 {{- end -}}
 {{- if and .Values.leaderService.enabled (eq .Values.serviceAccount.create false) (not .Values.serviceAccount.name) -}}

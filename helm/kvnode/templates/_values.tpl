@@ -16,7 +16,8 @@ Normalize .Values in place. Every template includes this first.
 {{- $global := .Values.global -}}
 {{- $image := .Values.image -}}
 {{- with $global.imageRegistry -}}
-{{- $_ := set $image "repository" (printf "%s/%s" (trimSuffix "/" .) (regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image.repository "")) -}}
+{{- $path := regexReplaceAll "^([^/]*[.:][^/]*|localhost)/" $image.repository "" -}}
+{{- $_ := set $image "repository" (printf "%s/%s" (trimSuffix "/" .) $path) -}}
 {{- end -}}
 {{- $secrets := list -}}
 {{- range concat $image.pullSecrets $global.imagePullSecrets -}}
@@ -27,10 +28,13 @@ Normalize .Values in place. Every template includes this first.
 {{- range .Values.ingress.hosts }}{{ $hosts = append $hosts (kindIs "string" . | ternary (dict "host" .) .) }}{{ end -}}
 {{- $_ := set .Values.ingress "hosts" $hosts -}}
 {{- if .Values.openshift.enabled -}}
-{{- $_ := set .Values "podSecurityContext" (omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" "fsGroupChangePolicy") -}}
+{{- $context := omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup" "fsGroupChangePolicy" -}}
+{{- $_ := set .Values "podSecurityContext" $context -}}
 {{- $_ := set .Values.networkPolicy "dnsPorts" (append .Values.networkPolicy.dnsPorts 5353 | uniq) -}}
 {{- end -}}
-{{- /* These come last, because they evaluate the templates in `extraArgs` and `extraEnv`, which may read any value. */ -}}
+{{- /*
+These come last, because they evaluate the templates in `extraArgs` and `extraEnv`, which may read any value.
+*/ -}}
 {{- include "kvnode.settlePeerSecret" . -}}
 {{- include "kvnode.settleDnsToken" . -}}
 {{- end -}}
@@ -39,7 +43,9 @@ Normalize .Values in place. Every template includes this first.
 {{/* Not empty if the pods may get a peer secret in another way, which the chart's own would override. */}}
 {{- define "kvnode.mayHaveOwnPeerSecret" -}}
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
-{{- $hasOwn := or (pick $given "peer_secret" "peer_secret_file" "encrypt") (regexMatch "(?i)peer.secret|encrypt" $given.hcl) -}}
+{{- $hasOwn := or
+  (pick $given "peer_secret" "peer_secret_file" "encrypt")
+  (regexMatch "(?i)peer.secret|encrypt" $given.hcl) -}}
 {{- if or $hasOwn (include "kvnode.hasHiddenSettings" .) -}}true{{- end -}}
 {{- end -}}
 
@@ -64,9 +70,10 @@ Normalize .Values in place. Every template includes this first.
 {{- end -}}
 
 {{/*
-A JSON map with a key for each setting in `settings`, `extraArgs` and `extraEnv`. Both `--peer-secret` and KVNODE_PEER_SECRET
-have the key `peer_secret`. Any other variable has its own name as the key, and its entry in `extraEnv` as the value.
-`hcl` holds the text of all inline configuration. Helm cannot parse HCL, so callers search that text.
+A JSON map with a key for each setting in `settings`, `extraArgs` and `extraEnv`. Both `--peer-secret` and
+KVNODE_PEER_SECRET have the key `peer_secret`. Any other variable has its own name as the key, and its entry in
+`extraEnv` as the value. `hcl` holds the text of all inline configuration. Helm cannot parse HCL, so callers search that
+text.
 */}}
 {{- define "kvnode.givenSettings" -}}
 {{- $given := deepCopy .Values.settings -}}

@@ -17,13 +17,24 @@ data:
 {{- if gt (int .Values.replicas) 0 }}
 ---
 {{- /*
-This runs after a restore, which imports ACLs only into a cluster that has none, and is then kept, because its log lists the
-restored objects that it deleted. It needs retries because some nodes may not have ACLs enabled yet during a rolling restart.
-A late retry is harmless, because it reads the current ConfigMap. Without pods it could only fail, so the upgrade that starts them runs it.
+This runs after a restore, which imports ACLs only into a cluster that has none, and is then kept, because its log lists
+the restored objects that it deleted. It needs retries because some nodes may not have ACLs enabled yet during a rolling
+restart. A late retry is harmless, because it reads the current ConfigMap. Without pods it could only fail, so the
+upgrade that starts them runs it.
 */}}
 {{- $restores := not (empty (include "kvnode.restores" .)) }}
 {{- $deadline := add 900 ($restores | ternary .Values.restore.activeDeadlineSeconds 0) }}
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "acl" "hook" "post-install,post-upgrade,post-rollback" "weight" 5 "keep" $restores "persists" (include "kvnode.isOffline" .) "retries" 8 "deadline" $deadline "pod" (include "kvnode.aclPod" .) "input" (include "kvnode.aclDocument" .)) }}
+{{ include "kvnode.hookJob" (dict "root" .
+  "name" $name
+  "component" "acl"
+  "hook" "post-install,post-upgrade,post-rollback"
+  "weight" 5
+  "keep" $restores
+  "persists" (include "kvnode.isOffline" .)
+  "retries" 8
+  "deadline" $deadline
+  "pod" (include "kvnode.aclPod" .)
+  "input" (include "kvnode.aclDocument" .)) }}
 {{- end }}
 {{- if .Values.acl.kubernetes.enabled }}
 ---
@@ -36,7 +47,10 @@ automountServiceAccountToken: false
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $reviewer "component" "acl" "annotations" (dict "kubernetes.io/service-account.name" $reviewer)) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" $reviewer
+    "component" "acl"
+    "annotations" (dict "kubernetes.io/service-account.name" $reviewer)) | nindent 2 }}
 # Kubernetes fills in the token.
 type: kubernetes.io/service-account-token
 ---
@@ -44,7 +58,8 @@ type: kubernetes.io/service-account-token
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  {{- omit (include "kvnode.metadata" (dict "root" . "name" (printf "%s-%s" .Release.Namespace $reviewer) "component" "acl") | fromYaml) "namespace" | toYaml | nindent 2 }}
+  {{- $binding := dict "root" . "name" (printf "%s-%s" .Release.Namespace $reviewer) "component" "acl" }}
+  {{- omit (include "kvnode.metadata" $binding | fromYaml) "namespace" | toYaml | nindent 2 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole

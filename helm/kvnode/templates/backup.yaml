@@ -7,7 +7,10 @@
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $name "component" "backup" "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" $name
+    "component" "backup"
+    "annotations" (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 spec:
   accessModes:
     {{- toYaml .Values.backup.accessModes | nindent 4 }}
@@ -27,7 +30,9 @@ template.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  {{- include "kvnode.jobMetadata" (dict "root" . "name" (printf "%s-%s" ($name | trunc 58 | trimSuffix "-") (sha256sum $pod | trunc 4)) "component" "backup") | nindent 2 }}
+  {{- include "kvnode.jobMetadata" (dict "root" .
+    "name" (printf "%s-%s" ($name | trunc 58 | trimSuffix "-") (sha256sum $pod | trunc 4))
+    "component" "backup") | nindent 2 }}
 spec:
   backoffLimit: 3
   template:
@@ -80,7 +85,9 @@ spec:
 {{- define "kvnode.backupPod" -}}
 {{- $claim := .Values.backup.existingClaim | default (include "kvnode.backupName" .) -}}
 {{- $s3 := .Values.backup.s3 -}}
-{{ include "kvnode.jobPod" (dict "root" . "account" (empty $s3.url | ternary "" $s3.serviceAccountName) "fsGroup" true) }}
+{{ include "kvnode.jobPod" (dict "root" .
+  "account" (empty $s3.url | ternary "" $s3.serviceAccountName)
+  "fsGroup" true) }}
 {{- $upload := .Values.backup.upload.image }}
 {{- if $upload }}
 # Saving is an init container, so the upload starts only after the snapshot has been checked.

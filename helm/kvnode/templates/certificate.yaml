@@ -7,7 +7,7 @@ metadata:
 spec:
   secretName: {{ include "kvnode.tlsSecretName" . | quote }}
   issuerRef:
-    {{- toYaml (dict "name" .Values.tls.certManager.issuerRef.name "kind" .Values.tls.certManager.issuerRef.kind "group" .Values.tls.certManager.issuerRef.group) | nindent 4 }}
+    {{- pick .Values.tls.certManager.issuerRef "name" "kind" "group" | toYaml | nindent 4 }}
   duration: {{ .Values.tls.certManager.duration }}
   renewBefore: {{ .Values.tls.certManager.renewBefore }}
   privateKey:

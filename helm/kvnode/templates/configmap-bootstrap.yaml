@@ -8,7 +8,9 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   {{- $annotations := .Values.peerSecret.automatic | empty | ternary dict (dict "kvnode/peer-secret" "automatic") }}
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.bootstrapName" .) "annotations" $annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.bootstrapName" .)
+    "annotations" $annotations) | nindent 2 }}
 data:
   {{- if and .Values.bootstrap (gt (int .Values.replicas) 0) }}
   {{- range until (int .Values.replicas) }}

@@ -1,11 +1,11 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-The nodes read `settings` from a pod annotation. They read this ConfigMap only if `extraVolumes` mounts it, or if they are from a
-chart up to 0.6.0.
+The nodes read `settings` from a pod annotation. They read this ConfigMap only if `extraVolumes` mounts it, or if they
+are from a chart up to 0.6.0.
 
-In all other cases, a patch of `data` would have no effect. Omitting the object would hide that, because kustomize ignores a patch
-whose target matches nothing. The file is therefore in `binaryData`: a pod mounts it alike, but the API server rejects the same key
-in `data`. kvnode.settingsFiles in _live.tpl decides its content.
+In all other cases, a patch of `data` would have no effect. Omitting the object would hide that, because kustomize
+ignores a patch whose target matches nothing. The file is therefore in `binaryData`: a pod mounts it alike, but the API
+server rejects the same key in `data`. kvnode.settingsFiles in _live.tpl decides its content.
 */ -}}
 {{- $name := include "kvnode.settingsName" . }}
 {{- $reference := printf `"name":%q` $name }}

@@ -3,7 +3,9 @@
 apiVersion: gateway.networking.k8s.io/v1
 kind: HTTPRoute
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "component" "client" "annotations" .Values.httpRoute.annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "component" "client"
+    "annotations" .Values.httpRoute.annotations) | nindent 2 }}
 spec:
   parentRefs:
     {{- include "kvnode.evaluated" (dict "value" .Values.httpRoute.parentRefs "root" $) | nindent 4 }}

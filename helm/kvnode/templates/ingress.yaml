@@ -1,11 +1,17 @@
 {{- include "kvnode.values" . -}}
 {{- if .Values.ingress.enabled }}
-{{- /* ingress-nginx uses plain HTTP to the pods by default. For other controllers, see docs/operations/kubernetes/platforms.md. */}}
-{{- $annotations := include "kvnode.https" . | empty | ternary dict (dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS") }}
+{{- /*
+ingress-nginx uses plain HTTP to the pods by default. For other controllers, see
+docs/operations/kubernetes/platforms.md.
+*/}}
+{{- $backend := dict "nginx.ingress.kubernetes.io/backend-protocol" "HTTPS" }}
+{{- $annotations := include "kvnode.https" . | empty | ternary dict $backend }}
 apiVersion: networking.k8s.io/v1
 kind: Ingress
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "component" "client" "annotations" (merge (dict) .Values.ingress.annotations $annotations)) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "component" "client"
+    "annotations" (merge (dict) .Values.ingress.annotations $annotations)) | nindent 2 }}
 spec:
   {{- with .Values.ingress.className }}
   ingressClassName: {{ . | quote }}

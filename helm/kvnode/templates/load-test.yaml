@@ -4,7 +4,9 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  {{- include "kvnode.jobMetadata" (dict "root" . "name" (include "kvnode.named" (list . "load-test" "CronJob")) "component" "test") | nindent 2 }}
+  {{- include "kvnode.jobMetadata" (dict "root" .
+    "name" (include "kvnode.named" (list . "load-test" "CronJob"))
+    "component" "test") | nindent 2 }}
 spec:
   schedule: "@yearly"
   suspend: true
@@ -25,7 +27,8 @@ containers:
   - name: load
     {{- include "kvnode.imageFields" . | nindent 4 }}
     args:
-      {{- concat (list "bench" "--verify" "--prefix=load-test/$(POD_NAME)/") .Values.loadTest.args | toYaml | nindent 6 }}
+      {{- $command := list "bench" "--verify" "--prefix=load-test/$(POD_NAME)/" }}
+      {{- concat $command .Values.loadTest.args | toYaml | nindent 6 }}
     env:
       {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}
       - name: POD_NAME

@@ -4,26 +4,32 @@ Allow all egress and no ingress for Job pods. In a default-deny namespace they c
 the API server or backup storage. Hooks that run before the release's objects exist get a temporary policy of their own.
 */ -}}
 {{- if .Values.networkPolicy.enabled }}
-{{- $hasJobs := or .Values.backup.enabled .Values.restore.enabled .Values.loadTest.enabled (include "kvnode.runsFirst" .) }}
+{{- $hasHooks := include "kvnode.runsFirst" . }}
+{{- $hasJobs := or .Values.backup.enabled .Values.restore.enabled .Values.loadTest.enabled $hasHooks }}
 {{- if or $hasJobs .Values.tests.enabled }}
 {{- /*
-The policy for `helm test` is not a hook, because `helm test --logs` expects every test hook to be a pod. Its name differs
-from that of the hook which a failed test of chart 0.2.0 leaves behind.
+The policy for `helm test` is not a hook, because `helm test --logs` expects every test hook to be a pod. Its name
+differs from that of the hook which a failed test of chart 0.2.0 leaves behind.
 */}}
 {{- $purpose := $hasJobs | empty | ternary "test" "jobs" }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.named" (list . $purpose)) "component" $purpose) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.named" (list . $purpose))
+    "component" $purpose) | nindent 2 }}
 spec:
   {{- include "kvnode.jobTraffic" . | nindent 2 }}
 {{- end }}
 ---
-{{- if include "kvnode.runsFirst" . }}
+{{- if $hasHooks }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.named" (list . "jobs-hook")) "component" "jobs" "annotations" (include "kvnode.hookAnnotations" "pre-install,pre-upgrade" | fromYaml)) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.named" (list . "jobs-hook"))
+    "component" "jobs"
+    "annotations" (include "kvnode.hookAnnotations" "pre-install,pre-upgrade" | fromYaml)) | nindent 2 }}
 spec:
   {{- include "kvnode.jobTraffic" . | nindent 2 }}
 {{- end }}

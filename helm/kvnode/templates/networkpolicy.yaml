@@ -64,7 +64,8 @@ spec:
     {{- end }}
     {{- if and .Values.acl.enabled .Values.acl.oidc.enabled }}
     {{- $url := urlParse .Values.acl.oidc.discoveryURL }}
-    {{- $port := regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default (eq $url.scheme "http" | ternary "80" "443") }}
+    {{- $defaultPort := eq $url.scheme "http" | ternary "80" "443" }}
+    {{- $port := regexFind ":[0-9]+$" $url.host | trimPrefix ":" | default $defaultPort }}
     # No selector can match the host name of the OIDC provider, whose keys and tokens may also be on other hosts.
     - ports:
         {{- range list "443" $port | uniq }}

@@ -4,7 +4,10 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "labels" $monitor.labels "annotations" $monitor.annotations "namespace" $monitor.namespace) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "labels" $monitor.labels
+    "annotations" $monitor.annotations
+    "namespace" $monitor.namespace) | nindent 2 }}
 spec:
   {{- if $monitor.namespace }}
   namespaceSelector:

@@ -5,11 +5,14 @@
 {{- $storage := .Values.persistence }}
 {{- $mode := default $storage.mode .Values.readReplicas.mode }}
 {{- $replicas := include "kvnode.readerCount" . }}
-{{- $annotations := merge (empty $replicas | ternary (dict "kvnode/replicas" "omitted") dict) .Values.statefulSetAnnotations }}
+{{- $marker := empty $replicas | ternary (dict "kvnode/replicas" "omitted") dict }}
+{{- $annotations := merge $marker .Values.statefulSetAnnotations }}
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.readHeadless" .) "component" "reader-peers") | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.readHeadless" .)
+    "component" "reader-peers") | nindent 2 }}
 spec:
   clusterIP: None
   # A read replica becomes ready only after the leader has reached it by name.
@@ -30,16 +33,25 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $name "component" "reader-client" "labels" .Values.readReplicas.service.labels "annotations" .Values.readReplicas.service.annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" $name
+    "component" "reader-client"
+    "labels" .Values.readReplicas.service.labels
+    "annotations" .Values.readReplicas.service.annotations) | nindent 2 }}
 spec:
-  {{- include "kvnode.serviceSpec" (dict "root" . "service" .Values.readReplicas.service "path" "readReplicas.service") | nindent 2 }}
+  {{- include "kvnode.serviceSpec" (dict "root" .
+    "service" .Values.readReplicas.service
+    "path" "readReplicas.service") | nindent 2 }}
   selector:
     {{- toYaml $selector | nindent 4 }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" $name "component" "reader" "annotations" $annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" $name
+    "component" "reader"
+    "annotations" $annotations) | nindent 2 }}
 spec:
   serviceName: {{ include "kvnode.readHeadless" . }}
   {{- with $replicas }}
@@ -65,10 +77,19 @@ spec:
         {{- toYaml (merge (dict) $selector .Values.podLabels .Values.commonLabels) | nindent 8 }}
       {{- include "kvnode.podAnnotations" . | nindent 6 }}
     spec:
-      {{- include "kvnode.podSpec" (dict "root" . "component" "reader" "own" $name "headless" (include "kvnode.readHeadless" .) "selector" $selector "mode" $mode) | nindent 6 }}
+      {{- include "kvnode.podSpec" (dict "root" .
+        "component" "reader"
+        "own" $name
+        "headless" (include "kvnode.readHeadless" .)
+        "selector" $selector
+        "mode" $mode) | nindent 6 }}
   {{- if eq $mode "perPod" }}
   volumeClaimTemplates:
-    - {{- include "kvnode.claimTemplate" (dict "root" . "selector" $selector "size" (default $storage.perPod.size .Values.readReplicas.size) "class" .Values.readReplicas.storageClass "own" $name) | nindent 6 }}
+    - {{- include "kvnode.claimTemplate" (dict "root" .
+        "selector" $selector
+        "size" (default $storage.perPod.size .Values.readReplicas.size)
+        "class" .Values.readReplicas.storageClass
+        "own" $name) | nindent 6 }}
   {{- end }}
 {{- if .Values.podDisruptionBudget.enabled }}
 ---

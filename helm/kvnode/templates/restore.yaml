@@ -2,13 +2,24 @@
 {{- /* This runs only after the first install. Upgrades never restore a snapshot. */ -}}
 {{- if .Values.restore.enabled }}
 {{- $name := include "kvnode.named" (list . "restore" "Job") }}
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "restore" "hook" "post-install" "keep" true "showsLog" true "finalExitCode" 3 "retries" 3 "deadline" .Values.restore.activeDeadlineSeconds "pod" (include "kvnode.restorePod" .)) }}
+{{ include "kvnode.hookJob" (dict "root" .
+  "name" $name
+  "component" "restore"
+  "hook" "post-install"
+  "keep" true
+  "showsLog" true
+  "finalExitCode" 3
+  "retries" 3
+  "deadline" .Values.restore.activeDeadlineSeconds
+  "pod" (include "kvnode.restorePod" .)) }}
 {{- end }}
 
 {{- define "kvnode.restorePod" -}}
 {{- $url := .Values.restore.s3Url -}}
 {{- $identity := .Values.restore.identity -}}
-{{ include "kvnode.jobPod" (dict "root" . "account" (empty $url | ternary "" .Values.backup.s3.serviceAccountName) "fsGroup" true) }}
+{{ include "kvnode.jobPod" (dict "root" .
+  "account" (empty $url | ternary "" .Values.backup.s3.serviceAccountName)
+  "fsGroup" true) }}
 containers:
   - name: restore
     {{- include "kvnode.imageFields" . | nindent 4 }}

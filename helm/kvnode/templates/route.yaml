@@ -3,7 +3,9 @@
 apiVersion: route.openshift.io/v1
 kind: Route
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "component" "client" "annotations" .Values.openshift.route.annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "component" "client"
+    "annotations" .Values.openshift.route.annotations) | nindent 2 }}
 spec:
   {{- with .Values.openshift.route.host }}
   host: {{ . | quote }}

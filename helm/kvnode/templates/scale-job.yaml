@@ -5,10 +5,24 @@ every sync, including the first, so the Job checks that the StatefulSet exists a
 */ -}}
 {{- if and .Values.membership.preUpgradeHook (gt (int .Values.replicas) 0) }}
 {{- $name := include "kvnode.named" (list . "scale" "Job") }}
-{{- $rule := dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list (include "kvnode.fullname" .)) "verbs" (list "get") }}
-{{ include "kvnode.jobAccount" (dict "root" . "name" $name "component" "scale" "hook" "pre-upgrade" "rules" (list $rule)) }}
+{{- $rule := dict
+  "apiGroups" (list "apps")
+  "resources" (list "statefulsets")
+  "resourceNames" (list (include "kvnode.fullname" .))
+  "verbs" (list "get") }}
+{{ include "kvnode.jobAccount" (dict "root" .
+  "name" $name
+  "component" "scale"
+  "hook" "pre-upgrade"
+  "rules" (list $rule)) }}
 ---
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "scale" "hook" "pre-upgrade" "retries" 2 "deadline" 300 "pod" (include "kvnode.scalePod" .)) }}
+{{ include "kvnode.hookJob" (dict "root" .
+  "name" $name
+  "component" "scale"
+  "hook" "pre-upgrade"
+  "retries" 2
+  "deadline" 300
+  "pod" (include "kvnode.scalePod" .)) }}
 {{- end }}
 
 {{- define "kvnode.scalePod" -}}

@@ -8,29 +8,59 @@ it without a restart.
 {{- $name := include "kvnode.named" (list . "secrets" "CronJob") }}
 {{- $generated := include "kvnode.generatesTls" . }}
 {{- $names := list }}
-{{- if $generated }}{{ $names = concat $names (list (include "kvnode.tlsSecretName" .) (printf "%s-ca" (include "kvnode.tlsSecretName" .))) }}{{ end }}
-{{- if include "kvnode.generatesPeerSecret" . }}{{ $names = append $names (include "kvnode.peerSecretName" .) }}{{ end }}
+{{- $tlsSecret := include "kvnode.tlsSecretName" . }}
+{{- if $generated }}{{ $names = list $tlsSecret (printf "%s-ca" $tlsSecret) }}{{ end }}
+{{- if include "kvnode.generatesPeerSecret" . }}
+{{- $names = append $names (include "kvnode.peerSecretName" .) }}
+{{- end }}
 {{- if include "kvnode.acl" . }}{{ $names = append $names (include "kvnode.aclName" .) }}{{ end }}
-{{- $mend := dict "apiGroups" (list "") "resources" (list "secrets") "resourceNames" $names "verbs" (list "get" "patch") }}
+{{- $update := dict
+  "apiGroups" (list "")
+  "resources" (list "secrets")
+  "resourceNames" $names
+  "verbs" (list "get" "patch") }}
 {{- /* RBAC cannot limit "create" to a name, so this permission exists only while the hook runs. */}}
-{{- $make := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
-{{- $rules := list $make $mend }}
+{{- $create := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
+{{- $rules := list $create $update }}
 {{- /* `kubectl apply` does not delete hooks, so the Job has its RoleBinding deleted with itself. */}}
 {{- $isOffline := include "kvnode.isOffline" . }}
 {{- if $isOffline }}
-{{- $rules = append $rules (dict "apiGroups" (list "rbac.authorization.k8s.io") "resources" (list "rolebindings") "resourceNames" (list $name) "verbs" (list "patch" "delete")) }}
+{{- $rules = append $rules (dict
+  "apiGroups" (list "rbac.authorization.k8s.io")
+  "resources" (list "rolebindings")
+  "resourceNames" (list $name)
+  "verbs" (list "patch" "delete")) }}
 {{- end }}
 {{- if .Values.peerSecret.automatic }}
-{{- $rules = append $rules (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list (include "kvnode.fullname" .)) "verbs" (list "get")) }}
+{{- $rules = append $rules (dict
+  "apiGroups" (list "apps")
+  "resources" (list "statefulsets")
+  "resourceNames" (list (include "kvnode.fullname" .))
+  "verbs" (list "get")) }}
 {{- end }}
-{{ include "kvnode.jobAccount" (dict "root" . "name" $name "component" "secrets" "hook" "pre-install,pre-upgrade" "rules" $rules) }}
+{{ include "kvnode.jobAccount" (dict "root" .
+  "name" $name
+  "component" "secrets"
+  "hook" "pre-install,pre-upgrade"
+  "rules" $rules) }}
 ---
-{{- $pod := include "kvnode.secretsPod" (dict "root" . "name" $name "generated" $generated "automatic" .Values.peerSecret.automatic "temporary" $isOffline) }}
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "secrets" "hook" "pre-install,pre-upgrade" "weight" -10 "retries" 5 "deadline" 300 "pod" $pod) }}
+{{- $pod := include "kvnode.secretsPod" (dict "root" .
+  "name" $name
+  "generated" $generated
+  "automatic" .Values.peerSecret.automatic
+  "temporary" $isOffline) }}
+{{ include "kvnode.hookJob" (dict "root" .
+  "name" $name
+  "component" "secrets"
+  "hook" "pre-install,pre-upgrade"
+  "weight" -10
+  "retries" 5
+  "deadline" 300
+  "pod" $pod) }}
 {{- if $generated }}
 ---
 {{- $renewal := include "kvnode.named" (list . "renewal" "CronJob") }}
-{{ include "kvnode.jobAccount" (dict "root" . "name" $renewal "component" "secrets" "rules" (list $mend)) }}
+{{ include "kvnode.jobAccount" (dict "root" . "name" $renewal "component" "secrets" "rules" (list $update)) }}
 ---
 apiVersion: batch/v1
 kind: CronJob
@@ -49,7 +79,8 @@ spec:
         metadata:
           {{- include "kvnode.jobPodMetadata" (dict "root" . "component" "secrets") | nindent 10 }}
         spec:
-          {{- include "kvnode.withJobExtras" (list . (include "kvnode.secretsPod" (dict "root" . "name" $renewal "generated" $generated))) | nindent 10 }}
+          {{- $renewalPod := include "kvnode.secretsPod" (dict "root" . "name" $renewal "generated" $generated) }}
+          {{- include "kvnode.withJobExtras" (list . $renewalPod) | nindent 10 }}
 {{- end }}
 {{- end }}
 

@@ -3,7 +3,11 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.named" (list . "dns" "Service")) "component" "dns" "labels" .Values.dnsService.labels "annotations" .Values.dnsService.annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.named" (list . "dns" "Service"))
+    "component" "dns"
+    "labels" .Values.dnsService.labels
+    "annotations" .Values.dnsService.annotations) | nindent 2 }}
 spec:
   type: ClusterIP
   {{- with .Values.dnsService.clusterIP }}

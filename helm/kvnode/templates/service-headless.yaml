@@ -2,7 +2,11 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.headless" .) "component" "peers" "labels" .Values.headlessService.labels "annotations" .Values.headlessService.annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.headless" .)
+    "component" "peers"
+    "labels" .Values.headlessService.labels
+    "annotations" .Values.headlessService.annotations) | nindent 2 }}
 spec:
   clusterIP: None
   # Pods must discover each other before they are ready, because readiness requires an elected leader.

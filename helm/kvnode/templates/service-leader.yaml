@@ -3,7 +3,11 @@
 apiVersion: v1
 kind: Service
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "name" (include "kvnode.leaderName" .) "component" "leader" "labels" .Values.leaderService.labels "annotations" .Values.leaderService.annotations) | nindent 2 }}
+  {{- include "kvnode.metadata" (dict "root" .
+    "name" (include "kvnode.leaderName" .)
+    "component" "leader"
+    "labels" .Values.leaderService.labels
+    "annotations" .Values.leaderService.annotations) | nindent 2 }}
 spec:
   {{- include "kvnode.serviceSpec" (dict "root" . "service" .Values.leaderService "path" "leaderService") | nindent 2 }}
   selector:

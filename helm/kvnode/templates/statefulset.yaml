@@ -35,14 +35,22 @@ spec:
     metadata:
       {{- /* Omit the chart version, so that a chart upgrade alone does not restart the pods. */}}
       labels:
-        {{- toYaml (merge (include "kvnode.selectorLabels" . | fromYaml) .Values.podLabels .Values.commonLabels) | nindent 8 }}
+        {{- toYaml (merge (dict) $selector .Values.podLabels .Values.commonLabels) | nindent 8 }}
       {{- include "kvnode.podAnnotations" . | nindent 6 }}
     spec:
-      {{- include "kvnode.podSpec" (dict "root" . "component" "server" "own" $fullname "headless" (include "kvnode.headless" .) "selector" $selector "mode" $storage.mode) | nindent 6 }}
+      {{- include "kvnode.podSpec" (dict "root" .
+        "component" "server"
+        "own" $fullname
+        "headless" (include "kvnode.headless" .)
+        "selector" $selector
+        "mode" $storage.mode) | nindent 6 }}
   {{- if or (eq $storage.mode "perPod") .Values.extraVolumeClaimTemplates }}
   volumeClaimTemplates:
     {{- if eq $storage.mode "perPod" }}
-    - {{- include "kvnode.claimTemplate" (dict "root" . "selector" $selector "size" $storage.perPod.size "own" $fullname) | nindent 6 }}
+    - {{- include "kvnode.claimTemplate" (dict "root" .
+        "selector" $selector
+        "size" $storage.perPod.size
+        "own" $fullname) | nindent 6 }}
     {{- end }}
     {{- with .Values.extraVolumeClaimTemplates }}
     {{- include "kvnode.evaluated" (dict "value" . "root" $) | nindent 4 }}

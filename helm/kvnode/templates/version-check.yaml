@@ -1,31 +1,53 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-Stop an upgrade or a rollback before it changes any pod, if its image cannot start, rejects the settings or is too old for the data.
-`helm rollback` runs the hooks of the revision that it returns to. `kubectl apply` cannot wait for a Job, so it gets none.
+Stop an upgrade or a rollback before it changes any pod, if its image cannot start, rejects the settings or is too old
+for the data. `helm rollback` runs the hooks of the revision that it returns to. `kubectl apply` cannot wait for a Job,
+so it gets none.
 */ -}}
 {{- if and .Values.versionCheck.enabled (not (include "kvnode.isOffline" .)) }}
 {{- $name := include "kvnode.named" (list . "version-check") }}
-{{ include "kvnode.hookJob" (dict "root" . "name" $name "component" "version-check" "hook" "pre-upgrade,pre-rollback" "weight" -5 "retries" 0 "deadline" 240 "showsLog" true "podAnnotations" (include "kvnode.checkedFiles" . | fromJson) "pod" (include "kvnode.versionCheckPod" .)) }}
+{{ include "kvnode.hookJob" (dict "root" .
+  "name" $name
+  "component" "version-check"
+  "hook" "pre-upgrade,pre-rollback"
+  "weight" -5
+  "retries" 0
+  "deadline" 240
+  "showsLog" true
+  "podAnnotations" (include "kvnode.checkedFiles" . | fromJson)
+  "pod" (include "kvnode.versionCheckPod" .)) }}
 {{- end }}
 
 {{/*
-The Job's input, as pod annotations: a voter's settings, arguments and variables. The Job mounts none of the objects that they
-refer to, because this upgrade may be about to create or correct those.
+The Job's input, as pod annotations: a voter's settings, arguments and variables. The Job mounts none of the objects
+that they refer to, because this upgrade may be about to create or correct those.
 */}}
 {{- define "kvnode.checkedFiles" -}}
 {{- $fullname := include "kvnode.fullname" . -}}
-{{- $pod := include "kvnode.podSpec" (dict "root" . "component" "server" "own" $fullname "headless" (include "kvnode.headless" .) "selector" dict "mode" .Values.persistence.mode) | fromYaml -}}
+{{- $pod := include "kvnode.podSpec" (dict "root" .
+  "component" "server"
+  "own" $fullname
+  "headless" (include "kvnode.headless" .)
+  "selector" dict
+  "mode" .Values.persistence.mode) | fromYaml -}}
 {{- $container := first $pod.containers -}}
 {{- /* Stand-ins for the chart's own references, whose values are always valid. */ -}}
 {{- $token := "00000000-0000-4000-8000-000000000001" -}}
-{{- $standIns := dict "POD_NAME" (printf "%s-0" $fullname) "POD_NAMESPACE" .Release.Namespace "KVNODE_ACL_INITIAL_MANAGEMENT" $token "KVNODE_ACL_DNS_TOKEN" $token -}}
+{{- $standIns := dict
+  "POD_NAME" (printf "%s-0" $fullname)
+  "POD_NAMESPACE" .Release.Namespace
+  "KVNODE_ACL_INITIAL_MANAGEMENT" $token
+  "KVNODE_ACL_DNS_TOKEN" $token -}}
 {{- $env := list -}}
 {{- range $container.env -}}
-{{- $env = append $env (and (hasKey $standIns .name) (hasKey . "valueFrom") | ternary (dict "name" .name "value" (get $standIns .name)) .) -}}
+{{- $hasStandIn := and (hasKey $standIns .name) (hasKey . "valueFrom") -}}
+{{- $env = append $env ($hasStandIn | ternary (dict "name" .name "value" (get $standIns .name)) .) -}}
 {{- end -}}
 {{- $isHidden := not (empty (include "kvnode.hasHiddenSettings" .)) -}}
 {{- /* The image's entry point reads /consul/config. */ -}}
-{{- range $container.volumeMounts }}{{ if regexMatch "^/consul(/config(/.*)?)?$" (clean .mountPath) }}{{ $isHidden = true }}{{ end }}{{ end -}}
+{{- range $container.volumeMounts -}}
+{{- if regexMatch "^/consul(/config(/.*)?)?$" (clean .mountPath) }}{{ $isHidden = true }}{{ end -}}
+{{- end -}}
 {{- $node := dict "args" (rest $container.args) "env" $env "hasHiddenSettings" $isHidden -}}
 {{- $settings := include "kvnode.replacesSettings" . | empty | ternary .Values.settings dict -}}
 {{- dict "kvnode/node" (toJson $node) "kvnode/settings" (toJson $settings) | toJson -}}

@@ -1,10 +1,17 @@
 {{- include "kvnode.values" . -}}
-{{- /* The pod stays after the test, because `helm test --logs` reads its log afterwards. `kubectl apply` would run it. */ -}}
+{{- /*
+The pod stays after the test, because `helm test --logs` reads its log afterwards. `kubectl apply` would run it.
+*/ -}}
 {{- if and .Values.tests.enabled (not (include "kvnode.isOffline" .)) }}
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "kvnode.jobMetadata" (dict "pod" true "root" . "name" (include "kvnode.named" (list . "test")) "component" "test" "annotations" (dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation")) | nindent 2 }}
+  {{- include "kvnode.jobMetadata" (dict
+    "pod" true
+    "root" .
+    "name" (include "kvnode.named" (list . "test"))
+    "component" "test"
+    "annotations" (dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation")) | nindent 2 }}
 spec:
   activeDeadlineSeconds: 300
   {{- include "kvnode.withJobExtras" (list . (include "kvnode.testPod" .)) | nindent 2 }}
