@@ -27,4 +27,4 @@ data:
 {{- else }}
 binaryData: {{ toJson $files }}
 {{- end }}
-{{- end }}
+{{- end -}}
