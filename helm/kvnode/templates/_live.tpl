@@ -4,7 +4,7 @@ templates learn about the cluster only through these helpers.
 
 `lookup` reads StatefulSets, ConfigMaps and claims in the release's namespace, and no Secrets. Use it only to preserve
 what a running release already has. Under `helm template` and Argo CD it finds nothing, so every rendering looks like a
-new install. docs/operations/kubernetes/gitops.md lists the values to set there.
+new install. docs/operations/kubernetes/gitops.md lists the values to set there. Neither prints the notes.
 
   Helper            With a running release                        Under `helm template` and Argo CD
   settleName        keeps a name that starts with a digit         puts the chart's name before the digit
@@ -293,4 +293,16 @@ The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwn
 {{- if eq (dig "configMap" "name" "" .) (include "kvnode.settingsName" $) }}true{{ end -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* For the notes: non-empty if the existing voters have a different image. */}}
+{{- define "kvnode.changesImage" -}}
+{{- with include "kvnode.liveVoters" . | fromJson -}}
+{{- if ne (first .template.spec.containers).image (include "kvnode.image" $) -}}true{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* For the notes: non-empty if an upgrade finds no StatefulSet, as after scripts/grow-volumes.sh. */}}
+{{- define "kvnode.recreatesVoters" -}}
+{{- if and .Release.IsUpgrade (not (include "kvnode.liveVoters" . | fromJson)) -}}true{{- end -}}
 {{- end -}}

@@ -91,3 +91,21 @@
 {{- fail "ingress.hosts: at least one host is required" -}}
 {{- end -}}
 {{- end -}}
+
+{{/* For the notes: the `enabled` value of each disabled section whose other values differ from the defaults. */}}
+{{- define "kvnode.unusedSections" -}}
+{{- $off := list -}}
+{{- range $name, $defaults := omit (.Files.Get "files/defaults.json" | fromJson) "openshift" -}}
+{{- if and (kindIs "map" $defaults) (hasKey $defaults "enabled") -}}
+{{- $given := get $.Values $name -}}
+{{- $plain := dict -}}
+{{- include "kvnode.filled" (list $plain $defaults true) -}}
+{{- /* The restore Job uses values from the backup section. */}}
+{{- $used := or $given.enabled (and (eq $name "backup") $.Values.restore.enabled) -}}
+{{- if not (or $used (eq (omit $given "enabled" | toJson) (omit $plain "enabled" | toJson))) -}}
+{{- $off = append $off (printf "%s.enabled" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- join ", " $off -}}
+{{- end -}}

@@ -885,6 +885,11 @@ def test_notes_reflect_the_values(values: str) -> None:
     assert warned in ([], ["of which 1 may fail"])
 
 
+@pytest.mark.parametrize("name", ["default", "production"])
+def test_notes_of_an_install_fit_one_screen(name: str) -> None:
+    assert 0 < len(notes(values_of(name)).splitlines()) <= 24
+
+
 def test_notes_warn_only_if_the_network_policy_blocks_health_checks() -> None:
     assert "networkPolicy.extraEgress" in notes("replicas: 3")
     for values in ("enabled: false", "allowHealthChecks: true", "extraEgress: [{}]"):

@@ -63,6 +63,12 @@ def _unknown(
             yield from _unknown(value, properties[key], root, f"{at}{key}.")
 
 
+def test_only_one_template_reads_the_cluster() -> None:
+    reads = re.compile(r'lookup "|\.Capabilities|\.Release\.Is|"kvnode\.live')
+    templates = (CHART / "templates").rglob("*.*")
+    assert [path.name for path in templates if reads.search(path.read_text())] == ["_live.tpl"]
+
+
 def test_versions_agree() -> None:
     chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
     assert chart["appVersion"] == __version__

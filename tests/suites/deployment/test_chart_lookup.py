@@ -436,3 +436,25 @@ def test_autoscaled_count_is_omitted_unless_that_would_reset_it(
     readers = the(upgraded(name, api, "a", VALUES), "StatefulSet", "a-kvnode-read")
     assert readers["spec"].get("replicas") == rendered
     assert ("annotations" in readers["metadata"]) is (rendered is None)
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [
+        ({}, []),
+        ({"image": {"tag": "new"}}, ["upgrade status"]),
+        ({"persistence": {"perPod": {"size": "500Mi"}}}, ["they keep 1Gi"]),
+        ({"persistence": {"perPod": {"size": "5Gi"}}}, ["grow-volumes.sh default n-kvnode 5Gi"]),
+    ],
+)
+def test_changed_image_or_volume_size_is_reported(
+    api: str, monkeypatch: pytest.MonkeyPatch, values: dict[str, Any], expected: list[str]
+) -> None:
+    live = the(render("helm-4", release="n"), "StatefulSet") | {"metadata": owned("n-kvnode")}
+    monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/n-kvnode", live)
+    command = ["install", "n", "--dry-run=server", "--disable-openapi-validation"]
+    done = helm("helm-3.17", [*command, "--kube-apiserver", api], values, crds=())
+    output = done.stdout.partition("\nNOTES:\n")[2] + done.stderr
+    assert ("is deployed" in output) is not ("grow-volumes.sh" in output), output
+    messages = ["upgrade status", "they keep 1Gi", "grow-volumes.sh default n-kvnode 5Gi"]
+    assert [message for message in messages if message in output] == expected
