@@ -100,6 +100,8 @@ class Process:
     def start_over(self) -> NoReturn:
         """Replace this process with a fresh one that has the same process ID and arguments."""
         signals.hold()
+        if self.stop.is_set():
+            signal.raise_signal(signal.SIGTERM)  # stays pending, so that the new process stops
         self._logs.close()
         os.execv(sys.executable, sys.orig_argv)
 

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import socket
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.agent.process import Process
 from kvnode.config import Config
+from kvnode.process import signals
 from kvnode.process.event_loop import loop_factory
 from kvnode.process.logs import Logs
 from tests.support.waiting import until
@@ -61,3 +64,16 @@ def test_stop_signal_counts_once_if_it_arrives_while_the_loop_reads_another(fact
     with asyncio.Runner(loop_factory=factory) as runner:
         runner.run(run())
     assert ended == []
+
+
+@pytest.mark.parametrize("is_stopping", [True, False])
+def test_request_to_stop_survives_a_restart_after_healing(is_stopping, monkeypatch):
+    monkeypatch.setattr(os, "execv", Mock())
+    process = Process(Config(), Mock())
+    if is_stopping:
+        process.stop.set()
+    with signals.held():
+        process.start_over()
+        if is_pending := signal.SIGTERM in signal.sigpending():
+            signal.sigwait([signal.SIGTERM])
+    assert is_pending is is_stopping
