@@ -56,6 +56,7 @@ class RunSummary:
     is_generator_limit: bool
     is_generator_starved: bool
     unsuccessful_percent: float
+    lost_keys: int
     rounds: dict[str, list[float]]
     """The value in each round for some labels of ``figures``. A latency is infinite if it is a failure."""
     leader_changes: list[float]
@@ -108,6 +109,7 @@ class RunSummary:
             is_generator_limit=bool(generator_limit(document)),
             is_generator_starved=is_starved(document),
             unsuccessful_percent=unsuccessful_percent(document) or 0.0,
+            lost_keys=len(document.get("verified", {}).get("lost", ())),
             rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],

@@ -34,8 +34,7 @@ def print_run(document: dict[str, Any], output: Output, html: Path | None) -> bo
         emit_table(OPERATION_COLUMNS, run.operations)
         _print_totals(document)
         _print_histogram(run.histogram)
-    for warning in run.warnings:
-        print_message(f"kvnode: warning: {warning}")
+    print_warnings(run)
     write_html([run], html)
     for lost in document.get("verified", {}).get("lost", [])[:_LOST_WRITES_PRINTED_MAX]:
         print_message(
@@ -43,6 +42,14 @@ def print_run(document: dict[str, Any], output: Output, html: Path | None) -> bo
         )
     print_verdicts(run)
     return not any(verdict.is_fatal for verdict in run.verdicts.values())
+
+
+def print_warnings(run: RunSummary, prefix: str = "") -> None:
+    """Print the warnings of a run. A loss also has a verdict, but scripts match this wording."""
+    for warning in run.warnings:
+        print_message(f"kvnode: warning: {prefix}{warning}")
+    if run.lost_keys:
+        print_message(f"kvnode: warning: {prefix}{run.lost_keys} keys lost an acknowledged write")
 
 
 def print_verdicts(run: RunSummary, prefix: str = "") -> None:

@@ -9,7 +9,13 @@ import typer
 
 from kvnode.bench.comparison import compare, differing_settings, side_by_side
 from kvnode.bench.summary import RunSummary
-from kvnode.cli.benchmarking.printing import HtmlOption, print_verdict, print_verdicts, write_html
+from kvnode.cli.benchmarking.printing import (
+    HtmlOption,
+    print_verdict,
+    print_verdicts,
+    print_warnings,
+    write_html,
+)
 from kvnode.cli.output import Output, OutputOption, emit_json, emit_table, print_message
 from kvnode.errors import BadRequest
 
@@ -50,8 +56,7 @@ def bench_report(
         values = f"{before.settings[name]} and {after.settings.get(name)}"
         print_message(f"kvnode: warning: the runs differ in {name}: {values}")
     for run in runs:
-        for warning in run.warnings:
-            print_message(f"kvnode: warning: {run.name}: {warning}")
+        print_warnings(run, f"{run.name}: ")
         print_verdicts(run, f"{run.name}: ")
     write_html(runs, html)
     if comparison:

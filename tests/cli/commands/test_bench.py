@@ -119,7 +119,11 @@ def test_report_begins_with_the_verification(run: Run, tmp_path: Path) -> None:
         ({"keys": 0, "lost": []}, '"unknown"><h2>Not verified: the keys could not be read back'),
     ):
         saved.write_text(json.dumps(document | {"verified": verified, "leader_changes_s": [0.1]}))
-        assert run("bench-report", str(saved), "--html", str(page)).exit_code == 0
+        done = run("bench-report", str(saved), "--html", str(page))
+        assert done.exit_code == 0
+        assert done.stderr.count("a.json: 1 keys lost an acknowledged write") == len(
+            verified["lost"]
+        )
         assert headline in page.read_text()
         assert page.read_text().count("lost an acknowledged") == len(verified["lost"])
     for text in (document["server"], document["date"][:10], ">new leader<", "<tr><td>get</td>"):
