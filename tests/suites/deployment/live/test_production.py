@@ -95,8 +95,14 @@ def test_notes_exec_load_test_and_token_rotation(kv: Namespace) -> None:
         kv.sh(f"kubectl exec -i {SET}-0 -- kvnode snapshot {command} - < backup.snap")
     kv.sh(f"echo {{}} | kubectl exec -i {SET}-0 -- kvnode acl apply -")
 
-    load = guide("Load test")[0].replace("=true", "=true --set loadTest.args={--duration=5}")
-    kv.job_log(re.findall(r"job\.batch/\S+", kv.sh(load))[0])
+    search = "--mix=production,--find-capacity,--max-rate=100,--threshold=p99<5s"
+    for arguments in ("--duration=5", f"--duration=5,{search}"):
+        load = guide("Load test")[0].replace(
+            "=true", f"=true --set 'loadTest.args={{{arguments}}}'"
+        )
+        log = kv.job_log(re.findall(r"job\.batch/\S+", kv.sh(load))[0])
+        assert "verified: all" in log
+        assert "had an error" not in log
 
     paths = {"management": "/pods", "jobs": "/pods", "metrics": "/metrics"}
     before = {key: kv.secret(f"{SET}-acl", key) for key in paths}
