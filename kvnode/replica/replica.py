@@ -369,11 +369,6 @@ class Replica:
         return self.node.space_state
 
     @property
-    def write_refusal(self) -> str:
-        """Why this node rejects writes that add data while it leads (RC-70); empty if it has space."""
-        return self.node.volume.policy.write_refusal(self.space_state)
-
-    @property
     def is_volume_full(self) -> bool:
         """Whether the volume is too full for any log entry (RC-70)."""
         return self.node.is_volume_full

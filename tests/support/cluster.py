@@ -120,7 +120,8 @@ class SimulatedCluster:
             machine.leave_free(limits.full // 2 if completely else limits.sweep_floor - 1)
         self.until(
             lambda: all(
-                m.replica.write_refusal and m.replica.is_volume_full == completely for m in machines
+                m.replica.space_state.is_short and m.replica.is_volume_full == completely
+                for m in machines
             )
         )
 
@@ -128,7 +129,7 @@ class SimulatedCluster:
         """Undo ``fill``, and wait until the nodes accept writes."""
         for machine in machines:
             machine.ballast_bytes = 0
-        self.until(lambda: not any(machine.replica.write_refusal for machine in machines))
+        self.until(lambda: not any(machine.replica.space_state.is_short for machine in machines))
         self.until(lambda: not any(machine.replica.node.quorum_refusal for machine in machines))
 
     def isolate(self, machine: Machine) -> None:
