@@ -1,7 +1,7 @@
 """The connection options that all client commands share.
 
-A command with a parameter ``cluster: Cluster`` gets ``--http-addr``, ``--timeout`` and the TLS and ACL
-options in its place. The options and environment variables have the same meaning as in Consul's CLI.
+A command with a parameter ``cluster: ClusterAccess`` gets ``--http-addr``, ``--timeout`` and the TLS and
+ACL options in its place. The options and environment variables have the same meaning as in Consul's CLI.
 A parameter of such a command whose type is another dataclass stands for one option per field.
 """
 
