@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import read_identity
 from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.ports import NEVER_CAUGHT_UP
 from tests.support.examples import run_example
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, cluster_nodes, running
 
@@ -61,12 +64,18 @@ async def test_recover_warns_about_a_replica_that_never_caught_up(tmp_path: Path
         assert ended.code == 0, ended
         return json.loads(ended.stdout)["survivor"], ended.stderr
 
+    def has_stored_its_catch_up() -> bool:
+        """A node becomes ready without waiting for this write."""
+        record = read_identity(OsFileSystem(), str(replica.data)).record
+        return record.first_catch_up_index != NEVER_CAUGHT_UP
+
     async def has_first_key() -> bool:
         status = await cluster.status(replica)
         return status is not None and int(status["applied_index"]) > 1
 
     async with running(nodes) as cluster:
         await cluster.ready()
+        await cluster.until(has_stored_its_catch_up, "the replica has stored its catch-up")
         replica.kill()
         assert (await dry_run())[1] == ""
         await force_leave(cluster, replica)
