@@ -88,8 +88,8 @@ class NodeContext:
         """The volume's free space. ``DiskSpace`` updates it, ``space_state`` and ``is_volume_full``."""
         self.space_state = SpaceState.NORMAL
         """The writes that this node has space for (RC-70)."""
-        self.quorum_refusal = ""
-        """Why this leader rejects writes that add data for its followers; empty if a quorum has space."""
+        self.short_voters: list[str] = []
+        """The names of the voters that are short of space, if this leader has no quorum without them."""
         self.is_volume_full = False
         """Whether the volume is too full for any log entry, or replication is paused (RC-70)."""
         self.corruption = ""
@@ -179,19 +179,22 @@ class NodeContext:
         self.space_state = state
         self.is_volume_full = is_full
 
-    def note_quorum_space(self, refusal: str) -> None:
+    def note_quorum_space(self, short_voters: list[str]) -> None:
         """Publish the conclusion from the followers' reports of a shortage."""
-        self.quorum_refusal = refusal
+        self.short_voters = short_voters
 
     @property
     def rejects_new_data(self) -> bool:
         """Whether this node, or a quorum of its followers, lacks the space for writes that add data."""
-        return self.space_state.is_short or bool(self.quorum_refusal)
+        return self.space_state.is_short or bool(self.short_voters)
 
     @property
     def space_refusal(self) -> str:
         """The error message while ``rejects_new_data`` holds; otherwise empty."""
-        return self.volume.policy.write_refusal(self.space_state) or self.quorum_refusal
+        if self.short_voters and not self.space_state.is_short:
+            names = ", ".join(self.short_voters)
+            return f"the volume is nearly full on {names}, so no quorum has space"
+        return self.volume.policy.write_refusal(self.space_state)
 
     def note_corruption(self, corruption: str) -> None:
         """Publish a finding of the scrubber."""

@@ -130,7 +130,7 @@ class SimulatedCluster:
         for machine in machines:
             machine.ballast_bytes = 0
         self.until(lambda: not any(machine.replica.space_state.is_short for machine in machines))
-        self.until(lambda: not any(machine.replica.node.quorum_refusal for machine in machines))
+        self.until(lambda: not any(machine.replica.node.short_voters for machine in machines))
 
     def isolate(self, machine: Machine) -> None:
         for other in self.machines:

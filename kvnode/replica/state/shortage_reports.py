@@ -118,7 +118,7 @@ class ShortMembers:
     def review(self) -> None:
         """Drop expired reports, and publish whether a quorum still has space."""
         node = self._node
-        if not self._reports and not node.quorum_refusal:
+        if not self._reports and not node.short_voters:
             return
         now = node.scheduler.time()
         self._reports = {
@@ -128,9 +128,8 @@ class ShortMembers:
         }
         voters = node.raft.membership.voters
         names = sorted(report.name for member, report in self._reports.items() if member in voters)
-        refusal = ""
-        if names and not has_majority(voters, voters.difference(self._reports)):
-            refusal = f"the volume is nearly full on {', '.join(names)}, so no quorum has space"
-            if not node.quorum_refusal:
-                node.trace("quorum_nearly_full", {"members": names})
-        node.note_quorum_space(refusal)
+        if has_majority(voters, voters.difference(self._reports)):
+            names = []
+        if names and not node.short_voters:
+            node.trace("quorum_nearly_full", {"members": names})
+        node.note_quorum_space(names)
