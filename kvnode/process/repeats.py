@@ -24,30 +24,30 @@ class RepeatFilter:
     """Lets an event through immediately, again after a minute, and then at doubling intervals."""
 
     def __init__(self) -> None:
-        self._runs: dict[Hashable, _Occurrences] = {}
+        self._occurrences: dict[Hashable, _Occurrences] = {}
 
     def admit(self, key: Hashable, now: float) -> dict[str, int] | None:
         """Count an occurrence. Return None to drop it, or else the fields to add to its line.
 
         The field ``repeats`` is the number of occurrences since the previous line.
         """
-        run = self._runs.get(key)
-        if run is None:
-            if len(self._runs) >= KEYS_MAX:
-                del self._runs[next(iter(self._runs))]
-            self._runs[key] = _Occurrences(now + FIRST_INTERVAL_S)
+        seen = self._occurrences.get(key)
+        if seen is None:
+            if len(self._occurrences) >= KEYS_MAX:
+                del self._occurrences[next(iter(self._occurrences))]
+            self._occurrences[key] = _Occurrences(now + FIRST_INTERVAL_S)
             return {}
-        run.repeats += 1
-        if now < run.next_at:
+        seen.repeats += 1
+        if now < seen.next_at:
             return None
-        run.interval_s = min(2 * run.interval_s, INTERVAL_MAX_S)
-        repeats, run.repeats, run.next_at = run.repeats, 0, now + run.interval_s
+        seen.interval_s = min(2 * seen.interval_s, INTERVAL_MAX_S)
+        repeats, seen.repeats, seen.next_at = seen.repeats, 0, now + seen.interval_s
         return {"repeats": repeats}
 
     def reset(self, key: Hashable) -> None:
         """Record that a condition has ended, so that its next occurrence is logged immediately."""
-        self._runs.pop(key, None)
+        self._occurrences.pop(key, None)
 
     def clear(self) -> None:
         """Record that all conditions have ended."""
-        self._runs.clear()
+        self._occurrences.clear()
