@@ -2,21 +2,22 @@
 Everything that depends on the cluster: `lookup`, .Capabilities, and whether this is an install or an upgrade. The other
 templates learn about the cluster only through these helpers.
 
-`lookup` reads StatefulSets, ConfigMaps and claims in the release's namespace, and no Secrets. Use it only to preserve
-what a running release already has. Under `helm template` and Argo CD it finds nothing, so every rendering looks like a
-new install. docs/operations/kubernetes/gitops.md lists the values to set there. Neither prints the notes.
+`lookup` gets StatefulSets, ConfigMaps and claims in the release's namespace, and no Secrets. It lists ConfigMaps only
+if kube-root-ca.crt is missing. Use it only to preserve what a running release already has. Under a plain
+`helm template` and Argo CD it finds nothing, so every rendering looks like a new install.
+docs/operations/kubernetes/gitops.md lists the values to set there. Neither prints the notes.
 
   Helper            With a running release                        Under `helm template` and Argo CD
   settleName        keeps a name that starts with a digit         puts the chart's name before the digit
   settleVoters      keeps an unset count and StorageClass         defaults to 3 pods and global.storageClass
-  restores          never restores in an upgrade                  follows restore.enabled
+  restores          expects no restore in an upgrade              follows restore.enabled
   awaitsRestore     waits only if the pods already do             follows restore.enabled
   settlePeerSecret  keeps the decision of the install             adds a secret with ACLs, unless the user may have one
   settleDnsToken    adds no token to DNS that runs without one    adds a token with ACLs, unless the user may have one
   claimClass        keeps the class of an existing claim          defaults to global.storageClass
   claimSize         ignores a smaller size, rejects a larger one  uses the size in the values
   readerCount       keeps the autoscaler's count                  omits the count if autoscaling is enabled
-  settingsFiles     keeps the file while old pods may mount it    copies `settings`
+  settingsFiles     has only a notice, unless a pod may mount it  copies `settings`
 
 Argo CD knows the cluster's APIs, but a plain `helm template` does not:
 
@@ -122,7 +123,7 @@ Arguments: (dict "root" $ "isCountUnset" bool).
 {{- end -}}
 {{- end -}}
 
-{{/* Non-empty if this operation runs the restore Job. */}}
+{{/* Non-empty if Helm will run the restore Job, which is a post-install hook. */}}
 {{- define "kvnode.restores" -}}
 {{- if and .Values.restore.enabled .Release.IsInstall -}}true{{- end -}}
 {{- end -}}
@@ -300,6 +301,12 @@ The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwn
 {{- with include "kvnode.liveVoters" . | fromJson -}}
 {{- if ne (first .template.spec.containers).image (include "kvnode.image" $) -}}true{{- end -}}
 {{- end -}}
+{{- end -}}
+
+{{/* For the notes: non-empty if the existing voters' tag names 0.5.0 or later, whose servers share their services. */}}
+{{- define "kvnode.hasSharedServices" -}}
+{{- $image := (include "kvnode.liveContainer" . | fromJson).image | default "" -}}
+{{- if regexMatch `:v?0\.([5-9]|[1-9][0-9])\.[0-9]` $image }}true{{ end -}}
 {{- end -}}
 
 {{/* For the notes: non-empty if an upgrade finds no StatefulSet, as after scripts/grow-volumes.sh. */}}

@@ -897,7 +897,7 @@ def test_notes_warn_only_if_the_network_policy_blocks_health_checks() -> None:
 
 
 def test_notes_mention_aliases_unless_all_are_covered() -> None:
-    assert "extraClusterHosts={*}" in notes("replicas: 3")
+    assert "proxy until you list its name in extraClusterHosts" in notes("replicas: 3")
     assert "extraClusterHosts" not in notes("extraClusterHosts: ['*']")
 
 

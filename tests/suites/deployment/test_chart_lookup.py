@@ -438,6 +438,26 @@ def test_autoscaled_count_is_omitted_unless_that_would_reset_it(
     assert ("annotations" in readers["metadata"]) is (rendered is None)
 
 
+def output_of_upgrade(api, monkeypatch, old_values, values):
+    """Return the notes and errors that Helm prints if the voters run with ``old_values``."""
+    live = the(render("helm-4", old_values, release="n"), "StatefulSet")
+    live = live | {"metadata": owned("n-kvnode")}
+    monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/n-kvnode", live)
+    command = ["install", "n", "--dry-run=server", "--disable-openapi-validation"]
+    done = helm("helm-3.17", [*command, "--kube-apiserver", api], values, crds=())
+    return done.stdout.partition("\nNOTES:\n")[2] + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("tag", "warns"),
+    [("0.4.0-dev", True), ("build-17", True), ("0.5.0", False), ("0.10.1", False)],
+)
+def test_ttl_warning_is_omitted_only_for_a_known_later_release(api, monkeypatch, tag, warns):
+    output = output_of_upgrade(api, monkeypatch, {"image": {"tag": tag}}, {})
+    assert "upgrade status" in output
+    assert ("0.4.0 or earlier" in output) is warns
+
+
 @pytest.mark.parametrize(
     ("values", "expected"),
     [
@@ -450,11 +470,7 @@ def test_autoscaled_count_is_omitted_unless_that_would_reset_it(
 def test_changed_image_or_volume_size_is_reported(
     api: str, monkeypatch: pytest.MonkeyPatch, values: dict[str, Any], expected: list[str]
 ) -> None:
-    live = the(render("helm-4", release="n"), "StatefulSet") | {"metadata": owned("n-kvnode")}
-    monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/n-kvnode", live)
-    command = ["install", "n", "--dry-run=server", "--disable-openapi-validation"]
-    done = helm("helm-3.17", [*command, "--kube-apiserver", api], values, crds=())
-    output = done.stdout.partition("\nNOTES:\n")[2] + done.stderr
+    output = output_of_upgrade(api, monkeypatch, {}, values)
     assert ("is deployed" in output) is not ("grow-volumes.sh" in output), output
     messages = ["upgrade status", "they keep 1Gi", "grow-volumes.sh default n-kvnode 5Gi"]
     assert [message for message in messages if message in output] == expected
