@@ -186,6 +186,7 @@ def switch_agents(site: Site) -> None:
 
         hosts.run_on_each(CONSUL_SERVERS, page.next("nft").text)
         hosts.run_on_each(WEB_HOSTS, page.next("--now consul").text)
+        terminal.follow(page.next("consul members"))
         copy = page.next("--phase data")
         terminal.run(f"({copy.text})")
         hosts.run_on_each(WEB_HOSTS, page.next("restart kvnode").text)
@@ -218,6 +219,7 @@ def switch_agents_carelessly(site: Site) -> None:
         assert re.search(r"sessions +FAILED.*\n.*web2", terminal.fail(copy))
         site.clients.counters[1].assert_blocked()
         hosts.run("web2", disable)
+        terminal.follow(page.find("consul members"))
         terminal.run(f"({copy})")
         hosts.run_on_each(WEB_HOSTS, page.find("restart kvnode").text)
     site.verify(KVNODE)
