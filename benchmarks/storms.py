@@ -2,7 +2,8 @@
 
 The three nodes share one core, and the clients use another, so that they can request more than the nodes can
 serve. The bystander has its own address, and spreads gets, puts and session renewals over all nodes. Each
-system keeps one cluster, and each storm runs on all systems back to back.
+system keeps one cluster, and each storm runs on all systems back to back. With `--together`, the systems
+share their core, so a noisy machine slows them equally. Only the ratio of their rates is then meaningful.
 """
 
 from __future__ import annotations
@@ -147,17 +148,19 @@ async def _settle(cluster: Cluster) -> None:
             return
 
 
-async def _print_table(clusters: list[Cluster], storms: list[Storm], seconds: float) -> None:
+async def _print_table(groups: list[list[Cluster]], storms: list[Storm], seconds: float) -> None:
+    """Run each storm on one group after another, and on the clusters of a group at once."""
     print(
         "The bystander's medians and p95 in ms, the storm's rate, and the cores that the nodes used.\n"
     )
     print("| Storm, connections | System | Get | Put | Renewal | p95 | Failed | Storm/s | Cores |")
     print("|---|---|" + "---:|" * 7)
     for storm in storms:
-        for cluster in clusters:
-            figures = await _measure(cluster, storm, seconds)
-            print(f"| {storm.title} | {cluster.name} | {' | '.join(figures)} |", flush=True)
-            await _settle(cluster)
+        for group in groups:
+            rows = await asyncio.gather(*(_measure(cluster, storm, seconds) for cluster in group))
+            for cluster, figures in zip(group, rows, strict=True):
+                print(f"| {storm.title} | {cluster.name} | {' | '.join(figures)} |", flush=True)
+                await _settle(cluster)
 
 
 def _parse_storm(text: str) -> Storm:
@@ -176,6 +179,7 @@ def _parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("--systems", nargs="+", choices=systems, default=systems)
     add("--baseline", type=Path, help="another checkout of kvnode to compare with")
+    add("--together", action="store_true", help="load all systems at once, to compare their rates")
     add("--only", nargs="+", type=_parse_storm, default=storms, help=names)
     add("--seconds", type=float, default=10, help="per storm; default 10")
     add("--data-dir", type=Path, default=ROOT / ".cache/bench", help="for the servers' data")
@@ -202,7 +206,8 @@ def main() -> None:
         os.sched_setaffinity(0, cores[-1:])
         for cluster in clusters:
             cluster.seed(loads.KEYS)
-        asyncio.run(_print_table(clusters, options.only, options.seconds))
+        groups = [clusters] if options.together else [[cluster] for cluster in clusters]
+        asyncio.run(_print_table(groups, options.only, options.seconds))
 
 
 if __name__ == "__main__":
