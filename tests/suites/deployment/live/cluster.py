@@ -245,6 +245,8 @@ class Namespace:
             }
 
         self.await_ready(SET)
+        if readers:  # a read replica is also a member while it restarts
+            self.await_ready(f"{SET}-read")
         until(matches, f"{voters} voters and {readers} read replicas")
 
     def await_ready(self, name: str) -> None:
