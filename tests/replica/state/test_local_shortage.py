@@ -276,7 +276,7 @@ def test_snapshot_for_a_small_follower_does_not_delay_a_leadership_transfer() ->
     cluster.submit(cluster.first, KvSet(b"key", b"value"))
 
 
-@fails_with(ShortMembers.review, "if names and", "if False and")
+@fails_with(ShortMembers.review, "note_quorum_space(names)", "note_quorum_space([])")
 def test_leader_rejects_writes_while_a_small_majority_can_still_commit_deletes() -> None:
     cluster, _ = unequal(small=2)
     leader = cluster.first
