@@ -93,7 +93,10 @@ async def test_deadline_ends_all_jobs_while_some_are_finishing(tmp_path: Path) -
 
 @linux_only
 @pytest.mark.parametrize("then", ["nohup {} & read x < pid", "bash start.sh"])
-async def test_server_under_nohup_may_handle_sighup(tmp_path: Path, then: str) -> None:
+async def test_server_under_nohup_may_handle_sighup(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str
+) -> None:
+    monkeypatch.delenv("_", raising=False)  # it names nohup if the tests themselves run under it
     server = f"{sys.executable} server.py"
     (tmp_path / "server.py").write_text(
         "import os, signal, time; signal.signal(signal.SIGHUP, print)\n"
