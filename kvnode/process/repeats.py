@@ -31,17 +31,17 @@ class RepeatFilter:
 
         The field ``repeats`` is the number of occurrences since the previous line.
         """
-        seen = self._occurrences.get(key)
-        if seen is None:
+        entry = self._occurrences.get(key)
+        if entry is None:
             if len(self._occurrences) >= KEYS_MAX:
                 del self._occurrences[next(iter(self._occurrences))]
             self._occurrences[key] = _Occurrences(now + FIRST_INTERVAL_S)
             return {}
-        seen.repeats += 1
-        if now < seen.next_at:
+        entry.repeats += 1
+        if now < entry.next_at:
             return None
-        seen.interval_s = min(2 * seen.interval_s, INTERVAL_MAX_S)
-        repeats, seen.repeats, seen.next_at = seen.repeats, 0, now + seen.interval_s
+        entry.interval_s = min(2 * entry.interval_s, INTERVAL_MAX_S)
+        repeats, entry.repeats, entry.next_at = entry.repeats, 0, now + entry.interval_s
         return {"repeats": repeats}
 
     def reset(self, key: Hashable) -> None:
