@@ -37,13 +37,14 @@ server {
 """
 # The env_* fingerprinters are not listed, because they probe the metadata addresses of clouds.
 # No server is configured, so the client must find it in the catalog.
+# The dynamic ports are below those of `free_ports`, because Nomad does not check whether a port is in use.
 CLIENT = """
 client {
   enabled           = true
   network_interface = "lo"
   cpu_total_compute = 2000
   min_dynamic_port  = 10000
-  max_dynamic_port  = 19999
+  max_dynamic_port  = 11999
   options = {
     "fingerprint.allowlist" = "arch,consul,cpu,host,memory,network,nomad,signal,storage"
     "driver.allowlist"      = "raw_exec"
