@@ -61,8 +61,9 @@ class Configuration(Application):
         assert values_of(await self.client.get(f"{self._listing}&as_of={index}")) == values
         query = f"since={index - 1}&after={index + 1}"
         log = await self.client.get(f"/log/{self.team}/config/?{query}")
-        assert [write["Index"] for write in log["Writes"]] == [index]
         assert log["IsComplete"], f"{self.team}'s log may lack edits after {index}"
+        listed = [write["Index"] for write in log["Writes"]]
+        assert listed == [index], f"{self.team}'s complete log has {listed} instead of {index}"
 
     def _check_watcher(self) -> None:
         for index, moment in list(self._edited_at.items()):
