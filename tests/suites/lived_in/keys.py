@@ -57,7 +57,7 @@ class Configuration(Application):
         self._check_watcher()
 
     async def _check_history(self, index: int, values: dict[str, bytes]) -> None:
-        """Check that an edit could be undone, and that the folder's log lacks nothing."""
+        """Check that the folder can be read as of an edit, and that its log lacks nothing."""
         assert values_of(await self.client.get(f"{self._listing}&as_of={index}")) == values
         query = f"since={index - 1}&after={index + 1}"
         log = await self.client.get(f"/log/{self.team}/config/?{query}")
