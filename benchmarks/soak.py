@@ -57,6 +57,10 @@ _QUIET_ROUND_S = 60.0
 _SAMPLE_S = 10.0
 _DEFAULT_FAULTS = [fault for fault in Fault if fault is not Fault.LOST_VOLUME]
 """Replacing the servers would hide a leak."""
+_NOT_CHECKED = (
+    "Not checked: growth within the limits above, peak memory, threads, "
+    "and whether the history and the caches were full."
+)
 
 
 def resources(hosting: RealHosting, server: int) -> dict[str, float]:
@@ -258,7 +262,7 @@ def main(argv: Sequence[str], timing: Timing | None = None) -> int:
     if not options.check_trends:
         return 0
     verdicts = trends.assess(recording)
-    print(f"\n{trends.table(verdicts)}")
+    print(f"\n{trends.table(verdicts)}\n\n{_NOT_CHECKED}")
     return 0 if all(verdict.outcome is trends.Outcome.LEVEL for verdict in verdicts) else 1
 
 

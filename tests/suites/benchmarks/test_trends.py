@@ -110,5 +110,7 @@ def test_growth_fails_the_run_on_request(shape, flags, code, tmp_path, monkeypat
     monkeypatch.setattr(soak, "soak", run)
     monkeypatch.setattr(soak, "lacks_hosting", str)
     assert soak.main([f"--data-dir={tmp_path}", *flags]) == code
-    assert capsys.readouterr().out.count("| grows |") == code
+    output = capsys.readouterr().out
+    assert output.count("| grows |") == code
+    assert ("Not checked:" in output) == bool(flags)
     assert {file.name for file in tmp_path.glob("*/*")} == {"plot.svg", "samples.json"}
