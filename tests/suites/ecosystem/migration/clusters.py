@@ -48,7 +48,7 @@ class Clusters:
             self._start_consul(
                 host,
                 server=True,
-                bootstrap_expect=3,
+                bootstrap=host == CONSUL_SERVERS[0],  # the manual uses the leader's address
                 client_addr="0.0.0.0",
                 ports={"http": -1, "https": 8501},
                 cert_file="dc1-server-consul-0.pem",
@@ -60,7 +60,8 @@ class Clusters:
         self._start_kvnode()
         for host in CONSUL_SERVERS:
             terminal.repeat(f"{CURL} https://{host}.example:8501/v1/acl/policies", "global-man")
-        terminal.repeat(f"{CURL} {CONSUL}/v1/status/peers | jq length", "^3")
+        voters = f"{CURL} {CONSUL}/v1/operator/raft/configuration | jq .Servers[].Voter"
+        terminal.repeat(voters, "(true\n){3}")
 
     def _start_consul(self, host: str, **settings: object) -> None:
         common = {
