@@ -139,7 +139,10 @@ def for_host(host: str, block: Block) -> str:
 @contextmanager
 def vault_registered_at(site: Site, addresses: dict[str, str]) -> Iterator[None]:
     """Register each host's Vault in kvnode, with the IDs that the manual names, and send its heartbeats."""
-    entries = site.clusters.request("GET", f"{CONSUL}/v1/health/service/vault")
+    # Vault can add this tag some time after it is unsealed.
+    instances_url = f"{CONSUL}/v1/health/service/vault?tag=initialized"
+    site.terminal.repeat(f"{CURL} {instances_url} | jq length", "^2")
+    entries = site.clusters.request("GET", instances_url)
     instances = {entry["Service"]["Address"]: entry["Service"] for entry in entries}
     loops = []
     for host, url in addresses.items():
