@@ -36,7 +36,8 @@ def test_wrong_setting_leaves_the_cluster_writable(kv: Namespace) -> None:
     kv.sh("helm install kv helm/kvnode --wait --set settings.value_bytes_max=1Mi")
     writer = Writer(kv)
     assert_wrong_setting_costs_one_pod(kv)
-    kv.sh("helm rollback kv --wait")
+    kv.sh("helm rollback kv")  # Helm 4's --wait can fail on the pod that is being replaced
+    kv.sh(f"kubectl rollout status statefulset {SET}")
     kv.await_members(3)
     assert kv.accepts_value(600_000, f"{SET}-2")
     writer.stop()
@@ -52,7 +53,7 @@ def test_wrong_setting_spares_the_pods_of_a_released_chart(kv: Namespace) -> Non
     assert_wrong_setting_costs_one_pod(kv, "--set updateStrategy.partition=2")
     kv.sh(f"{NO_WAIT} --set settings.value_bytes_max=2Gi")
     assert kv.get(config_map)["binaryData"] == before
-    kv.sh("helm rollback kv 1 --wait")
+    kv.sh("helm rollback kv 1")
     kv.await_members(3)
     assert kv.accepts_value(600_000, f"{SET}-2")
 
