@@ -24,6 +24,9 @@ class Configuration(Application):
     """Edits a folder, and reads it as it is and as it was. A watcher must see each edit."""
 
     pause_s = 3.0
+    QUICK_EDITS = 200
+    STEPS_PER_LATER_EDIT = 4
+    """Keeps the folder from becoming the largest subtree of a long run, whose history is evicted first."""
 
     def __init__(self, environment: Environment, team: str) -> None:
         super().__init__(environment, team)
@@ -44,6 +47,14 @@ class Configuration(Application):
     async def step(self) -> None:
         if self._past:
             await self._check_history(*self.rng.choice(self._past))
+        if self.steps < self.QUICK_EDITS or self.steps % self.STEPS_PER_LATER_EDIT == 0:
+            await self._edit()
+        assert values_of(await self.client.get(self._listing)) == self._values
+        folders = await self.client.get("/v1/kv/?keys&separator=/")
+        assert folders == [f"{self.team}/"], f"{self.team} sees {folders}"
+        self._check_watcher()
+
+    async def _edit(self) -> None:
         # A key with more than ten quick changes would count as busy, and lose the earlier ones.
         key = f"{self.team}/config/setting-{self.steps // 10}-{self.rng.randrange(3)}"
         value = self._values[key] = b"edit %d" % self.steps
@@ -51,10 +62,6 @@ class Configuration(Application):
         self._past.append((index, dict(self._values)))
         if index > self._watched_index:
             self._edited_at[index] = now()
-        assert values_of(await self.client.get(self._listing)) == self._values
-        folders = await self.client.get("/v1/kv/?keys&separator=/")
-        assert folders == [f"{self.team}/"], f"{self.team} sees {folders}"
-        self._check_watcher()
 
     async def _check_history(self, index: int, values: dict[str, bytes]) -> None:
         """Check that the folder can be read as of an edit, and that its log lacks nothing."""
