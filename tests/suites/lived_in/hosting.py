@@ -70,6 +70,7 @@ class Hosting(Protocol):
     """Three servers, a host for the clients, and a host for the instances of services."""
 
     volume_bytes: int
+    history_entries_max: int
     instance_ip: str
 
     async def connect(self, server: int) -> Streams:

@@ -25,8 +25,8 @@ class Configuration(Application):
 
     pause_s = 3.0
     QUICK_EDITS = 200
+    """Later edits are rarer, or the folder would become the largest subtree and lose its history."""
     STEPS_PER_LATER_EDIT = 4
-    """Keeps the folder from becoming the largest subtree of a long run, whose history is evicted first."""
 
     def __init__(self, environment: Environment, team: str) -> None:
         super().__init__(environment, team)

@@ -6,7 +6,7 @@ from base64 import b64encode
 from contextlib import closing
 
 from tests.suites.lived_in.application import Application, Client
-from tests.suites.lived_in.hosting import SERVERS, history_entries, token_of
+from tests.suites.lived_in.hosting import SERVERS, token_of
 
 RIVAL_TEAM = "bank"
 _REGISTER = "/v1/agent/service/register"
@@ -49,7 +49,7 @@ class Inventory(Application):
 
     async def begin(self) -> None:
         self.client.is_timed = False
-        limit = history_entries(self.environment.hosting.volume_bytes)
+        limit = self.environment.hosting.history_entries_max
         self._jobs_per_batch = limit // 750  # the history would protect a larger delete
         count = limit * 24 // 100  # 24,000 with the default limit
         keys = [f"{self.team}/config/item-{number:05}" for number in range(count)]

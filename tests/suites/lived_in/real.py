@@ -57,6 +57,12 @@ class RealHosting(SandboxCluster):
     deferred_flags: Sequence[str] = ()
 
     @property
+    def history_entries_max(self) -> int:
+        """The servers' limit. The last of several flags applies."""
+        flags = [flag for flag in self.nodes[0].flags if flag.startswith("--history-entries-max=")]
+        return int(flags[-1].partition("=")[2])
+
+    @property
     def volume_bytes(self) -> int:
         return self.nodes[0].volume.size
 

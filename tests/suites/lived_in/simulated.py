@@ -96,6 +96,7 @@ class SimulatedHosting(Simulation):
     """Implements ``Hosting``. The seed chooses the latencies of the disks and the network."""
 
     volume_bytes = VOLUME_BYTES
+    history_entries_max = hosting.history_entries(VOLUME_BYTES)
     instance_ip = "192.0.2.20"
 
     def __init__(self, seed: int, trace: Callable[[str], None] | None = None) -> None:
