@@ -90,11 +90,10 @@ def _may_be_worse(label: str, baseline: RunSummary, run: RunSummary) -> bool:
 
 def _has_stalls(label: str, baseline: RunSummary, run: RunSummary) -> bool:
     """Compare the figure of the whole run, because a median ignores stalls in a few rounds."""
-    old, new = baseline.figures.get(label, inf), run.figures.get(label, 0.0)
+    old, new = baseline.figures.get(label, inf), run.figures[label]
     if label.endswith("per second"):
-        return new * (1 + _MARGIN) < min(old, *baseline.rounds[label])
-    limit = min(max(baseline.rounds[label]) * (1 + _MARGIN), old * _STALL_FACTOR)
-    return label.endswith(" ms") and new > limit
+        return old > new * (1 + _MARGIN)
+    return new > min(max(baseline.rounds[label]) * (1 + _MARGIN), old * _STALL_FACTOR)
 
 
 def differing_settings(before: RunSummary, after: RunSummary) -> list[str]:
@@ -116,6 +115,16 @@ def _obstacle(before: RunSummary, after: RunSummary) -> str:
     return ""
 
 
+def _gap_in_results(before: RunSummary, after: RunSummary) -> str:
+    """Describe what the second run's rounds cannot show, or return an empty string."""
+    for description, percent in after.unserved.items():
+        if percent > before.unserved[description]:
+            return f"a larger share of {description}"
+    if missing := [label for label in after.rounds if label not in after.figures]:
+        return f"too few successful requests for {', '.join(missing)}"
+    return ""
+
+
 def compare(before: RunSummary, after: RunSummary) -> Verdict:
     """Decide whether the second run is slower. A verdict is fatal if it is, or if that is unknown."""
     if obstacle := _obstacle(before, after):
@@ -128,9 +137,8 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
         return Verdict(
             "failed", f"{after.name} is slower: {', '.join(worse)}.", detail, is_fatal=True
         )
-    if after.unsuccessful_percent > before.unsuccessful_percent:
-        text = f"Inconclusive: {after.name} has a larger share of unsuccessful requests."
-        return Verdict("unknown", text, detail, is_fatal=True)
+    if gap := _gap_in_results(before, after):
+        return Verdict("unknown", f"Inconclusive: {after.name} has {gap}.", is_fatal=True)
     doubtful = [label for label in tested if _may_be_worse(label, before, after)]
     # A late baseline can hide a slowdown of the tail, and a late second run can cause one.
     for run, matters in ((before, results["total p99 ms"] != "better"), (after, bool(doubtful))):

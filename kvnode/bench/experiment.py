@@ -93,6 +93,7 @@ class Experiment:
             self.stage = "warm-up"
             load.reset(replace(self._plan, duration_s=self._warmup_s))
             await load.run()
+            load.keys.begin()  # a write of the warm-up verifies nothing about the measurement
         if load.is_stopped:
             return
         if self._search is None:

@@ -61,9 +61,9 @@ class KeyTracker:
         """The beginnings of the values from before this run. Their return is a loss, not a collision."""
 
     def begin(self) -> None:
-        """Start to check reads and to count writes, once every key has its initial value."""
+        """Start to check reads, once every key has its initial value, and count writes from zero."""
         self._has_begun = True
-        self.attempted = self.acknowledged = 0
+        self.attempted = self.acknowledged = self.confirmed = 0
         self._unconfirmed.clear()
 
     def next_value(self) -> tuple[int, bytes]:

@@ -16,6 +16,7 @@ from kvnode.bench.thresholds import (
     FAILURES,
     Threshold,
     missed_rate,
+    outage_s,
     unsuccessful,
     unsuccessful_percent,
 )
@@ -55,7 +56,8 @@ class RunSummary:
     """The load generator's lateness by percentile."""
     is_generator_limit: bool
     is_generator_starved: bool
-    unsuccessful_percent: float
+    unserved: dict[str, float]
+    """The percentages of the load that were not served, by description. The latencies do not show them."""
     lost_keys: int
     rounds: dict[str, list[float]]
     """The value in each round for some labels of ``figures``. A latency is infinite if it is a failure."""
@@ -108,7 +110,7 @@ class RunSummary:
             lateness_ms=dict(document.get("generator", {}).get("lateness_ms", {})),
             is_generator_limit=bool(generator_limit(document)),
             is_generator_starved=is_starved(document),
-            unsuccessful_percent=unsuccessful_percent(document) or 0.0,
+            unserved=_unserved(document),
             lost_keys=len(document.get("verified", {}).get("lost", ())),
             rounds=_rounds(document),
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
@@ -136,12 +138,21 @@ def _setting(value: object) -> str:
     return "unlimited" if value is None else str(value)
 
 
+def _unserved(document: Mapping[str, Any]) -> dict[str, float]:
+    unsent = document["unsent"] if missed_rate(document) else 0
+    due = document["requests"] + unsuccessful(document) + unsent
+    return {
+        "unsuccessful requests": unsuccessful_percent(document) or 0.0,
+        "requests that were never sent": 100 * unsent / max(1, due),
+        "seconds without a success": 100 * outage_s(document) / max(1, document["seconds"]),
+    }
+
+
 def _rounds(document: Mapping[str, Any]) -> dict[str, list[float]]:
     values: dict[str, list[float]] = {}
     for each in document.get("rounds", ()):
         figures = {
             "total per second": each["per_second"],
-            "unsuccessful": each["unsuccessful"],
             "total p99 ms": each["p99_ms"],
             **{f"{name} p50 ms": latency for name, latency in each["p50_ms"].items()},
         }

@@ -13,6 +13,8 @@ from kvnode.errors import BadRequest
 FAILURES: Final = ("refused", "unknown", "failed")
 _UNSENT_TOLERATED: Final = 0.01
 """The share of requests that may be unsent, because a few become due just before the end of any run."""
+_UNSENT_S_MAX: Final = 1.0
+"""Limits that share in a long run, where it would hide an outage at the end."""
 _SYNTAX: Final = re.compile(r"(?:([a-z]+)\.)?([a-z0-9.]+)([<>]=?)([0-9]+(?:\.[0-9]+)?)(.*)")
 _RELATIONS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
 _UNITS: Final = {
@@ -79,8 +81,20 @@ def unsuccessful_percent(run: Mapping[str, Any]) -> float | None:
 
 def missed_rate(run: Mapping[str, Any]) -> bool:
     """Whether a run sent fewer requests than its rate required."""
-    due = (run["settings"]["rate"] or 0) * run["seconds"]
-    return bool((run.get("unsent") or 0) > max(1, due * _UNSENT_TOLERATED))
+    tolerated_s = min(run["seconds"] * _UNSENT_TOLERATED, _UNSENT_S_MAX)
+    tolerated = (run["settings"]["rate"] or 0) * tolerated_s
+    return bool((run.get("unsent") or 0) > max(1, tolerated))
+
+
+def outage_s(run: Mapping[str, Any]) -> int:
+    """Return the number of whole seconds without a success in a run that has no rate, or else 0.
+
+    Without a rate, no request becomes due during an outage, so the percentiles and errors barely show it.
+    """
+    if run["settings"]["rate"]:
+        return 0
+    whole_seconds = run.get("series", [])[: int(run["seconds"])]
+    return sum(not second["answered"] for second in whole_seconds)
 
 
 def misses(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> Iterator[str]:
@@ -97,8 +111,5 @@ def misses(run: Mapping[str, Any], thresholds: Sequence[Threshold]) -> Iterator[
         yield f"{unsuccessful(run):,} unsuccessful ({reason})"
     if missed_rate(run):
         yield f"{run['unsent']:,} requests never sent"
-    if not run["settings"]["rate"] and all(each.metric != "gap" for each in thresholds):
-        # No request becomes due during an outage, so it barely affects the percentiles and the errors.
-        whole_seconds = run["series"][: int(run["seconds"])]
-        if outage_s := sum(not second["answered"] for second in whole_seconds):
-            yield f"no request succeeded for {outage_s} s"
+    if outage_s(run) and all(each.metric != "gap" for each in thresholds):
+        yield f"no request succeeded for {outage_s(run)} s"

@@ -26,10 +26,14 @@ def measured(
     tail_ms=0,
     cpu=0.1,
     outage_s=0,
+    is_paced=True,
+    unsent=0,
 ) -> RunSummary:
     """Return a run with 20 % puts whose latency varies between requests, rounds and runs."""
     random = Random(seed)
-    settings = plan(URL("http://unused"), "put get", duration_s=rounds, rounds=rounds, rate=rate)
+    settings = plan(
+        URL("http://unused"), "put get", duration_s=rounds, rounds=rounds, rate=rate * is_paced
+    )
     results = Results(settings, lambda: 0)
     results.begin(1)
     run_s = 0.005 * random.uniform(0.97, 1.03)
@@ -42,6 +46,7 @@ def measured(
             results.busy_s += latency_s
     for _ in range(failures):
         results.note(Operation.PUT, RequestOutcome.UNKNOWN, rounds, rounds)
+    results.unsent = unsent
     results.end(rounds + 1)
     generator = {"cpu": cpu, "lateness_ms": {"p50": late_ms, "p99": tail_ms or late_ms}}
     return RunSummary.of("run", results.document() | {"generator": generator})
@@ -132,3 +137,46 @@ def test_failures_are_compared_by_their_share():
     long, short = measured(1, rounds=40, failures=16), measured(1, failures=15)
     assert "larger share of unsuccessful" in compare(long, short).text
     assert not compare(short, long).is_fatal
+
+
+def test_equal_share_of_failures_in_longer_rounds_is_not_a_slowdown():
+    def failing(round_s):
+        settings = plan(URL("http://unused"), "put", duration_s=5 * round_s, rounds=5, rate=200)
+        results = Results(settings, lambda: 0)
+        results.begin(1)
+        for number in range(1000 * round_s):
+            outcome = RequestOutcome.ANSWERED if number % 200 else RequestOutcome.REFUSED
+            now = 1.001 + number / 200
+            results.note(Operation.PUT, outcome, now - 0.005, now)
+        results.end(1 + 5 * round_s)
+        return RunSummary.of("run", results.document())
+
+    assert compare(failing(1), failing(2)).state == "passed"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "is_fatal"), [(0, 160, True), (0, 10, False), (160, 160, False)]
+)
+def test_requests_that_were_never_sent_are_not_green(before, after, is_fatal):
+    verdict = compare(measured(1, unsent=before), measured(1, unsent=after))
+    assert (verdict.is_fatal, "never sent" in verdict.text) == (is_fatal, is_fatal)
+
+
+@pytest.mark.parametrize(("before", "after", "is_fatal"), [(0, 1, True), (1, 1, False)])
+def test_short_outage_of_a_run_without_a_rate_is_not_green(before, after, is_fatal):
+    runs = [measured(1, rounds=20, is_paced=False, outage_s=each) for each in (before, after)]
+    verdict = compare(*runs)
+    assert (verdict.is_fatal, "without a success" in verdict.text) == (is_fatal, is_fatal)
+
+
+def test_one_bad_round_of_the_baseline_does_not_excuse_lost_throughput():
+    verdict = compare(measured(1, outage_s=1), measured(1, outage_s=4))
+    assert verdict.is_fatal
+    assert "slowdown of total per second" in verdict.detail
+
+
+@pytest.mark.parametrize(("failures", "is_fatal"), [(40, True), (10, False)])
+def test_p99_that_failures_hide_is_not_reported_as_tested(failures, is_fatal):
+    verdict = compare(measured(1, failures=50), measured(1, failures=failures))
+    assert verdict.is_fatal == is_fatal
+    assert ("too few successful requests for total p99" in verdict.text) == is_fatal

@@ -19,7 +19,7 @@ from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.plan import RequestOutcome
 from kvnode.bench.report import render
 from kvnode.bench.summary import RunSummary
-from kvnode.bench.thresholds import Threshold
+from kvnode.bench.thresholds import Threshold, missed_rate
 from kvnode.errors import BadRequest
 from tests.support.fake_store import bench_clock, fake_store, plan
 
@@ -129,6 +129,34 @@ async def test_failing_puts_have_no_latency_and_verify_nothing():
     assert run.verdicts["verification"].is_fatal
     assert run.operations[0][3:8] == ("-",) * 5
     assert 'class="passed"' not in render([run])
+
+
+async def test_writes_of_the_warm_up_verify_nothing():
+    def reject_puts(request, _):
+        return web.Response(status=429) if request.method == "PUT" else None
+
+    async with fake_store() as (store, url):
+        at(0.5, lambda: setattr(store, "override", reject_puts))
+        settings = plan(url, "put get", rate=100, duration_s=1)
+        run = await finish(Experiment(settings, verify=True, warmup_s=1))
+    assert "no write was acknowledged" in run.verdicts["verification"].text
+
+
+async def test_loss_during_the_warm_up_is_found():
+    async with fake_store() as (store, url):
+        at(0.5, store.data.clear)
+        settings = plan(url, "put get", rate=100, duration_s=1)
+        run = await finish(Experiment(settings, verify=True, warmup_s=2))
+    assert states(run) == {"verification": "failed"}
+
+
+@pytest.mark.parametrize(
+    ("seconds", "unsent", "is_missed"),
+    [(10, 10, False), (10, 11, True), (3600, 100, False), (3600, 101, True)],
+)
+def test_long_run_tolerates_only_one_second_of_unsent_requests(seconds, unsent, is_missed):
+    run = {"settings": {"rate": 100}, "seconds": seconds, "unsent": unsent}
+    assert missed_rate(run) == is_missed
 
 
 async def test_load_without_writes_is_neither_green_nor_an_error():

@@ -109,6 +109,17 @@ def test_saved_runs_are_compared(run: Run, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+def test_run_is_not_slower_than_itself(run: Run, tmp_path: Path) -> None:
+    done = run("bench", "-d", "0.1", "--rounds=5", "-c", "1", "--keys", "2", "-o", "json")
+    document = json.loads(done.stdout)
+    del document["generator"]  # it is a limit whenever the machine is busy
+    saved = tmp_path / "run.json"
+    saved.write_text(json.dumps(document))
+    done = run("bench-report", str(saved), str(saved), "--fail-if-slower")
+    assert (done.exit_code, "No clear difference." in done.stderr) == (0, True)
+
+
+@pytest.mark.slow
 def test_report_begins_with_the_verification(run: Run, tmp_path: Path) -> None:
     page, saved = tmp_path / "report.html", tmp_path / "a.json"
     document = json.loads(run("bench", "-d", "0.3", "-c", "2", "--keys", "2", "-o", "json").stdout)
