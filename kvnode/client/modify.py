@@ -19,12 +19,12 @@ from kvnode.net.backoff import Backoff
 T = TypeVar("T")
 
 
-class _Queue(asyncio.Lock):
+class _ModifyQueue(asyncio.Lock):
     failure: NotNow | None = None
     """The latest outage. It also fails the waiting calls, whose timeouts would otherwise add up."""
 
 
-_QUEUES: Final = WeakValueDictionary[tuple[object, ...], _Queue]()
+_QUEUES: Final = WeakValueDictionary[tuple[object, ...], _ModifyQueue]()
 
 
 async def modify_key(
@@ -34,7 +34,7 @@ async def modify_key(
 
     ``compute`` is called again if another client has changed the key meanwhile.
     """
-    queue = _QUEUES.setdefault((asyncio.get_running_loop(), client, key), _Queue())
+    queue = _QUEUES.setdefault((asyncio.get_running_loop(), client, key), _ModifyQueue())
     earlier, backoff = queue.failure, Backoff(0.002, 0.1)
     async with queue:
         if queue.failure is not None and queue.failure is not earlier:

@@ -66,7 +66,7 @@ class FileSnapshotStore:
         # the process that renamed it may have died before syncing
         self._fs.sync_dir(self._directory)
         with closing(self._fs.open(self._path)) as file:
-            reader = _Reader(file)
+            reader = _CheckedReader(file)
             for _ in reader.chunks():
                 pass
             return reader.meta, self._path
@@ -74,7 +74,7 @@ class FileSnapshotStore:
     def read(self, handle: str) -> Iterator[bytes]:
         """Yield the chunks of a snapshot, verifying each of them and finally the trailer."""
         with closing(self._fs.open(handle)) as file:
-            yield from _Reader(file).chunks()
+            yield from _CheckedReader(file).chunks()
 
     def discard(self) -> None:
         """Delete the complete snapshot durably, if there is one."""
@@ -143,7 +143,7 @@ class FileSnapshotWriter:
         return self._file
 
 
-class _Reader:
+class _CheckedReader:
     """Reads a snapshot file, checking every byte of it."""
 
     def __init__(self, file: File) -> None:

@@ -96,7 +96,7 @@ async def _addresses(
     return [ResourceRecord(owner, kind, ttl, ip_address(ip).packed) for ip, ttl in found.items()]
 
 
-class _Exchange(asyncio.DatagramProtocol):
+class _UdpExchange(asyncio.DatagramProtocol):
     """Waits for the UDP response to one query, and ignores all other datagrams."""
 
     def __init__(self, matches: Callable[[bytes], bool]) -> None:
@@ -117,7 +117,7 @@ async def _query_udp(
 ) -> bytes:
     loop = asyncio.get_running_loop()
     transport, exchange = await loop.create_datagram_endpoint(
-        lambda: _Exchange(matches), remote_addr=(host, port)
+        lambda: _UdpExchange(matches), remote_addr=(host, port)
     )
     try:
         transport.sendto(message)

@@ -46,7 +46,7 @@ _ACL_INHERITED: Final = declare(
 )
 
 
-class _Report(NamedTuple):
+class _ServerReport(NamedTuple):
     """The part of a server's handshake that its agents use."""
 
     mode: str
@@ -156,11 +156,11 @@ class InheritedAcls:
                 self._unsaved.set()
 
 
-def _report_of(hello: Hello) -> _Report:
+def _report_of(hello: Hello) -> _ServerReport:
     """Return a server's report. One before 0.3.0 reports no restrictions, so there are none to take."""
     mode = hello.acl_mode or Restrictions().mode
     may_close = hello.acl_closes_bootstrap or hello.level < Feature.BOOTSTRAP_REPORTS.level
-    return _Report(mode, may_close and Restrictions.from_mode(mode).acl_enabled)
+    return _ServerReport(mode, may_close and Restrictions.from_mode(mode).acl_enabled)
 
 
 def _save(directory: str, content: bytes) -> None:
@@ -174,7 +174,7 @@ def _save(directory: str, content: bytes) -> None:
         raise
 
 
-def _load(directory: str, node_id: str) -> dict[str, _Report]:
+def _load(directory: str, node_id: str) -> dict[str, _ServerReport]:
     """Return the saved reports, or none if they are unreadable or belong to an earlier incarnation."""
     fs, path = OsFileSystem(), f"{directory}/{FILE}"
     if not fs.exists(path):
@@ -183,7 +183,7 @@ def _load(directory: str, node_id: str) -> dict[str, _Report]:
         saved = json.loads(read_bounded(fs, path, _FILE_BYTES_MAX))
         servers = saved["servers"] if saved["node_id"] == node_id else {}
         return {
-            server: _Report(str(each["mode"]), bool(each["closes_bootstrap"]))
+            server: _ServerReport(str(each["mode"]), bool(each["closes_bootstrap"]))
             for server, each in servers.items()
         }
     except (KvnodeError, ValueError, LookupError, TypeError, AttributeError) as error:

@@ -79,7 +79,7 @@ async def read_consul(kv: KvnodeClient, *, with_keys: bool) -> ConsulInventory:
         KvnodeError: A request failed.
     """
     consul = ConsulInventory()
-    reader = _Reader(kv, consul)
+    reader = _InventoryReader(kv, consul)
     with expecting(_RESPONSE, b"", is_shown=False):
         agent = await reader.read_agent("Consul")
         consul.config = dict(_by_path(agent["DebugConfig"]))
@@ -103,7 +103,7 @@ async def read_consul(kv: KvnodeClient, *, with_keys: bool) -> ConsulInventory:
 async def read_kvnode(kv: KvnodeClient, *, with_keys: bool) -> KvnodeInventory:
     """Read kvnode. Raises like ``read_consul``."""
     kvnode = KvnodeInventory()
-    reader = _Reader(kv, kvnode)
+    reader = _InventoryReader(kv, kvnode)
     with expecting(_RESPONSE, b"", is_shown=False):
         await reader.read_agent("kvnode")
         await _read_settings(reader, kvnode)
@@ -133,7 +133,7 @@ async def _read_key_index(kv: KvnodeClient, key: str = _ABSENT_KEY) -> int:
     return number_in(reply.headers, "X-Consul-Index")
 
 
-class _Reader:
+class _InventoryReader:
     """Fills the fields that both inventories have."""
 
     def __init__(self, kv: KvnodeClient, inventory: Inventory) -> None:
@@ -232,7 +232,7 @@ def _by_path(config: Record, prefix: str = "") -> Iterator[tuple[str, object]]:
             yield from _by_path(value, f"{prefix}{name}.")
 
 
-async def _read_members(reader: _Reader, consul: ConsulInventory) -> None:
+async def _read_members(reader: _InventoryReader, consul: ConsulInventory) -> None:
     servers = {each["Node"] for each in await reader.get(f"/v1/catalog/service/{MEMBER_SERVICE}")}
     consul.client_agents = consul.member_nodes() - servers
     members = [each for each in await reader.get("/v1/agent/members") if each["Status"] == _ALIVE]
@@ -245,7 +245,7 @@ async def _read_members(reader: _Reader, consul: ConsulInventory) -> None:
         )
 
 
-async def _read_unsupported(reader: _Reader, consul: ConsulInventory) -> None:
+async def _read_unsupported(reader: _InventoryReader, consul: ConsulInventory) -> None:
     unsupported = consul.unsupported
     for name in await reader.get("/v1/catalog/datacenters"):
         if name != consul.config["Datacenter"]:
@@ -260,7 +260,7 @@ async def _read_unsupported(reader: _Reader, consul: ConsulInventory) -> None:
         unsupported.add("intentions of the service mesh")
 
 
-async def _read_config_entries(reader: _Reader, kind: str) -> list[Record]:
+async def _read_config_entries(reader: _InventoryReader, kind: str) -> list[Record]:
     """List the entries of a kind. A version or edition that rejects the kind cannot have any."""
     path = f"/v1/config/{kind}"
     try:
@@ -281,7 +281,7 @@ def _add_grantees(consul: ConsulInventory, objects: dict[str, list[Record]]) -> 
         consul.grantees.add(Grantee(ids, has_identity))
 
 
-async def _read_settings(reader: _Reader, kvnode: KvnodeInventory) -> None:
+async def _read_settings(reader: _InventoryReader, kvnode: KvnodeInventory) -> None:
     try:
         members = await reader.get("/settings")
         kvnode.quotas = list(await reader.get("/quotas"))

@@ -71,12 +71,12 @@ class CallbackThread:
     """
 
     def __init__(self) -> None:
-        self._queues: dict[int, _Queue] = {}
+        self._queues: dict[int, _CallQueue] = {}
         """The queue of each process whose thread has started."""
 
     def submit(self, function: _Call) -> None:
         """Queue a call with the loop as its argument. Raise ``RuntimeError`` if no thread can start."""
-        new = _Queue()
+        new = _CallQueue()
         if (queue := self._queues.setdefault(os.getpid(), new)) is new:
             try:
                 background.start_thread(queue.serve)
@@ -91,7 +91,7 @@ class CallbackThread:
             queue.put(None)
 
 
-class _Queue(deque[_Call | None]):
+class _CallQueue(deque[_Call | None]):
     _arrived: Future[None] | None = None
 
     def put(self, function: _Call | None) -> None:

@@ -126,12 +126,12 @@ def open_pool(token: str = "", login: Login | None = None) -> aiohttp.ClientSess
         else (partial(_add_token, login), _prevent_retry),
         trace_configs=[trace],
         skip_auto_headers=("Accept-Encoding",),  # on a LAN, gzip costs more time than it saves
-        request_class=_Request,
+        request_class=_SizeAwareRequest,
         headers={"X-Consul-Token": token} if token else None,
     )
 
 
-class _Request(aiohttp.ClientRequest):
+class _SizeAwareRequest(aiohttp.ClientRequest):
     async def send(self, conn: aiohttp.connector.Connection) -> aiohttp.ClientResponse:
         if conn.transport is not None and (sock := conn.transport.get_extra_info("socket")):
             expect_body(sock, int(self.headers.get("Content-Length", 0)))

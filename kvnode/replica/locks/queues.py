@@ -99,7 +99,7 @@ class _Place:
 
 
 @dataclass(slots=True, eq=False)
-class _Queue:
+class _KeyQueue:
     key: bytes
     digest: bytes
     holder: str
@@ -172,8 +172,8 @@ class LockQueues:
         self._keys = keys
         self._is_delayed = is_delayed
         self._wake = wake
-        self._queues: dict[bytes, _Queue] = {}
-        self._queues_of: dict[str, dict[_Queue, None]] = {}
+        self._queues: dict[bytes, _KeyQueue] = {}
+        self._queues_of: dict[str, dict[_KeyQueue, None]] = {}
         """The queues in which each session has a place."""
         self._shares: Counter[str] = Counter()
         self._tickets = count()
@@ -188,7 +188,7 @@ class LockQueues:
         holder = self.holder_of(key)
         if holder == session:
             return QueueStatus.TURN
-        queue = self._queues.get(key) or _Queue(key, key_digest(key), holder)
+        queue = self._queues.get(key) or _KeyQueue(key, key_digest(key), holder)
         known = queue.places.get(session)
         place = known or self._add(queue, request, node_id)
         if place is None:
@@ -261,7 +261,7 @@ class LockQueues:
         """Remove all places."""
         self._remove_absent(float("inf"))
 
-    def _key_changed(self, queue: _Queue, _index: int) -> None:
+    def _key_changed(self, queue: _KeyQueue, _index: int) -> None:
         if not queue.places or not self._is_leading():
             return
         self._watch(queue)  # the watcher that has fired left capacity for this one
@@ -279,7 +279,7 @@ class LockQueues:
 
     # -- turns ------------------------------------------------------------------------------------
 
-    def _hand_over(self, queue: _Queue) -> None:
+    def _hand_over(self, queue: _KeyQueue) -> None:
         """Offer a released key. Outsiders get no head start after one of them has held it."""
         queue.holder = ""
         queue.offers = 0
@@ -287,7 +287,7 @@ class LockQueues:
             self._start_timer(queue, HEAD_START_S)
         self._advance(queue)
 
-    def _advance(self, queue: _Queue, asking: _Place | None = None) -> None:
+    def _advance(self, queue: _KeyQueue, asking: _Place | None = None) -> None:
         """Give the turn to the next place if the key can be acquired. ``asking`` needs no waking."""
         if queue.holder or queue.timer is not None or not self._is_leading():
             return
@@ -305,7 +305,7 @@ class LockQueues:
             self._wake(place.node_id, wake, partial(self._woken, queue, place))
 
     def _woken(
-        self, queue: _Queue, place: _Place, was_waiting: bool | None, _error: KvnodeError | None
+        self, queue: _KeyQueue, place: _Place, was_waiting: bool | None, _error: KvnodeError | None
     ) -> None:
         if queue.turn is not place:
             return
@@ -315,10 +315,10 @@ class LockQueues:
             queue.skip(place)
             self._advance(queue)
 
-    def _start_timer(self, queue: _Queue, seconds: float) -> None:
+    def _start_timer(self, queue: _KeyQueue, seconds: float) -> None:
         queue.timer = self._node.scheduler.call_later(seconds, self._time_is_up, queue)
 
-    def _time_is_up(self, queue: _Queue) -> None:
+    def _time_is_up(self, queue: _KeyQueue) -> None:
         if not self._is_leading():
             return
         queue.holder = self.holder_of(queue.key)  # a proposed release may have failed
@@ -332,7 +332,7 @@ class LockQueues:
 
     # -- places -----------------------------------------------------------------------------------
 
-    def _add(self, queue: _Queue, request: Join, node_id: NodeId) -> _Place | None:
+    def _add(self, queue: _KeyQueue, request: Join, node_id: NodeId) -> _Place | None:
         if self._shares[request.client] >= PLACES_MAX - self.place_count:
             return None
         if not queue.places:
@@ -348,7 +348,7 @@ class LockQueues:
         self._outsiders.discard(queue.key, place.session)
         return place
 
-    def _remove(self, queue: _Queue, place: _Place) -> None:
+    def _remove(self, queue: _KeyQueue, place: _Place) -> None:
         queue.skip(place)
         del queue.places[place.session], self._queues_of[place.session][queue]
         self._shares[place.client] -= 1
@@ -378,7 +378,7 @@ class LockQueues:
                 self._wake(place.node_id, Wake(queue.key, session, is_turn=False), lambda *_: None)
             self._advance(queue)
 
-    def _watch(self, queue: _Queue) -> None:
+    def _watch(self, queue: _KeyQueue) -> None:
         callback = partial(self._key_changed, queue)
         queue.watcher = self._keys.watch(queue.key, is_prefix=False, callback=callback)
 

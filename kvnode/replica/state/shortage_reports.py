@@ -76,7 +76,7 @@ class ShortageReporter:
             self._expires_at = self._node.scheduler.time() + VALID_S
 
 
-class _Report(NamedTuple):
+class _ReceivedShortage(NamedTuple):
     name: str
     expires_at: float
     last_index: int
@@ -88,7 +88,7 @@ class ShortMembers:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._reports: dict[NodeId, _Report] = {}
+        self._reports: dict[NodeId, _ReceivedShortage] = {}
         node.serve(REPORT_SHORTAGE, self.serve_report)
 
     @property
@@ -106,7 +106,9 @@ class ShortMembers:
         previous = self._reports.pop(sender.node_id, None)
         if is_short:
             expires_at = self._node.scheduler.time() + VALID_S
-            self._reports[sender.node_id] = _Report(sender.name, expires_at, raft.log.last_index)
+            self._reports[sender.node_id] = _ReceivedShortage(
+                sender.name, expires_at, raft.log.last_index
+            )
         self.review()
         # A voter whose disk hangs is reachable too, so the others must also have made progress.
         goal = previous.last_index if previous else 0

@@ -40,7 +40,7 @@ class SnapshotSender:
         """Start with no stream in progress."""
         self._node = node
         self._track = partial(long_reads.track, "snapshot", may_cancel=False)
-        self._streams: dict[NodeId, _Reader | None] = {}
+        self._streams: dict[NodeId, _DumpReader | None] = {}
         """The reader of each stream in progress, or None while its offer is pending."""
         self._open_readers = 0
         self._is_giving_way = False
@@ -89,7 +89,7 @@ class SnapshotSender:
         rank = self._rank(follower)
         return any(reader and self._rank(other) > rank for other, reader in self._streams.items())
 
-    def _release(self, reader: _Reader) -> None:
+    def _release(self, reader: _DumpReader) -> None:
         def closed(_value: None, _error: KvnodeError | None) -> None:
             self._open_readers -= 1
 
@@ -177,7 +177,7 @@ class SnapshotSender:
             return
         last, engine = self._position(), node.store.engine
         meta = SnapshotMeta(last, node.raft.log.membership_at(last.index))
-        reader = self._streams[follower] = _Reader(node.store.dump(self._track), node.volume)
+        reader = self._streams[follower] = _DumpReader(node.store.dump(self._track), node.volume)
         self._open_readers += 1
         self._holds[follower] = (last.index, node.scheduler.time())
         node.trace("snapshot_sending", {"term": term, "index": last.index, "to": follower})
@@ -245,7 +245,7 @@ def _replaced() -> PeerUnreachable:
     return PeerUnreachable("the state was replaced meanwhile", took_effect="no")
 
 
-class _Reader:
+class _DumpReader:
     """Reads a dump on the worker thread. The dump retains replaced files, which must not fill the volume."""
 
     def __init__(self, dump: Dump, volume: Volume) -> None:
