@@ -85,6 +85,13 @@ TINY_RUNS = {
 FOLLOW_UPS = {
     "micro": ("micro", TinyRun("--keys=10 --data-dir={tmp}", "10 keys: put")),
     "run": ("report", TinyRun("{tmp}/run.json", "| Get")),
+    "storms": (
+        "storms",
+        TinyRun(
+            "--systems kvnode kvnode --together --only puts:4 --seconds=0.3 --data-dir={tmp}",
+            "| Put, 4 | kvnode |",
+        ),
+    ),
 }
 """A second script that runs in the directory of the first."""
 TESTED_ELSEWHERE = {
