@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from itertools import cycle
 from time import monotonic
 from typing import Final
@@ -23,7 +25,25 @@ _CONSUL_VERSION: Final = re.compile(rb'"(?:Human)?Version":\s*"([^"]+)"')
 
 
 async def observe(plan: BenchPlan, results: Results) -> None:
-    """Poll the leader until cancelled. These requests and their failures are not measured."""
+    """Poll the leader until cancelled. These requests and their failures are not measured.
+
+    Each address is polled separately, because a partitioned node is silent or knows no new leader.
+    """
+    latest = b""
+
+    def note_leader(leader: bytes) -> None:
+        nonlocal latest
+        if latest and leader != latest:
+            results.leader_changes.append(round(results.seconds, 1))
+        latest = leader
+
+    async with asyncio.TaskGroup() as group:
+        for address in plan.addresses:
+            group.create_task(_poll(replace(plan, addresses=[address]), results, note_leader))
+
+
+async def _poll(plan: BenchPlan, results: Results, note_leader: Callable[[bytes], None]) -> None:
+    """Report each leader that an address newly names, and record its version if none is known."""
     unmeasured = Results(plan, monotonic)
     with closing(BenchConnection(plan, unmeasured, 0)) as connection:
         paths, leader = list(_VERSION_PATHS), b""
@@ -31,13 +51,14 @@ async def observe(plan: BenchPlan, results: Results) -> None:
             if not await connection.is_open():
                 continue
             response = await connection.request("GET", "/v1/status/leader")
-            if response.status == 200 and (current := response.body.strip(b'"\r\n')):
-                if leader and current != leader:
-                    results.leader_changes.append(round(results.seconds, 1))
+            current = response.body.strip(b'"\r\n')
+            if response.status == 200 and current not in (b"", leader):
                 leader = current
+                note_leader(leader)
             while response.status and paths and not results.server:
                 response = await connection.request("GET", paths.pop(0))
-                results.server = _server(response.body, is_kvnode=bool(unmeasured.nodes))
+                server = _server(response.body, is_kvnode=bool(unmeasured.nodes))
+                results.server = results.server or server
             await asyncio.sleep(_POLL_S)
 
 

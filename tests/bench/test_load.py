@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from dataclasses import replace
 
 import pytest
 from aiohttp import web
@@ -13,6 +14,7 @@ from kvnode.bench.histogram import LatencyHistogram
 from kvnode.bench.load import BenchmarkRun
 from kvnode.bench.observer import observe
 from kvnode.bench.plan import Operation, RequestOutcome
+from kvnode.bench.results import Results
 from kvnode.bench.summary import RunSummary
 from kvnode.errors import BadRequest, PeerUnreachable
 from tests.support.fake_store import bench_clock, fake_store, plan
@@ -75,6 +77,32 @@ async def test_only_another_leader_is_a_change() -> None:
         observer.cancel()
         assert (load.results.server, len(load.results.leader_changes)) == ("Consul 1.8.7", 1)
         assert not load.results.reasons
+
+
+@pytest.mark.parametrize("first_node", ["silent", "stale", "late"])
+async def test_new_leader_is_recorded_once_and_without_waiting_for_the_first_address(first_node):
+    def name_leader(store, leader):
+        store.override = lambda request, _: web.json_response(leader)
+
+    async with fake_store() as (first, first_url), fake_store() as (second, second_url):
+        settings = replace(plan(first_url, "get", timeout_s=10), addresses=[first_url, second_url])
+        results = Results(settings, asyncio.get_running_loop().time)
+        results.begin(asyncio.get_running_loop().time())
+        for store in (first, second):
+            name_leader(store, "old")
+        observer = asyncio.create_task(observe(settings, results))
+        await asyncio.sleep(2)
+        first.pause = pause = asyncio.Event()
+        if first_node != "silent":
+            pause.set()
+        name_leader(second, "new")
+        await asyncio.sleep(2)
+        if first_node == "late":
+            name_leader(first, "new")
+        await asyncio.sleep(2)
+        observer.cancel()
+        pause.set()
+    assert results.leader_changes == [pytest.approx(2, abs=0.5)]
 
 
 async def test_nodes_count_only_measured_responses() -> None:
