@@ -148,7 +148,8 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
     if doubtful:
         advice = f"Noise could hide a slowdown of {', '.join(doubtful)}. "
         advice += "Use more --rounds, or an idle machine."
-        return Verdict("warning", "No clear difference.", advice, is_fatal=True)
+        text = "No clear difference, but a slowdown is not ruled out."
+        return Verdict("warning", text, advice, is_fatal=True)
     if better := [label for label in results if results[label] == "better"]:
         return Verdict("passed", f"{after.name} is faster: {', '.join(better)}.", detail)
     return Verdict("passed", "No clear difference.", detail)

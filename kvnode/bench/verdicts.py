@@ -136,7 +136,8 @@ def _capacity(run: Mapping[str, Any]) -> Verdict | None:
     target = ", ".join(capacity["target"])
     limit = _LIMITS[capacity["limit"]]
     if not capacity["rate"]:
-        return Verdict("failed", f"None of the tested rates met {target}.", limit, is_fatal=True)
+        advice = limit or "Relax the target, or start with a lower --rate."
+        return Verdict("failed", f"None of the tested rates met {target}.", advice, is_fatal=True)
     result = f"{capacity['rate']:,g} requests per second at {target}."
     detail = f"Each rate ran for {run['settings']['duration_s']:g} s; rarer stalls may be missing."
     if limit:

@@ -58,6 +58,11 @@ def bench_clean(
         sleep(_QUIET_S)
         if cluster.call(lambda client: _find(client, prefix)).get(run_id) != data:
             fail(f"run {run_id} is still writing, so nothing was removed; stop it first")
+        if not data.keys:
+            print_message(
+                f"kvnode: warning: found no keys of run {run_id} under {prefix}; "
+                "if it left any, repeat the command with its exact --prefix"
+            )
         cluster.call(lambda client: _remove(client, data))
         runs = {run_id: data}
         print_message(f"removed the data of run {run_id}; looked for its keys under {prefix}")

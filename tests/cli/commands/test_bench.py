@@ -222,7 +222,9 @@ def test_clean_removes_only_the_data_of_one_run(run: Run, monkeypatch: pytest.Mo
     assert run("bench-clean", first).stdout.split()[4:] == [first, "3", "1", "1"]
     assert run("bench-clean").stdout.split()[4:] == [second, "2", "1", "0"]
     assert run("bench-clean", first).exit_code == 1
-    assert run("bench-clean", second).exit_code == 0
+    assert "found no keys" in run("bench-clean", second, "--prefix=kvnode-bench").stderr
+    done = run("bench-clean", second)
+    assert (done.exit_code, "warning" in done.stderr) == (0, False)
     assert run("kv", "list").stdout.count("kvnode-bench/") == 2
 
 
