@@ -147,7 +147,7 @@ def compare(before: RunSummary, after: RunSummary) -> Verdict:
             return Verdict("unknown", text, is_fatal=True)
     if doubtful:
         advice = f"Noise could hide a slowdown of {', '.join(doubtful)}. "
-        advice += "Use more --rounds, or an idle machine."
+        advice += "Look for stalls with --html, or use more --rounds and an idle machine."
         text = "No clear difference, but a slowdown is not ruled out."
         return Verdict("warning", text, advice, is_fatal=True)
     if better := [label for label in results if results[label] == "better"]:

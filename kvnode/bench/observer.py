@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from itertools import cycle
@@ -24,42 +23,55 @@ _KVNODE_VERSION: Final = re.compile(rb'"(?:SHA|Revision)":\s*"([^"]+)"')
 _CONSUL_VERSION: Final = re.compile(rb'"(?:Human)?Version":\s*"([^"]+)"')
 
 
+class _Observer:
+    """Combines the leaders and the versions that the addresses report."""
+
+    def __init__(self, plan: BenchPlan, results: Results) -> None:
+        self._plan = plan
+        self._results = results
+        self._leader = b""
+        self._known_leaders: set[bytes] = set()
+        self._servers: dict[int, str] = {}
+
+    async def poll(self, number: int) -> None:
+        """Poll the address with that number until cancelled."""
+        plan = replace(self._plan, addresses=[self._plan.addresses[number]])
+        unmeasured = Results(plan, monotonic)
+        with closing(BenchConnection(plan, unmeasured, 0)) as connection:
+            paths, previous = list(_VERSION_PATHS), b""
+            while True:
+                if not await connection.is_open():
+                    continue
+                response = await connection.request("GET", "/v1/status/leader")
+                if response.status == 200 and (current := response.body.strip(b'"\r\n')):
+                    self._note_leader(previous, current)
+                    previous = current
+                while response.status and paths and number not in self._servers:
+                    response = await connection.request("GET", paths.pop(0))
+                    if server := _server(response.body, is_kvnode=bool(unmeasured.nodes)):
+                        self._servers[number] = server
+                        self._results.server = self._servers[min(self._servers)]
+                await asyncio.sleep(_POLL_S)
+
+    def _note_leader(self, previous: bytes, current: bytes) -> None:
+        """Record a change, unless it is an address's first response or a lagging node that catches up."""
+        self._leader = self._leader or current
+        is_news = previous == self._leader or current not in self._known_leaders
+        if previous and is_news and current != self._leader:
+            self._leader = current
+            self._results.leader_changes.append(round(self._results.seconds, 1))
+        self._known_leaders.add(current)
+
+
 async def observe(plan: BenchPlan, results: Results) -> None:
     """Poll the leader until cancelled. These requests and their failures are not measured.
 
     Each address is polled separately, because a partitioned node is silent or knows no new leader.
     """
-    latest = b""
-
-    def note_leader(leader: bytes) -> None:
-        nonlocal latest
-        if latest and leader != latest:
-            results.leader_changes.append(round(results.seconds, 1))
-        latest = leader
-
+    observer = _Observer(plan, results)
     async with asyncio.TaskGroup() as group:
-        for address in plan.addresses:
-            group.create_task(_poll(replace(plan, addresses=[address]), results, note_leader))
-
-
-async def _poll(plan: BenchPlan, results: Results, note_leader: Callable[[bytes], None]) -> None:
-    """Report each leader that an address newly names, and record its version if none is known."""
-    unmeasured = Results(plan, monotonic)
-    with closing(BenchConnection(plan, unmeasured, 0)) as connection:
-        paths, leader = list(_VERSION_PATHS), b""
-        while True:
-            if not await connection.is_open():
-                continue
-            response = await connection.request("GET", "/v1/status/leader")
-            current = response.body.strip(b'"\r\n')
-            if response.status == 200 and current not in (b"", leader):
-                leader = current
-                note_leader(leader)
-            while response.status and paths and not results.server:
-                response = await connection.request("GET", paths.pop(0))
-                server = _server(response.body, is_kvnode=bool(unmeasured.nodes))
-                results.server = results.server or server
-            await asyncio.sleep(_POLL_S)
+        for number in range(len(plan.addresses)):
+            group.create_task(observer.poll(number))
 
 
 async def detect_other_runs(plan: BenchPlan, keys: KeyTracker) -> None:

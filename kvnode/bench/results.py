@@ -42,7 +42,7 @@ class Results:
         unsent: The number of requests that were due at the plan's rate, but never sent.
         busy_s: The total time for which connections had an operation in progress.
         interrupted: Whether the run was stopped early.
-        server: The product and version of the first server that responded, or empty.
+        server: The product and version of the first address that reported them, or empty.
         leader_changes: The seconds into the run at which a new leader was seen.
     """
 

@@ -105,6 +105,30 @@ async def test_new_leader_is_recorded_once_and_without_waiting_for_the_first_add
     assert results.leader_changes == [pytest.approx(2, abs=0.5)]
 
 
+@pytest.mark.parametrize(
+    ("steps", "changes"),
+    [
+        ("BBA BBA BBB", 0),
+        ("AA- BB- BBA BBB", 1),
+        ("AAA BBA CCA CCB CCC", 2),
+        ("AAA BBA AAA", 2),
+        ("ABB -CC", 1),
+    ],
+)
+async def test_lagging_node_adds_no_leader_change(steps, changes):
+    """In each step, a letter is the leader that one node names."""
+    async with fake_store() as one, fake_store() as two, fake_store() as three:
+        stores, urls = zip(one, two, three, strict=True)
+        load = BenchmarkRun(replace(plan(urls[0], "get"), addresses=list(urls)))
+        observer = asyncio.create_task(observe(load.plan, load.results))
+        for step in steps.split():
+            for store, leader in zip(stores, step, strict=True):
+                store.override = lambda *_, leader=leader: web.json_response(leader.strip("-"))
+            await asyncio.sleep(1)
+        observer.cancel()
+    assert len(load.results.leader_changes) == changes
+
+
 async def test_nodes_count_only_measured_responses() -> None:
     async with fake_store() as (_, url):
         load = BenchmarkRun(plan(url, "put"))

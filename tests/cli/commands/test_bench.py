@@ -110,7 +110,7 @@ def test_saved_runs_are_compared(run: Run, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_run_is_not_slower_than_itself(run: Run, tmp_path: Path) -> None:
-    done = run("bench", "-d", "0.1", "--rounds=5", "-c", "1", "--keys", "2", "-o", "json")
+    done = run("bench", "-d", "0.3", "--rounds=5", "-c", "1", "--keys", "2", "-o", "json")
     document = json.loads(done.stdout)
     del document["generator"]  # it is a limit whenever the machine is busy
     saved = tmp_path / "run.json"
