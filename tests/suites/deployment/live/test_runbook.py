@@ -91,7 +91,7 @@ def test_failed_backup_job_reports_its_full_claim(kv: Namespace) -> None:
     assert "No space left" in kv.sh(guide("KvnodeBackupJobFailed")[0])
 
 
-def test_open_peer_port_hung_disk_and_copied_volume(kv: Namespace) -> None:
+def test_open_peer_port_hung_disk_and_rolled_back_volume(kv: Namespace) -> None:
     values = "acl.enabled=true,acl.defaultPolicy=deny,peerSecret.withAcl=false"
     kv.sh(f"helm install kv helm/kvnode --wait --set {values}")
     kv.await_members(3)
@@ -112,19 +112,19 @@ def test_open_peer_port_hung_disk_and_copied_volume(kv: Namespace) -> None:
     assert elected["term"] > stalled["term"]
     writer.stop()
 
-    agent = f"kvnode agent --data-dir=/tmp/data --bind=0.0.0.0 --node-name={SET}-2 --acl-enabled"
-    kv.start_pod("copy", ["sh", "-c", f"until [ -e /tmp/copied ]; do sleep 1; done; exec {agent}"])
-    kv.sh(
-        f"kubectl exec {SET}-2 -- tar -c --exclude lost+found /data | "
-        "kubectl exec -i copy -- sh -c 'tar -x -C /tmp && touch /tmp/copied'"
-    )
+    # A copy of a running node exits before it causes a conflict, so one pod is rolled back instead.
+    pod, identity = f"{SET}-2", "/data/identity.json"
+    kv.sh(f"kubectl exec {pod} -- cat {identity} > old.json; kubectl delete pod {pod}")
+    kv.await_members(3)
+    kv.sh(f"kubectl exec -i {pod} -- tee {identity} < old.json; kubectl delete pod {pod}")
     # The alert names whichever peer the rejected process reaches first.
     (command,) = guide("KvnodeIdentityConflict")
     either = f"{command.strip()} || {on(f'{SET}-1', command)}"
     conflict = await_event(kv, either, "identity_conflict_seen")
-    assert conflict["name"] == f"{SET}-2"
-    pods = kv.get(f"pods copy {SET}-2")["items"]
-    assert conflict["host"] in {pod["status"]["podIP"] for pod in pods}
+    assert conflict["name"] == pod
+    until(
+        lambda: kv.get(f"pod {pod}")["status"].get("podIP") == conflict["host"], "the pod's address"
+    )
 
 
 def test_pod_moves_once_its_lost_host_is_deleted(kv: Namespace) -> None:
