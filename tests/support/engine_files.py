@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 import struct
+from collections.abc import Sequence
 from pathlib import Path
 
 from kvnode.disk.rocks import file_check
@@ -29,6 +30,24 @@ def copy_open(source: Path, target: Path) -> Path:
                 return target
         shutil.rmtree(target, ignore_errors=True)
     raise AssertionError(f"the files in {source} kept changing")
+
+
+def files_containing(directory: Path, texts: Sequence[bytes]) -> list[str]:
+    """Return the names of the files under a directory that contain any of the texts.
+
+    If a file disappears, the search starts again, because a compaction may have moved its content into a
+    file that was not listed.
+    """
+    for _ in range(1000):
+        with contextlib.suppress(FileNotFoundError):
+            paths = [path for path in directory.rglob("*") if not path.is_dir()]
+            return [path.name for path in paths if _contains(path, texts)]
+    raise AssertionError(f"the files in {directory} kept changing")
+
+
+def _contains(path: Path, texts: Sequence[bytes]) -> bool:
+    content = path.read_bytes()
+    return any(text in content for text in texts)
 
 
 def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:

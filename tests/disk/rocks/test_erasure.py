@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from itertools import islice
 from pathlib import Path
 from random import Random
@@ -13,6 +13,7 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.rocks import RocksEngine
 from kvnode.store.engine import Erasure, Obstacle
+from tests.support.engine_files import files_containing
 
 BUFFER_BYTES = 256 << 10
 SECRET = Random(-1.5).randbytes(10_000)
@@ -32,11 +33,7 @@ def engine(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[RocksEngi
 
 
 def has_secret(engine: RocksEngine) -> bool:
-    for path in engine.path.iterdir():
-        with suppress(FileNotFoundError):
-            if SECRET[100:140] in path.read_bytes():
-                return True
-    return False
+    return bool(files_containing(engine.path, [SECRET[100:140]]))
 
 
 def erasing(engine: RocksEngine) -> Erasure:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from itertools import count
 from pathlib import Path
 
@@ -16,6 +16,7 @@ from kvnode.cli.commands.snapshot import summarize_archive
 from kvnode.diagnosis import analyze
 from tests.support.chaos.full_cluster import FullCluster, fullness, start
 from tests.support.chaos.machines import lacks_volumes
+from tests.support.engine_files import files_containing
 from tests.support.tiers import sized, soak
 
 WHY = lacks_volumes()
@@ -65,12 +66,7 @@ class Server:
         return " ".join(diagnosis.warnings)
 
     def files_with(self, secrets: list[bytes]) -> list[str]:
-        names = []
-        for path in self.node.seen_data.rglob("*"):
-            with suppress(FileNotFoundError, IsADirectoryError):
-                content = path.read_bytes()
-                names += [path.name for secret in secrets if secret[8:32] in content]
-        return names
+        return files_containing(self.node.seen_data, [secret[8:32] for secret in secrets])
 
 
 @pytest.fixture
