@@ -7,7 +7,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.suites.lived_in.application import Client, Timing
+from tests.suites.lived_in import workload
+from tests.suites.lived_in.application import Application, Client, Timing
 from tests.suites.lived_in.hosting import MANAGEMENT_TOKEN, Fault
 from tests.suites.lived_in.neighbors import Inventory
 from tests.suites.lived_in.services import WebService
@@ -71,3 +72,18 @@ def test_applications_detect_a_loss(method, target, message):
 
     with pytest.raises(AssertionError, match=message):
         SimulatedHosting(BASE_SEED).live(scenario)
+
+
+def test_failure_names_only_the_stuck_application(monkeypatch):
+    class Stuck(Application):
+        teams = ("inventory",)
+
+        async def step(self):
+            await asyncio.Event().wait()
+
+    async def scenario(cluster):
+        monkeypatch.setattr(workload, "RECOVERY_S", 10)
+        await cluster.launch([Stuck])
+
+    with pytest.raises(AssertionError, match=r"waiting for Stuck of inventory \(0 steps done\)\n"):
+        SimulatedHosting(BASE_SEED).live(scenario, programs=())

@@ -142,15 +142,20 @@ class LivedIn:
 
     async def wait_for_servers(self) -> None:
         """Wait until all servers are ready."""
-        await _until(lambda: len(self.balancer.ready) == len(SERVERS), "a server is not ready")
+        await _wait_for(
+            lambda: [f"server {each}" for each in SERVERS if each not in self.balancer.ready]
+        )
 
     async def wait_for_applications(self) -> None:
         """Wait until every application has checked its data, and has seen all of its changes so far."""
         moment = now()
         goals = {each: each.steps + 2 for each in self.applications}
-        await _until(
-            lambda: all(each.steps >= goals[each] and each.is_settled(moment) for each in goals),
-            "an application is stuck",
+        await _wait_for(
+            lambda: [
+                f"{type(each).__name__} of {each.team} ({each.steps} steps done)"
+                for each, goal in goals.items()
+                if each.steps < goal or not each.is_settled(moment)
+            ]
         )
 
 
@@ -182,8 +187,9 @@ async def lived_in(
             await asyncio.sleep(0)
 
 
-async def _until(condition: Callable[[], bool], problem: str) -> None:
+async def _wait_for(pending: Callable[[], list[str]]) -> None:
+    """Wait until nothing is pending, or fail with the names of what still is."""
     deadline = now() + RECOVERY_S
-    while not condition():
-        assert now() < deadline, problem
+    while names := pending():
+        assert now() < deadline, f"after {RECOVERY_S:.0f} s, still waiting for {', '.join(names)}"
         await asyncio.sleep(0.2)
