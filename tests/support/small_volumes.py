@@ -6,7 +6,7 @@ import errno
 import os
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -50,6 +50,24 @@ def fill(node: Node, leave: int = 0) -> None:
 
 def relieve(node: Node) -> None:
     (node.data / "ballast").unlink()
+
+
+@contextmanager
+def kept_full(node: Node) -> Iterator[None]:
+    """Leave no free byte for the duration of the block, even if the node deletes files.
+
+    A node that lacks space deletes what it can. An open file keeps its space after it is deleted.
+    """
+    with ExitStack() as files:
+        while True:
+            for path in node.data.rglob("*"):
+                with suppress(FileNotFoundError, IsADirectoryError):
+                    files.enter_context(path.open("rb"))
+            if not free_bytes(node):
+                break
+            fill(node)
+        yield
+    relieve(node)
 
 
 async def text_of(cluster: Cluster, node: Node, path: str) -> str:
