@@ -32,22 +32,23 @@ def copy_open(source: Path, target: Path) -> Path:
     raise AssertionError(f"the files in {source} kept changing")
 
 
-def files_containing(directory: Path, texts: Sequence[bytes]) -> list[str]:
-    """Return the names of the files under a directory that contain any of the texts.
+def files_containing(directory: Path, patterns: Sequence[bytes]) -> list[str]:
+    """Return the names of the files under a directory that contain any of the patterns.
 
     If a file disappears, the search starts again, because a compaction may have moved its content into a
     file that was not listed.
     """
+    assert directory.is_dir(), f"{directory} is not a directory"
     for _ in range(1000):
         with contextlib.suppress(FileNotFoundError):
             paths = [path for path in directory.rglob("*") if not path.is_dir()]
-            return [path.name for path in paths if _contains(path, texts)]
+            return [path.name for path in paths if _contains(path, patterns)]
     raise AssertionError(f"the files in {directory} kept changing")
 
 
-def _contains(path: Path, texts: Sequence[bytes]) -> bool:
+def _contains(path: Path, patterns: Sequence[bytes]) -> bool:
     content = path.read_bytes()
-    return any(text in content for text in texts)
+    return any(pattern in content for pattern in patterns)
 
 
 def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:

@@ -9,7 +9,7 @@ import pytest
 from tests.support.engine_files import files_containing
 
 
-def test_search_reports_only_the_files_with_a_text(tmp_path: Path) -> None:
+def test_search_reports_only_the_files_with_a_pattern(tmp_path: Path) -> None:
     (tmp_path / "log").mkdir()
     (tmp_path / "log/1.seg").write_bytes(b"a secret")
     (tmp_path / "1.sst").write_bytes(b"another value")
@@ -17,7 +17,7 @@ def test_search_reports_only_the_files_with_a_text(tmp_path: Path) -> None:
     assert files_containing(tmp_path, [b"absent"]) == []
 
 
-def test_search_finds_a_text_that_a_compaction_moves_meanwhile(
+def test_search_finds_a_value_that_a_compaction_moves_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     table = tmp_path / "1.sst"
@@ -31,3 +31,8 @@ def test_search_finds_a_text_that_a_compaction_moves_meanwhile(
 
     monkeypatch.setattr(Path, "read_bytes", read_after_compaction)
     assert files_containing(tmp_path, [b"secret"]) == ["2.sst"]
+
+
+def test_search_of_a_missing_directory_fails(tmp_path: Path) -> None:
+    with pytest.raises(AssertionError, match="is not a directory"):
+        files_containing(tmp_path / "missing", [b"secret"])
