@@ -188,7 +188,7 @@ async def lived_in(
 
 
 async def _wait_for(pending: Callable[[], list[str]]) -> None:
-    """Wait until nothing is pending, or fail with the names of what still is."""
+    """Wait until ``pending`` returns no names. On timeout, fail and list them."""
     deadline = now() + RECOVERY_S
     while names := pending():
         assert now() < deadline, f"after {RECOVERY_S:.0f} s, still waiting for {', '.join(names)}"
