@@ -21,7 +21,16 @@ from tests.support.processes import (
     check_no_write_lost,
     running_cluster,
 )
-from tests.support.small_volumes import MIB, fill, free_bytes, kept_full, relieve, text_of, volume
+from tests.support.small_volumes import (
+    MIB,
+    fill,
+    fill_until_noticed,
+    free_bytes,
+    kept_full,
+    relieve,
+    text_of,
+    volume,
+)
 
 pytestmark = pytest.mark.integration
 
@@ -44,22 +53,8 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
         assert victim.process is not None
         async with Writers(cluster, 3, "w", paced=True) as writers:
             await writers.progress()
-            # A write buffer that exceeds the free space is not flushed. A flush that ran while the
-            # rest of the volume is filled would fail, and the node would restart.
-            await cluster.write(leader, "buffered", "x" * 400_000)
             await cluster.write(leader, "early", "1")
-            assert await cluster.get(victim, "early") == "1"  # the node has now applied it
-            victim.signal(signal.SIGSTOP)  # it must not measure a partly filled volume
-            fill(victim, leave=1 << 18)
-            victim.signal(signal.SIGCONT)
-
-            async def noticed() -> bool:
-                if not victim.events("volume_full"):  # only then has the log stopped growing
-                    return False
-                facts = await cluster.status(victim)
-                return facts is not None and facts["applied_index"] == facts["last_log_index"]
-
-            await cluster.until(noticed, "the node stops accepting entries and has applied its log")
+            await fill_until_noticed(cluster, victim)
             with kept_full(victim):
                 for number in range(100):
                     await cluster.write(other, f"big/{number}", "x" * 100_000)

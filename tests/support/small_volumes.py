@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -14,6 +15,7 @@ import pytest
 from tests.support.processes import Cluster, Node
 
 MIB = 64
+_LAST_BYTES = 128 << 10
 
 
 @contextmanager
@@ -52,14 +54,37 @@ def relieve(node: Node) -> None:
     (node.data / "ballast").unlink()
 
 
+async def fill_until_noticed(cluster: Cluster, node: Node) -> dict[str, bytes]:
+    """Leave little space, and wait until the node stops writing. Return the key that this adds.
+
+    The key makes the write buffer larger than the free space, so the node skips its flush. Otherwise,
+    ``kept_full`` could make that flush fail, and the node would restart.
+    """
+    value = "x" * (_LAST_BYTES * 3 // 2)
+    await cluster.write(node, "buffered", value)
+    assert await cluster.get(node, "buffered") == value  # the node has now applied it
+    node.signal(signal.SIGSTOP)  # the node must not measure a partly filled volume
+    fill(node, leave=_LAST_BYTES)
+    node.signal(signal.SIGCONT)
+
+    async def has_noticed() -> bool:
+        if not node.events("volume_full"):  # only then has the log stopped growing
+            return False
+        facts = await cluster.status(node)
+        return facts is not None and facts["applied_index"] == facts["last_log_index"]
+
+    await cluster.until(has_noticed, "the node stops accepting entries and has applied its log")
+    return {"buffered": value.encode()}
+
+
 @contextmanager
 def kept_full(node: Node) -> Iterator[None]:
-    """Leave no free byte for the duration of the block, even if the node deletes files.
+    """Leave no free byte for the duration of the block, and then delete all ballast.
 
-    A node that lacks space deletes what it can. An open file keeps its space after it is deleted.
+    A node that lacks space deletes files. They are held open here, so that their space stays in use.
     """
     with ExitStack() as files:
-        while True:
+        while True:  # the node may create files until the volume is full
             for path in node.data.rglob("*"):
                 with suppress(FileNotFoundError, IsADirectoryError):
                     files.enter_context(path.open("rb"))
