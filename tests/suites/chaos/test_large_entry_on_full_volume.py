@@ -84,21 +84,26 @@ async def fill(cluster: FullCluster, share: float) -> None:
 
 
 async def kill_with_temporary_files(cluster: FullCluster, node: SandboxNode) -> None:
-    """Kill a node that cannot apply a large entry, so that it leaves the entry's temporary files.
+    """Kill a node that has run out of space for a large entry, so that it leaves its temporary files.
 
     If enough space remains beside them, version 0.4.0 deletes them and fails again, about once a second.
-    A kill can fall between two attempts, and then the node is started for another one.
+    A kill can fall between two attempts. The node also exits instead of waiting if space becomes free
+    just after its failure. In both cases, it is started for another attempt.
     """
 
     def has_files() -> bool:
         return any(node.seen_data.glob("state/*/batch-*"))
 
+    def is_stuck() -> bool:
+        if not node.is_running:
+            node.start()
+        return bool(node.events("waiting_for_room")) and has_files()
+
     while True:
-        await cluster.until(has_files, "it writes temporary files")
+        await cluster.until(is_stuck, "it runs out of space and has temporary files")
         node.kill()
         if has_files():
             return
-        node.start()
 
 
 @sized("mib", 32, 1024)
@@ -150,7 +155,6 @@ async def test_upgrade_ends_the_crash_loop_of_a_release(
         await holder.lock("release", 0.26 if share < 0.6 else 0.33)
         await fill(cluster, share)
         assert not await holder.end()
-        await cluster.until(partial(node.events, "waiting_for_room"), "it runs out of space")
         await kill_with_temporary_files(cluster, node)
         print(f"0.4.0 left the volume {fullness(node):.1%} full")
         node.environment, since, began = {}, node.log_end, time.monotonic()
