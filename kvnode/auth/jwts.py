@@ -50,7 +50,7 @@ def verified_claims(config: JwtConfig, key_set: KeySet, bearer: str) -> dict[str
     for key in _candidate_keys(config, key_set, signed.key_id):
         if _has_signed(key, signed):
             try:
-                claims = _validated_claims(config, key, bearer)
+                claims = _validated_claims(config, bound_key(key, signed.algorithm), bearer)
                 _check_open_ended_validity(config, claims)
             except (jwt.PyJWTError, *_MALFORMED) as error:
                 raise LoginError(f"error validating claims: {error}") from error
@@ -94,6 +94,17 @@ def _has_signed(key: Any, signed: _Signed) -> bool:
         return algorithm.verify(signed.message, algorithm.prepare_key(key), signed.signature)
     except (jwt.PyJWTError, *_MALFORMED):  # the key is of another type than the algorithm needs
         return False
+
+
+def bound_key(key: Any, algorithm: str) -> Any:
+    """Return a key in the form that the installed PyJWT expects.
+
+    Version 2.16 deprecates a key that is not bound to one algorithm. Earlier versions have no ``jwt.Key``.
+    """
+    import jwt
+
+    key_class = getattr(jwt, "Key", None)
+    return key if key_class is None else key_class.load(key, algorithm)
 
 
 def _validated_claims(config: JwtConfig, key: Any, bearer: str) -> dict[str, Any]:

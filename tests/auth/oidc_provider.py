@@ -9,13 +9,12 @@ from collections.abc import AsyncIterator
 from hashlib import sha256
 from typing import Any
 
-import jwt
 import pytest
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric import ec
 from yarl import URL
 
-from tests.support.acl.logins import jwk_of
+from tests.support.acl.logins import jwk_of, jwt_of
 
 CLIENT_ID, CLIENT_SECRET = "kvnode", "the-client-secret"
 
@@ -49,7 +48,7 @@ class Provider:
         now = int(time.time())
         usual = {"iss": self.url, "aud": CLIENT_ID, "iat": now, "exp": now + 600, "nonce": nonce}
         claims = {name: each for name, each in (usual | self.claims).items() if each is not None}
-        return jwt.encode(claims, self.signing_key, "ES256", {"kid": self._key_id})
+        return jwt_of(claims, self.signing_key, kid=self._key_id)
 
     async def handle(self, request: web.Request) -> web.Response:
         self.paths.append(request.path)

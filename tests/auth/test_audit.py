@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import time
 
-import jwt
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -14,6 +13,7 @@ from structlog.testing import capture_logs
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.identity import Identity
 from tests.support.acl.client import start_with_acls
+from tests.support.acl.logins import jwt_of
 
 
 def audited(lines: list[dict]) -> list[tuple[str, str, str]]:
@@ -82,10 +82,7 @@ async def test_logins_rejected_jwts_and_logouts_are_logged(start) -> None:
     }
     await acl_client.make("auth-method", Name="ci", Type="jwt", Config=config)
     await acl_client.make("binding-rule", AuthMethod="ci", BindType="service", BindName="web")
-    bearers = [
-        jwt.encode({"sub": "job", "exp": time.time() + 100}, key, "ES256")
-        for key in (foreign, trusted)
-    ]
+    bearers = [jwt_of({"sub": "job", "exp": time.time() + 100}, key) for key in (foreign, trusted)]
     with capture_logs() as lines:
         for bearer in bearers:
             body = json.dumps({"AuthMethod": "ci", "BearerToken": bearer}).encode()

@@ -10,16 +10,17 @@ import jwt
 import pytest
 from aiohttp import web
 from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from structlog.testing import capture_logs
 
 from kvnode import limits
 from kvnode.acl.models import AuthMethod, put
 from kvnode.auth import jwts
 from kvnode.auth.fetch import redacted
+from kvnode.auth.method_config import ALGORITHMS
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca, make_certificate
-from tests.support.acl.logins import CONFIG, JWK, KEY, WITHOUT_KEYS, login, prepare, signed
+from tests.support.acl.logins import CONFIG, JWK, KEY, WITHOUT_KEYS, jwt_of, login, prepare, signed
 from tests.support.ports import free_ports
 
 REVIEWS = "/apis/authentication.k8s.io/v1/tokenreviews"
@@ -136,7 +137,7 @@ async def test_jwt_without_a_kid_is_not_tried_against_every_key(acl_client, serv
     url, _ = await serve({"/": {"keys": keys}})
     await prepare(acl_client, WITHOUT_KEYS | {"JWKSURL": url})
     monkeypatch.delattr(jwts, "_has_signed")
-    assert "needs a kid" in (await login(acl_client, jwt.encode({}, KEY, "ES256"))).text
+    assert "needs a kid" in (await login(acl_client, jwt_of({}))).text
 
 
 async def test_concurrent_logins_do_not_invalidate_each_others_proposals(acl_client):
@@ -165,6 +166,25 @@ async def test_key_of_another_type_is_skipped(acl_client):
         await acl_client.make("binding-rule", AuthMethod="m", BindType="service", BindName="web")
         for key, algorithm in zip(keys, ("RS256", "EdDSA", "ES256"), strict=True):
             assert (await login(acl_client, signed(key, algorithm))).status == 200
+
+
+@pytest.mark.parametrize("algorithm", ALGORITHMS)
+async def test_algorithm_is_accepted_only_if_the_method_lists_it(acl_client, algorithm):
+    curves = {"ES256": ec.SECP256R1(), "ES384": ec.SECP384R1(), "ES512": ec.SECP521R1()}
+    if algorithm in curves:
+        key = ec.generate_private_key(curves[algorithm])
+    elif algorithm == "EdDSA":
+        key = ed25519.Ed25519PrivateKey.generate()
+    else:
+        key = rsa.generate_private_key(65537, 2048)
+    encoding = serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+    config = CONFIG | {"JWTValidationPubKeys": [key.public_key().public_bytes(*encoding).decode()]}
+    await prepare(acl_client, config)
+    assert (await login(acl_client, signed(key, algorithm))).status == 200
+    config["JWTSupportedAlgs"] = [name for name in ALGORITHMS if name != algorithm]
+    body = json.dumps({"Config": config}).encode()
+    assert (await acl_client.request("PUT", "/v1/acl/auth-method/m", body)).status == 200
+    assert "no known key" in (await login(acl_client, signed(key, algorithm))).text
 
 
 async def test_token_review_that_does_not_confirm_the_audience_is_rejected(acl_client, serve):

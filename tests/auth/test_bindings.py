@@ -11,7 +11,7 @@ import pytest
 from kvnode.acl.models import BindingRule, put
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.cluster import RaiseLevel
-from tests.support.acl.logins import CONFIG, KEY, login, signed
+from tests.support.acl.logins import CONFIG, jwt_of, login, signed
 from tests.support.consul import consul
 from tests.support.http.endpoint import MANAGEMENT
 
@@ -68,7 +68,7 @@ def consul_settings():
 def bearer(claims: dict) -> str:
     """Sign claims without dropping those that are null."""
     usual = jwt.decode(signed(), options={"verify_signature": False})
-    return jwt.encode(usual | claims, KEY, "ES256")
+    return jwt_of(usual | claims)
 
 
 async def log_in_with_rule(wire, claims: list[dict], **rule):

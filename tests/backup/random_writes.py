@@ -13,10 +13,10 @@ from typing import Any
 from urllib.parse import quote
 from uuid import UUID
 
-import jwt
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from tests.support.acl.logins import jwt_of
 from tests.support.http.wire import Response
 
 SendRequest = Callable[..., Awaitable[Response]]
@@ -379,8 +379,8 @@ class RandomWrites:
         return method | binding | self._some(Description=self._text(), Selector=selector)
 
     def _login(self) -> dict[str, Any]:
-        bearer = jwt.encode(
-            {"iat": int(time.time()) - 1, "exp": int(time.time()) + 3600}, signing_key(), "ES256"
+        bearer = jwt_of(
+            {"iat": int(time.time()) - 1, "exp": int(time.time()) + 3600}, signing_key()
         )
         return {
             "AuthMethod": self._known("auth-method"),

@@ -12,6 +12,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.utils import base64url_encode
 
+from kvnode.auth.jwts import bound_key
+
 KEY = ec.generate_private_key(ec.SECP256R1())
 PUBLIC = KEY.public_key().public_bytes(
     serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -25,11 +27,16 @@ CONFIG = {
 }
 
 
+def jwt_of(claims, key=KEY, algorithm="ES256", **header) -> str:
+    """Return a JWT with exactly these claims. It is unsigned if ``key`` is None."""
+    return jwt.encode(claims, None if key is None else bound_key(key, algorithm), algorithm, header)
+
+
 def signed(key=KEY, algorithm="ES256", **claims) -> str:
     now = int(time.time())
     usual = {"iss": "me", "aud": "kv", "iat": now, "nbf": now, "exp": now + 600, "team": "red"}
     chosen = {name: value for name, value in (usual | claims).items() if value is not None}
-    return jwt.encode(chosen, key, algorithm=algorithm, headers={"kid": "k1"})
+    return jwt_of(chosen, key, algorithm, kid="k1")
 
 
 @pytest.fixture
