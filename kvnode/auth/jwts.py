@@ -97,9 +97,9 @@ def _has_signed(key: Any, signed: _Signed) -> bool:
 
 
 def bound_key(key: Any, algorithm: str) -> Any:
-    """Return a key in the form that the installed PyJWT expects.
+    """Bind a key to one algorithm, if the installed PyJWT supports that.
 
-    Version 2.16 deprecates a key that is not bound to one algorithm. Earlier versions have no ``jwt.Key``.
+    PyJWT 2.16 deprecates unbound keys. Earlier versions have no ``jwt.Key``.
     """
     import jwt
 

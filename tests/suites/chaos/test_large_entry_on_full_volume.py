@@ -87,15 +87,15 @@ async def kill_with_temporary_files(cluster: FullCluster, node: SandboxNode) -> 
     """Kill a node that has run out of space for a large entry, so that it leaves its temporary files.
 
     If enough space remains beside them, version 0.4.0 deletes them and fails again, about once a second.
-    A kill can fall between two attempts. The node also exits instead of waiting if space becomes free
-    just after its failure. In both cases, it is started for another attempt.
+    The node is restarted if the kill falls between two attempts, or if it exits because space became free
+    just after the failed write.
     """
 
     def has_files() -> bool:
         return any(node.seen_data.glob("state/*/batch-*"))
 
     def is_stuck() -> bool:
-        if not node.is_running:
+        if not node.is_running:  # it exited or was killed, and needs another attempt
             node.start()
         return bool(node.events("waiting_for_room")) and has_files()
 

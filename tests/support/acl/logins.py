@@ -28,7 +28,7 @@ CONFIG = {
 
 
 def jwt_of(claims, key=KEY, algorithm="ES256", **header) -> str:
-    """Return a JWT with exactly these claims. It is unsigned if ``key`` is None."""
+    """Return a JWT with exactly these claims. ``key`` is None for the algorithm ``none``."""
     return jwt.encode(claims, None if key is None else bound_key(key, algorithm), algorithm, header)
 
 
