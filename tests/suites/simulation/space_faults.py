@@ -20,6 +20,8 @@ LASTING_KEYS = CAPACITY * 2 // 5 // len(VALUE)
 SMALL_VOLUME_S = 12.0
 """Long enough for a server to fill its volume and to request a snapshot."""
 AGENT_ORDINAL = 99
+AGENT_LAG_S = 0.25
+"""A read replica receives entries in batches, so under load it lags by up to this time."""
 
 
 class SpaceFaults:
@@ -31,6 +33,8 @@ class SpaceFaults:
         self._unfinished: list[object] = []
         """The replica of each put that has not completed."""
         self._agent: SimNode | None = None
+        self._commits: list[tuple[float, int]] = []
+        """The time and the leader's commit index at each check within the last ``AGENT_LAG_S``."""
 
     def write_large_values(self) -> None:
         """Overwrite the lasting keys, or also add keys until the volumes are full and then delete those.
@@ -110,6 +114,10 @@ class SpaceFaults:
             return "the excess keys to be deleted"
         if agent is not None and leader is not None:
             applied = agent.replica.store.applied_index if agent.is_up else 0
-            if applied < leader.replica.raft.log.commit_index - 3:
+            now = self._sim.world.now
+            self._commits = [(at, index) for at, index in self._commits if at >= now - AGENT_LAG_S]
+            self._commits.append((now, leader.replica.raft.log.commit_index))
+            _, required = self._commits[0]
+            if applied < required - 3:
                 return "the slow agent to catch up"
         return None
