@@ -21,7 +21,10 @@ SMALL_VOLUME_S = 12.0
 """Long enough for a server to fill its volume and to request a snapshot."""
 AGENT_ORDINAL = 99
 AGENT_LAG_S = 0.25
-"""A read replica receives entries in batches, so under load it lags by up to this time."""
+"""A read replica receives entries in batches, so it is compared with a commit index up to this old.
+
+This must exceed the 0.1 s between two checks plus the delivery time of a batch.
+"""
 
 
 class SpaceFaults:
