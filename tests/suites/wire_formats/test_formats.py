@@ -21,6 +21,7 @@ RELEASED_DIGESTS = {
     4: "4890ec056da1d301",
     5: "0c95faecd35e6d6c",
     6: "a1fe831987b919cc",
+    7: "a4e77f1fd0bf671a",
 }
 """The digest of the lines of each released feature level. These lines never change."""
 
