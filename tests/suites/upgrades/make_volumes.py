@@ -20,6 +20,7 @@ from tests.suites.upgrades.compare import differences
 from tests.suites.upgrades.level_five import LevelFiveAuthor
 from tests.suites.upgrades.level_four import LevelFourAuthor
 from tests.suites.upgrades.level_one import LevelOneAuthor
+from tests.suites.upgrades.level_seven import LevelSevenAuthor
 from tests.suites.upgrades.level_six import LevelSixAuthor
 from tests.suites.upgrades.level_three import LevelThreeAuthor
 from tests.suites.upgrades.level_two import LevelTwoAuthor
@@ -44,6 +45,7 @@ AUTHORS = {
     "0.5.0": LevelFourAuthor,
     "0.6.0": LevelFiveAuthor,
     "0.7.0": LevelSixAuthor,
+    "0.8.0": LevelSevenAuthor,
 }
 _INTERRUPTED_RECOVERY = """
 import os, sys

@@ -15,6 +15,7 @@ from kvnode.replica.codec import encode, stamp_prefix
 from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.client_limit import SetClientLimit
 from kvnode.store.commands.cluster import AutopilotSet, EventFire, RaiseLevel, RecordBackup
 from kvnode.store.commands.cluster_node import SetProbers
 from kvnode.store.commands.handover import HandOver, TakeBack
@@ -237,6 +238,23 @@ def level_six(seed: int) -> Log:
     return log
 
 
+def level_seven(seed: int) -> Log:
+    """Return a random log at feature level 7, with client limits and the creators of sessions."""
+    rng = random.Random(seed)
+    log: Log = [(1, RaiseLevel(7))]
+    for index, command in level_six(seed)[1:]:
+        chosen = command
+        address = f"192.0.2.{rng.randrange(3)}"
+        if isinstance(command, SessionCreate):
+            chosen = command._replace(via="n1", address=address, accessor=rng.choice(("", "a")))
+        elif isinstance(command, SessionDestroy):
+            chosen = command._replace(if_no_keys=rng.random() < 0.5)
+        elif index > 3 and rng.random() < 0.05:
+            chosen = SetClientLimit(address, rng.choice(("", "a")), rng.choice((0, 100, 2500)))
+        log.append((index, chosen))
+    return log
+
+
 def large_release(keys: int, history_bytes: int) -> Log:
     """Return a log at feature level 3 in which a session ends and releases many values under a quota."""
     session = f"{1:036}"
@@ -283,8 +301,9 @@ def logs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     fifth = [(f"level 4, seed {seed}", sizes, level_four(seed)) for seed in range(SEEDS // 2)]
     sixth = [(f"level 5, seed {seed}", sizes, level_five(seed)) for seed in range(SEEDS // 2)]
     seventh = [(f"level 6, seed {seed}", sizes, level_six(seed)) for seed in range(SEEDS // 2)]
+    eighth = [(f"level 7, seed {seed}", sizes, level_seven(seed)) for seed in range(SEEDS // 2)]
     files = []
-    for level, chosen in enumerate((first, second, third, fourth, fifth, sixth, seventh)):
+    for level, chosen in enumerate((first, second, third, fourth, fifth, sixth, seventh, eighth)):
         packed = [(name, sizes, encoded(log, level)) for name, sizes, log in chosen]
         files.append(tmp_path_factory.mktemp("logs") / "logs")
         files[level].write_bytes(msgpack.packb(packed))

@@ -323,7 +323,7 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-backup-a1cd
+  name: kvnode-backup-e2af
   namespace: default
 spec:
   backoffLimit: 3

@@ -312,7 +312,7 @@ metadata:
     cost: '7'
     helm.sh/chart: kvnode-0.1.0
     team: stores
-  name: kvnode-backup-aee4
+  name: kvnode-backup-6ba1
   namespace: default
 spec:
   backoffLimit: 3
