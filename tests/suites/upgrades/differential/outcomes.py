@@ -19,7 +19,8 @@ _VARYING: Final = {
     r'([iI]ndex|LTime|[Tt]erm|time_ms|time|level)": ?[1-9][\d.]*': r'\1": 1',
     r'(Hash|digest)": ?"[^"]*"': r'\1": "HASH"',
     r'"(free_bytes|reads|writes|errors|lag)": ?\d+': r'"\1": 1',
-    r'(Connections|PerSecond)": ?[\d.]+': r'\1": 1',
+    r'(Connections|PerSecond|"Cost)": ?[\d.]+': r'\1": 1',
+    r'"MainRequest": ?"[^"]*"': '"MainRequest": "SAMPLED"',
     r'"latency": ?\[\s*\[[\s\S]*?\]\s*\]': '"latency":[]',
     r"\b(index|term|ready from|kv undo) \d+": r"\1 1",
     r"leader +\d+ +\d+( +\d+ +\d+) +\S+": r"leader  TERM  INDEX\1  DIGEST",  # a row of /pods
