@@ -257,10 +257,12 @@ def _register_with_agent(n: int, serial: int) -> Request:
 _POLL_SERVICE = (9, _fixed("GET", "/v1/health/service/big?passing"), "")
 _POLL_FOLDER = (9, _fixed("GET", f"/v1/kv/{PREFIX}?recurse"), "")
 
+CROWD = LOADS["put"]._replace(title="Put from many addresses")
 STORMS = {
     "gets": (2000, LOADS["get-default"]),
     "connections": (2000, Load("Get without keep-alive", _get_and_close, "")),
     "puts": (2000, LOADS["put"]),
+    "addresses": (4000, CROWD),
     "large-values": (200, LOADS["put-100k"]),
     "import": (200, Load("Transaction of 64 puts", _import, "", 2000)),
     "poll-filter": (500, _mix("Poll a filter", (9, _filtered, ""), _ONE_CHECK)),

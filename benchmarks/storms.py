@@ -4,6 +4,9 @@ The three nodes share one core, and the clients use another, so that they can re
 serve. The bystander has its own address, and spreads gets, puts and session renewals over all nodes. Each
 system keeps one cluster, and each storm runs on all systems back to back. With `--together`, the systems
 share their core, so a noisy machine slows them equally. Only the ratio of their rates is then meaningful.
+
+In the storm `addresses`, half of the connections have an address each. The other half shares the bystander's
+address, like the clients behind a balancer.
 """
 
 from __future__ import annotations
@@ -26,12 +29,14 @@ if __name__ == "__main__":  # make the package importable when run as a script
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
 from benchmarks import loads
+from benchmarks.crowd import flood_from_many
 from benchmarks.processes import HarnessError
 from benchmarks.stats import percentile
 from benchmarks.systems import ROOT, SYSTEMS, Cluster, Kvnode, running
 from benchmarks.watchers import raise_file_limit
 from benchmarks.wrk import flood
 
+_BYSTANDER_ADDRESS = "127.0.0.2"
 _KINDS = ("get", "put", "renew")
 _REQUESTS_PER_S = 30
 _TIMEOUT_S = 3.0
@@ -98,15 +103,27 @@ async def _time_bystander(
     return await asyncio.gather(*tasks)
 
 
-def _run_storm(
-    cluster: Cluster, storm: Storm, seconds: float, on_start: Callable[[], None]
-) -> float:
-    """Overload the leader, and return the storm's successful requests per second."""
+def _run_storm(cluster: Cluster, storm: Storm, seconds: float, on_start: Callable[[], None]) -> str:
+    """Overload the leader, and return the cell with the storm's successful requests per second."""
     if not storm.connections:
-        return 0.0
+        return "0"
     requests = (storm.load.request(number, 1).encode() for number in range(storm.load.distinct))
     url = cluster.url(cluster.leader())
-    return flood(url, requests, connections=storm.connections, seconds=seconds, on_start=on_start)
+    connections = storm.connections
+    if storm.load is not loads.CROWD:
+        rate = flood(url, requests, connections=connections, seconds=seconds, on_start=on_start)
+        return f"{rate:,.0f}"
+    rate, share = asyncio.run(
+        flood_from_many(
+            url,
+            requests,
+            connections=connections,
+            shared_address=_BYSTANDER_ADDRESS,
+            seconds=seconds,
+            on_start=on_start,
+        )
+    )
+    return f"{rate:,.0f} ({share:.0%} at the shared address)"
 
 
 async def _measure(cluster: Cluster, storm: Storm, seconds: float) -> list[str]:
@@ -116,7 +133,7 @@ async def _measure(cluster: Cluster, storm: Storm, seconds: float) -> list[str]:
     def on_start() -> None:
         loop.call_soon_threadsafe(started.set)
 
-    pool = aiohttp.TCPConnector(limit=0, local_addr=("127.0.0.2", 0), keepalive_timeout=60)
+    pool = aiohttp.TCPConnector(limit=0, local_addr=(_BYSTANDER_ADDRESS, 0), keepalive_timeout=60)
     async with aiohttp.ClientSession(connector=pool) as http:
         await asyncio.gather(*(_time_request(http, cluster, n) for n in range(_OPEN_CONNECTIONS)))
         rate = loop.run_in_executor(None, _run_storm, cluster, storm, _RAMP_S + seconds, on_start)
@@ -130,7 +147,7 @@ async def _measure(cluster: Cluster, storm: Storm, seconds: float) -> list[str]:
     return [
         *(f"{1000 * each:,.0f}" for each in (*medians, percentile(durations, 0.95))),
         f"{durations.count(_TIMEOUT_S) / len(durations):.0%}",
-        f"{await rate:,.0f}",
+        await rate,
         f"{cores:.2f}",
     ]
 

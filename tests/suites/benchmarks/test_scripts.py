@@ -76,8 +76,8 @@ TINY_RUNS = {
         ["curl"],
     ),
     "storms": TinyRun(
-        "--systems kvnode --only puts:4 --seconds=0.3 --data-dir={tmp}",
-        "| Put, 4 | kvnode |",
+        "--systems kvnode --only addresses:4 --seconds=0.3 --data-dir={tmp}",
+        "| Put from many addresses, 4 | kvnode |",
         {"_RAMP_S": 0, "_SETTLE_S": 0},
         ["wrk"],
     ),
