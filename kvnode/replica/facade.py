@@ -313,6 +313,10 @@ class ReplicaFacade(Protocol):
         """Whether another node could serve clients better. An ordinary election does not count."""
         ...
 
+    def is_applying(self) -> bool:
+        """Return whether applying the committed entries takes more than one event-loop iteration."""
+        ...
+
     def write(self, command: Command, done: Done[Result]) -> None:
         """Replicate one command of a client. Can be called on any node.
 

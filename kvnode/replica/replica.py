@@ -358,6 +358,10 @@ class Replica:
         """Whether the node is unfit, and another one may serve its clients better."""
         return self.is_new or self.consensus.fitness.should_shed_clients
 
+    def is_applying(self) -> bool:
+        """Return whether applying the committed entries takes more than one event-loop iteration."""
+        return self.storage.applier.is_busy
+
     @property
     def stopped(self) -> bool:
         """Whether the node has stopped processing input."""

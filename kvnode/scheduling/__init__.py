@@ -7,6 +7,7 @@
   is a budget for a single slice. ``WorkQueue`` drives generators from one iteration to the next.
 - ``budget_table`` lists the time budget of every kind of work.
 - ``fair_budget`` queues work for memory or another limited resource, fairly among clients.
+- ``round_robin`` and ``turns`` are queues in which clients take turns.
 - ``alarm`` is one timer for the earliest of many deadlines.
 - ``expiring`` is a bounded map whose entries expire.
 - ``tasks`` runs asyncio tasks for the duration of a block, and cancels them.

@@ -62,15 +62,26 @@ class TimeBudget:
     arrive together, the budget lets other requests run between them.
     """
 
-    __slots__ = ("_at_least", "_budget_s", "_checks", "_iterations", "_loop", "_number", "_until")
+    __slots__ = (
+        "_at_least", "_budget_s", "_checks", "_iterations", "_loop", "_must_yield", "_number", "_until",
+    )  # fmt: skip
 
-    def __init__(self, budget_s: float, loop: Loop | None = None, *, at_least: int = 1) -> None:
+    def __init__(
+        self,
+        budget_s: float,
+        loop: Loop | None = None,
+        *,
+        at_least: int = 1,
+        must_yield: Callable[[], bool] | None = None,
+    ) -> None:
         """Allow new work to start during the first ``budget_s`` seconds of each iteration.
 
         ``at_least`` items may start in every iteration, however late it is. ``loop`` defaults to the
-        loop that runs the first check.
+        loop that runs the first check. If ``must_yield`` returns True at an iteration's first check, the
+        work gets only as much time as if it had started late.
         """
         self._budget_s, self._loop, self._at_least = budget_s, loop, at_least
+        self._must_yield = must_yield
         self._iterations: _Iterations | None = None
         self._number = 0
         """The number of the iteration for which the budget was last renewed."""
@@ -90,9 +101,9 @@ class TimeBudget:
             loop.call_soon(iterations.end)
         if self._number != iterations.number:
             self._number, self._checks = iterations.number, 0
-            self._until = max(
-                iterations.began + self._budget_s, now + self._budget_s * _MIN_FRACTION
-            )
+            self._until = now + self._budget_s * _MIN_FRACTION
+            if self._must_yield is None or not self._must_yield():
+                self._until = max(self._until, iterations.began + self._budget_s)
         return self._until - now
 
     def has_time(self, later_s: float = 0.0) -> bool:

@@ -28,6 +28,10 @@ class RoundRobin(Generic[T]):
         items = self._groups.get(group)
         return 0 if items is None else len(items)
 
+    def is_near(self, group: str) -> bool:
+        """Return whether a group has the current turn or the next one."""
+        return group == self._current or (bool(self._next) and group == self._next[0])
+
     def add(self, group: str, item: T) -> None:
         """Append an item to its group."""
         items = self._groups.get(group)

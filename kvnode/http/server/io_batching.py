@@ -6,7 +6,7 @@ start to finish. With 32 connections this saves a fifth of the leader's CPU time
 connection, nothing is delayed.
 
 In both queues of this module, users (``pipeline.Client``) take turns, so that one user's backlog does not
-delay the others. A user that is alone gets every turn.
+delay the others; see ``Turns``. A user that is alone gets every turn.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final
 from kvnode.ports import Scheduler
 from kvnode.scheduling import budget_table
 from kvnode.scheduling.budget import TimeBudget
-from kvnode.scheduling.round_robin import RoundRobin
+from kvnode.scheduling.turns import Turns
 
 SMALL_BYTES: Final = 4096
 """Larger requests and responses are not batched, because holding many of them would use too much memory."""
@@ -51,8 +51,7 @@ class IoBatcher:
         self._loop = loop
         self._budget = TimeBudget(budget_table.IO_BATCH_S, loop)
         self._steps_max = steps_max
-        self._steps: RoundRobin[_Step] = RoundRobin()
-        self._count = 0
+        self._steps: Turns[_Step] = Turns(TURN_STEPS)
         self.is_due = False
         self.is_worthwhile = False
         """Whether the last batch was large, which predicts that the next requests also arrive together."""
@@ -64,7 +63,6 @@ class IoBatcher:
         client would otherwise wait forever or mistake the next response for it.
         """
         self._steps.add(user, (step, abort))
-        self._count += 1
         self.begin()
 
     def begin(self) -> None:
@@ -78,23 +76,22 @@ class IoBatcher:
         return self.is_due or waiting > _FEW
 
     def _run(self) -> None:
-        self.is_worthwhile = self._count > _FEW
-        left, unchecked = min(self._count, self._steps_max), 0
+        steps = self._steps
+        self.is_worthwhile = steps.count > _FEW
+        left, unchecked = min(steps.count, self._steps_max), 0
         try:
             while left:
                 if unchecked >= TURN_STEPS:  # a check costs as much as a short step
                     if not self._budget.has_time():
                         break
                     unchecked = 0
-                steps = self._steps.next_turn()
-                length = min(len(steps), left, TURN_STEPS)
+                length = min(steps.next_turn(), left)
                 left -= length
                 unchecked += length
                 for _ in range(length):
-                    self._count -= 1
-                    _run_step(steps.popleft())
+                    _run_step(steps.pop())
         finally:  # a failed step must not strand the remaining ones
-            self.is_due = self._count > 0
+            self.is_due = steps.count > 0
             if self.is_due:
                 self._loop.call_soon(self._run)
 
@@ -102,10 +99,15 @@ class IoBatcher:
 class StartQueue:
     """Limits the time per event-loop iteration in which requests are started. The others take turns."""
 
-    def __init__(self, loop: Scheduler, budget_s: float) -> None:
+    def __init__(self, loop: Scheduler, budget_s: float, is_applying: Callable[[], bool]) -> None:
+        """While ``is_applying`` is true, the store has a backlog, and requests get only the minimum time.
+
+        Otherwise writes could start faster than they are applied. They would then wait in the Raft log,
+        where users do not take turns.
+        """
         self._loop = loop
-        self._budget = TimeBudget(budget_s, loop)
-        self._waiting: RoundRobin[tuple[float, _Step]] = RoundRobin()
+        self._budget = TimeBudget(budget_s, loop, must_yield=is_applying)
+        self._waiting: Turns[tuple[float, _Step]] = Turns(TURN_STEPS)
         self._is_due = False
 
     def may_start(self, later_s: float) -> bool:
@@ -124,21 +126,21 @@ class StartQueue:
     def _run(self) -> None:
         waiting = self._waiting
         try:
-            while waiting.has_items and self._budget.has_time():
+            while waiting.count and self._budget.has_time():
                 self._run_turn()
         finally:
-            self._is_due = waiting.has_items
+            self._is_due = waiting.count > 0
             if self._is_due:
                 self._loop.call_soon(self._run)
 
     def _run_turn(self) -> None:
-        """Start at least one request of the next user, so that no user loses a turn to the budget."""
-        requests = self._waiting.next_turn()
-        for started in range(min(len(requests), TURN_STEPS)):
-            has_time = self._budget.has_time(requests[0][0])
+        """Start at least one request of the next turn, so that no user loses a turn to the budget."""
+        waiting = self._waiting
+        for started in range(waiting.next_turn()):
+            has_time = self._budget.has_time(waiting.peek()[0])
             if started and not has_time:
                 return
-            _run_step(requests.popleft()[1])
+            _run_step(waiting.pop()[1])
 
 
 def _run_step(item: _Step) -> None:

@@ -58,16 +58,71 @@ def test_users_take_turns_in_a_batch() -> None:
 
 def test_user_that_is_alone_gets_the_whole_budget_for_starts() -> None:
     loop, done = Loop(), []
-    starts = StartQueue(loop, 100.0)
+    starts = StartQueue(loop, 100.0, lambda: False)
     for number in range(200):
         starts.add(1.0, partial(done.append, number), ignore, "storm")
     loop.turn()
     assert done == list(range(100))
 
 
+@pytest.mark.parametrize("kind", ["batch", "starts"])
+def test_balancer_is_not_starved_by_many_addresses(kind: str) -> None:
+    loop, done = Loop(), []
+    add = IoBatcher(loop).add
+    if kind == "starts":
+        add = partial(StartQueue(loop, 100.0, lambda: False).add, 1.0)
+    for number in range(1000):
+        for user in ("balancer", f"address {number}"):
+            add(partial(done.append, user), ignore, user)
+    while len(done) < 1000:
+        loop.turn()
+    assert done[:1000].count("balancer") == pytest.approx(500, abs=TURN_STEPS)
+
+
+def test_fewer_requests_start_only_while_the_store_has_a_backlog() -> None:
+    loop, done, is_applying = Loop(), [], False
+    starts = StartQueue(loop, 60.0, lambda: is_applying)
+    for number in range(200):
+        starts.add(1.0, partial(done.append, number), ignore)
+    counts = []
+    for is_applying in (False, True, True, False):  # noqa: B007  # the queue reads it
+        loop.turn()
+        counts.append(len(done) - sum(counts))
+    assert counts == [60, 10, 10, 60]
+
+
+@pytest.mark.interpreted
+async def test_long_delete_reduces_the_time_for_starts_and_stale_reads_continue(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node = await start(list_budget_s=6000.0)
+    await node.request("PUT", "/v1/kv/big/a", "1")
+    starts, worker = (
+        node.server._fast_server.context.starts,
+        node.replica.cluster.machines[0].worker,
+    )
+
+    async def count_starts() -> int:
+        await asyncio.sleep(0)
+        return sum(starts.may_start(500.0) for _ in range(20))
+
+    assert await count_starts() == 12
+    monkeypatch.setattr("kvnode.store.store.SMALL_BATCH_ROWS_MAX", 0)
+    worker.hold = True
+    reader, writer = await node.connect()
+    writer.write(b"DELETE /v1/kv/big/?recurse HTTP/1.1\r\nHost: h\r\n\r\n")
+    await until(node.replica.is_applying)
+    assert (await node.request("GET", "/v1/kv/big/a?stale&raw")).body == b"1"
+    assert await count_starts() == 2
+    worker.hold = False
+    worker.release()
+    assert (await read_response(reader)).status == 200
+    assert await count_starts() == 12
+
+
 def test_expensive_requests_do_not_slow_cheap_ones_to_their_rate() -> None:
     loop, done = Loop(), []
-    starts = StartQueue(loop, 1.0)
+    starts = StartQueue(loop, 1.0, lambda: False)
     for user, cost_s in [("slow", 1.0)] * 5 + [("fast", 0.01)] * 10:
         starts.add(cost_s, partial(done.append, user), ignore, user)
     loop.turn()

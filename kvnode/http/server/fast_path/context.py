@@ -34,7 +34,7 @@ class FastPathContext:
         loop = asyncio.get_running_loop()
         self.time = loop.time
         self.batches = IoBatcher(loop)
-        self.starts = StartQueue(loop, settings.list_budget_s)
+        self.starts = StartQueue(loop, settings.list_budget_s, pipeline.replica.is_applying)
         self._node = settings.node_header.encode("latin-1", "replace")
         self._common = b""
         """The header lines of every response; see ``refresh_date``."""
