@@ -262,7 +262,7 @@ STORMS = {
     "gets": (2000, LOADS["get-default"]),
     "connections": (2000, Load("Get without keep-alive", _get_and_close, "")),
     "puts": (2000, LOADS["put"]),
-    "addresses": (4000, CROWD),
+    "addresses": (8000, CROWD),
     "large-values": (200, LOADS["put-100k"]),
     "import": (200, Load("Transaction of 64 puts", _import, "", 2000)),
     "poll-filter": (500, _mix("Poll a filter", (9, _filtered, ""), _ONE_CHECK)),
