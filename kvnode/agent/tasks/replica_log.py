@@ -39,8 +39,8 @@ _DETAILS: Final = {
     "became_pre_candidate": "no leader is known, so this node asks the voters for an election",
     "cluster_superseded": "this node has stopped serving in favor of a second cluster, and keeps its "
     "data; see Two clusters in docs/operations/disaster-recovery.md",
-    "copy_seen": "a process at this address is starting on a copy of a running member's volume; stop it "
-    "for good, and see Make a staging copy in docs/operations/backup.md",
+    "copy_seen": "a process at this address is starting with the identity of a running member; unless they "
+    "share a directory, one of them runs on a copy; see docs/operations/identity.md",
     "joining_as_agent": "server is not set, so this node does not vote, like a Consul client agent; set "
     "server = true to make it a voter",
     "joining_as_server": "server is not set, but this node has the name of a voter, or the cluster runs "
@@ -88,6 +88,11 @@ def _outage_detail(fields: dict[str, Any]) -> str:
     effect = "this node serves only stale reads"
     if not voters:
         return f"{effect}: it has not received the cluster's members; check the leader's log"
+    if fields.get("removed"):
+        return (
+            f"{effect}: the cluster no longer lists it as a member, probably because it was removed long "
+            "ago; start it with an empty data directory, and see docs/operations/identity.md"
+        )
     if voters - len(missing) >= needed:
         return (
             f"{effect}, although it reaches a majority; check the other nodes' logs, and look for "

@@ -93,7 +93,9 @@ class Members:
             requests.first_catch_up.finish,
         )
         self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
-        self.removal_check = RemovalCheck(node, book, requests.contact, requests.intake.read)
+        self.removal_check = RemovalCheck(
+            node, book, requests.contact, self.outage, requests.intake.read
+        )
         self.quorum_check = QuorumCheck(node, book, self.autopilot.query)
         self.shutdown = GracefulShutdown(
             node, leadership, manager, self.scaling, self.quorum_check, self.removal

@@ -1,4 +1,4 @@
-"""A read replica rejoins if its cluster no longer lists it, and for no weaker reason (RC-47)."""
+"""A node reacts if its cluster no longer lists it, and for no weaker reason (RC-47)."""
 
 from __future__ import annotations
 
@@ -88,6 +88,35 @@ def test_forgotten_replica_rejoins_after_all_servers_were_replaced() -> None:
         cluster.run(1)
     agent.start()
     check_rejoins(agent)
+
+
+@pytest.mark.interpreted
+@pytest.mark.parametrize("is_cut_off_at_first", [False, True])
+def test_forgotten_server_reports_the_cause_and_keeps_its_data(is_cut_off_at_first: bool) -> None:
+    cluster = established()
+    leader, _, server = cluster.machines
+    kill(server)
+    remove_and_forget(leader, server)
+    cluster.run(1)  # until the follower has forgotten it too
+    server.start()
+    if is_cut_off_at_first:
+        cluster.isolate(server)
+        cluster.until(lambda: server.events("no_leader"), 60)
+        cluster.network.heal()
+    cluster.run(8 * INTERVAL_S)
+    causes = [event.get("removed", False) for event in server.events("no_leader")]
+    assert causes == [False] * is_cut_off_at_first + [True]
+    assert server.fatal is None
+
+
+@fails_with(RemovalCheck._on_response, " or value[1]", "")
+def test_listed_server_that_reaches_only_followers_reports_no_removal() -> None:
+    cluster = established()
+    leader, _, server = cluster.machines
+    cluster.network.cut(server.name, leader.name)
+    cluster.run(6 * INTERVAL_S)
+    (event,) = server.events("no_leader")
+    assert "removed" not in event
 
 
 def test_replica_keeps_its_data_while_no_leader_responds() -> None:

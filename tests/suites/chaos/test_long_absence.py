@@ -1,4 +1,4 @@
-"""Real read replicas that were away for longer than the cluster waits or remembers."""
+"""Real nodes that were away for longer than the cluster waits or remembers."""
 
 from __future__ import annotations
 
@@ -53,6 +53,40 @@ async def test_replica_rejoins_after_its_removal_was_forgotten(tmp_path: Path) -
         await cluster.until(lambda: cluster.is_ready(replica), "the replica rejoins")
         assert await cluster.get(replica, "key", "&stale") == "new"
         assert "no longer lists" in replica.events("node_must_stop")[0]["error"]
+
+
+@pytest.mark.interpreted
+async def test_server_reports_that_its_removal_was_forgotten(tmp_path: Path) -> None:
+    first, server, other = nodes = server_and_replicas(tmp_path, 2)
+    first.module = (PLANTED, "list_one_removal")
+    server.flags.remove("--read-replica")
+
+    async def votes() -> bool:
+        members = await cluster.members(first)
+        return any(each["Node"] == server.name and each["Voter"] for each in members)
+
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        await cluster.until(votes, "the server is promoted")
+        await cluster.write(server, "key", "old")
+        assert await cluster.get(server, "key") == "old"
+        old_volume = server.snapshot_volume(tmp_path / "old")
+        assert (await server.request("PUT", "/v1/agent/leave")).status == 200
+        assert await server.exited() == 0
+        await force_leave(cluster, other)
+        await cluster.write(first, "key", "new")
+        server.wipe()
+        old_volume.rename(server.data)
+        server.start()
+        events = await cluster.until(lambda: server.events("no_leader"), "the outage is logged")
+        assert "no longer lists it as a member" in events[0]["detail"]
+        assert await cluster.get(server, "key", "&stale") == "old"
+
+        server.kill()
+        server.wipe()
+        server.start()
+        await cluster.until(votes, "the empty server is promoted")
+        assert await cluster.get(server, "key") == "new"
 
 
 async def test_recover_warns_about_a_replica_that_never_caught_up(tmp_path: Path) -> None:

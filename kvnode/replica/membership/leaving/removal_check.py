@@ -1,7 +1,8 @@
-"""Lets a read replica without a leader find out whether it is still a member (RC-47).
+"""Lets a node without a leader find out whether it is still a member (RC-47).
 
 The handshake notifies a removed node only while the membership lists it among the latest removals. A replica
-that returns later gets no message from any leader, and would serve its old data to stale reads forever.
+that returns later gets no message from any leader, and would serve its old data to stale reads forever. It
+therefore rejoins. A server only reports the cause, and leaves its data to the operator.
 
 Only a response counts, and a member gives one only after a linearizable read. A partition, a deposed leader
 or an outdated follower therefore cannot make a replica give up its data.
@@ -18,6 +19,7 @@ from kvnode.ports import Done, Hello
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.membership.operation.addresses import AddressBook
+from kvnode.replica.membership.operation.outage import OutageReport
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.replica.peer_client import call_address
@@ -31,19 +33,21 @@ IS_MEMBER: Final = PeerMethod(
 
 
 class RemovalCheck:
-    """Sends the query while this node is a read replica without a leader, and responds to those of others."""
+    """Sends the query while this node has no leader, and responds to those of others."""
 
     def __init__(
         self,
         node: NodeContext,
         book: AddressBook,
         contact: LeaderContact,
+        outage: OutageReport,
         read: Callable[[Consistency, Done[ReadView]], None],
     ) -> None:
         """``read`` waits until the local store can serve a read."""
         self._node = node
         self._book = book
         self._contact = contact
+        self._outage = outage
         self._read = read
         self._due_at = 0.0
         self._queries = 0
@@ -69,13 +73,15 @@ class RemovalCheck:
         """A node with an empty log has nothing to give up, and repeats its join request instead."""
         node = self._node
         has_lost_leader = self._contact.lost_ms() >= INTERVAL_S * 1000
-        return has_lost_leader and node.is_read_replica and bool(node.raft.membership.voters)
+        return has_lost_leader and bool(node.raft.membership.voters)
 
     def _on_response(self, value: tuple[Hello, bool] | None, _error: KvnodeError | None) -> None:
         node = self._node
         if value is None or value[1] or not self._is_in_doubt:
             return
-        if node.life.may_vote and not node.life.is_removed:
+        if not node.is_read_replica:
+            self._outage.note_removal()
+        elif node.life.may_vote and not node.life.is_removed:
             node.trace("removed_from_cluster", {"term": node.raft.term})
             # Unlike ``OwnRemoval``, this leaves no receipt. Servers that were rolled back to a time before
             # this node joined respond in the same way, and its data may then hold writes that they lack.

@@ -29,12 +29,20 @@ class OutageReport:
         self._member_since: float | None = None
         self._outage_ms = 0
         self._next_report_ms = OUTAGE_MS
+        self._is_removed = False
         node.conditions.watch(_NO_LEADER, self._describe)
 
     def _describe(self) -> str:
         if self._outage_ms < OUTAGE_MS:
             return ""
-        return f"it has known no leader for {self._outage_ms // 1000} s"
+        cause = ", because the cluster no longer lists it as a member" if self._is_removed else ""
+        return f"it has known no leader for {self._outage_ms // 1000} s{cause}"
+
+    def note_removal(self) -> None:
+        """Name this node's removal as the cause of the current outage, without waiting for a reminder."""
+        if not self._is_removed:
+            self._is_removed = True
+            self._next_report_ms = OUTAGE_MS
 
     def poll(self) -> None:
         """Log ``no_leader`` after ``OUTAGE_MS`` and then every ``REMINDER_MS``, and ``outage_ended``.
@@ -48,6 +56,8 @@ class OutageReport:
         if lost_ms < self._outage_ms and self._next_report_ms > OUTAGE_MS:
             self._node.trace("outage_ended", {"seconds": self._outage_ms // 1000})
             self._next_report_ms = OUTAGE_MS
+        if lost_ms < self._outage_ms:
+            self._is_removed = False
         self._outage_ms = lost_ms
         if lost_ms >= self._next_report_ms:
             self._next_report_ms = lost_ms + REMINDER_MS
@@ -68,4 +78,4 @@ class OutageReport:
             "voters": len(membership.voters),
             "needed": len(membership.voters) // 2 + 1,
         }
-        node.trace("no_leader", fields)
+        node.trace("no_leader", fields | {"removed": True} if self._is_removed else fields)
