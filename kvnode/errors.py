@@ -443,7 +443,7 @@ class DirectoryInUse(MustStop):
 
 
 class CopiedDirectory(MustStop):
-    """The data directory is a copy of that of a running node (RC-52)."""
+    """Another process runs with this node's identity, so one of their volumes is a copy (RC-52)."""
 
 
 class ForeignDirectory(MustStop):

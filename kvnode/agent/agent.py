@@ -73,7 +73,7 @@ from kvnode.disk.rocks.scrub import EngineVerifier
 from kvnode.disk.scrub import scrub_log
 from kvnode.disk.worker import ThreadWorker
 from kvnode.dns import DnsServer, DnsSettings
-from kvnode.errors import CorruptLog, KvnodeError
+from kvnode.errors import CorruptLog, KvnodeError, MustStop
 from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server.server import HttpServer
@@ -180,6 +180,7 @@ class Agent:
             disk, recovered = await self._open_disk(progress)
             copy_check = CopyCheck(
                 self._config,
+                self._process,
                 self._security,
                 disk.data_dir,
                 recovered,
@@ -195,7 +196,8 @@ class Agent:
             transport = self._build_transport(disk, recovered, files, bootstrap.expect)
             transport.hello = transport.hello._replace(may_be_copy=may_be_copy)
             api = self._build_kubernetes_client()
-            replica = self._build_replica(disk, recovered, transport, api, bootstrap)
+            on_fatal = partial(copy_check.fail, transport)
+            replica = self._build_replica(disk, recovered, transport, api, bootstrap, on_fatal)
             del recovered  # it would keep the log's entries in memory after their compaction
             await self._build_access(replica, disk.data_dir)
             ownership = Ownership(self._config)
@@ -205,8 +207,7 @@ class Agent:
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
             await self._start(replica, transport, http, probes)
-            searches = copy_check.run_until_admitted(replica, self._process.fail)
-            await self._keep_running(searches, "copy check")
+            await self._keep_running(copy_check.run_until_admitted(replica), "copy check")
             await self._start_dns(replica)
             await self._start_monitors(replica, monitors)
             await self._keep_running(
@@ -250,9 +251,7 @@ class Agent:
         self._config = config = fit_to_volume(config)
         worker = ThreadWorker(loop)
         stack.callback(worker.close)  # idempotent; covers a startup that fails halfway
-        if not data_dir.is_locked:
-            watch = watch_epoch(data_dir, self._process.fail)
-            await self._keep_running(watch, "epoch")
+        await self._keep_running(watch_epoch(data_dir, self._process.fail), "epoch")
         progress("reading the log")
         core, recovered = data_dir.open_journal()
         snapshots = ReportingSnapshotStore(data_dir.snapshots_path, progress)
@@ -310,6 +309,7 @@ class Agent:
         transport: TcpTransport,
         api: ApiServer | None,
         bootstrap: BootstrapDecision,
+        on_fatal: Callable[[MustStop], None],
     ) -> Replica:
         config, loop, stack = self._config, self._loop, self._stack
         data_dir, worker, journal, snapshots = disk
@@ -346,7 +346,7 @@ class Agent:
             discover=self._discovery.discover,
             tried=self._discovery.tried,
             scale=api.request_scale if api is not None else None,
-            on_fatal=self._process.fail,
+            on_fatal=on_fatal,
             trace=ReplicaLog(loop.time).write,
         )
         # A restore replaces the engine, so the one to close is looked up at the end. The workers may

@@ -87,7 +87,12 @@ def run_agent(
             _LOG.error("settings_refused", error=str(error))
             return 2
         except MustStop as error:
-            _LOG.error("node_cannot_start", error=str(error), advice=advice(error, config))
+            _LOG.error(
+                "node_cannot_start",
+                reason=type(error).__name__,
+                error=str(error),
+                advice=advice(error, config),
+            )
         except OSError as error:
             _LOG.error("node_cannot_start", error=str(error))
         finally:

@@ -36,6 +36,7 @@ from kvnode.disk.lock import DirectoryLock
 from kvnode.disk.permissions import restrict_access
 from kvnode.disk.quarantine import (
     check_corruption_marker,
+    delete_corruption_marker,
     has_quarantined_data,
     quarantine_corrupt_data,
     write_corruption_marker,
@@ -85,8 +86,6 @@ class DataDir:
         """Whether this node may bootstrap a cluster. False if the directory holds quarantined data: the
         node was a member of a cluster that may still exist, and a new cluster would hide that one.
         """
-        self.is_locked = lock.locked
-        """Whether a file lock protects the directory. If not, call ``watch_epoch`` periodically."""
         self.warnings = warnings
         """Warnings to log at startup."""
 
@@ -141,6 +140,11 @@ class DataDir:
         """
         with suppress(KvnodeError):
             write_corruption_marker(self._fs, self.path, str(error))
+
+    def unmark_corrupt(self, error: CorruptLog) -> None:
+        """Delete the corruption marker if it records ``error``, and if the volume allows that."""
+        with suppress(KvnodeError):
+            delete_corruption_marker(self._fs, self.path, str(error))
 
     @property
     def record(self) -> IdentityRecord:

@@ -4,8 +4,8 @@ There are two guards. The first is an exclusive ``flock``, held for the life of 
 
 The second covers unreliable locks (some network file systems, or a volume that is attached twice). Each
 new process replaces the owner line in the lock file. The previous process rereads the line before every
-group of writes, and stops if the line has changed. If the file system has no locks at all, it also
-rereads the line every second, and a new process waits ``TAKEOVER_WAIT_S`` before it touches anything else.
+group of writes and every second, and stops if the line has changed. If the file system has no locks at
+all, a new process waits ``TAKEOVER_WAIT_S`` before it touches anything else.
 This guard cannot stop a process that is paused between a check and the following write.
 """
 
@@ -26,9 +26,9 @@ _BYTES = 512
 UNSUPPORTED = frozenset({errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP})
 """The error numbers of a file system that does not support locks."""
 WATCH_S = 1.0
-"""The interval, in seconds, between checks of the owner line on a file system without locks."""
+"""The interval, in seconds, between checks of the owner line."""
 TAKEOVER_WAIT_S = 3.0
-"""How long a new process waits for the previous one to stop on a file system without locks, in seconds."""
+"""How long a new process waits for the previous one to notice a takeover and stop, in seconds."""
 
 
 class DirectoryLock:

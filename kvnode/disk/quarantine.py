@@ -31,6 +31,14 @@ def write_corruption_marker(fs: FileSystem, directory: str, text: str) -> None:
         write_atomically(fs, directory, MARK_NAME, data + b"\n")
 
 
+def delete_corruption_marker(fs: FileSystem, directory: str, text: str) -> None:
+    """Delete the corruption marker, unless it records another error than ``text``."""
+    path = f"{directory}/{MARK_NAME}"
+    if fs.exists(path) and read_bounded(fs, path, MARK_BYTES_MAX) == f"{text}\n".encode():
+        fs.unlink(path)
+        fs.sync_dir(directory)
+
+
 def check_corruption_marker(fs: FileSystem, directory: str) -> None:
     """Reject a directory that has a corruption marker.
 

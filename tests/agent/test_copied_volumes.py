@@ -5,6 +5,7 @@ Peer secrets stand in for network rules: a node reaches only those that accept i
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 from dataclasses import replace
@@ -61,6 +62,44 @@ def copy_nodes(cluster: Cluster, *originals: Node) -> list[Node]:
     return copies
 
 
+def patch(node: Node, *patches: str) -> None:
+    node.module = ("tests.agent.patched_node", ",".join(patches))
+
+
+def share_volume(cluster: Cluster, old: Node) -> Node:
+    """Return a stopped node on another host, which mounts the directory of ``old`` but not its locks."""
+    (successor,) = copy_nodes(cluster, old)
+    successor.wipe()
+    successor.data.symlink_to(old.data)
+    patch(successor, "host_local_locks")
+    for engine_lock in old.data.glob("state/*/LOCK"):
+        engine_lock.unlink()
+    return successor
+
+
+async def restart(cluster: Cluster, node: Node) -> None:
+    """Start a stopped node, and wait until the running ones have stored its run."""
+    node.start()
+    await cluster.write(node, "restarted", node.name)
+    run = str(json.loads((node.data / "identity.json").read_text())["identity"]["runs"][0])
+    peers = [each for each in cluster.others(node) if each.is_running]
+    await cluster.until(
+        lambda: all(run in (peer.data / "identity.json").read_text() for peer in peers),
+        "the peers have stored the run",
+    )
+
+
+async def check_rebuilt(cluster: Cluster, node: Node, old_id: str) -> None:
+    async def has_replaced_its_member() -> bool:
+        members = await cluster.members(cluster.nodes[0])
+        voters = {member["ID"] for member in members if member["Voter"]}
+        return len(voters) == 3 and old_id not in voters
+
+    await cluster.until(has_replaced_its_member, "the node has replaced its old member")
+    await cluster.until(partial(cluster.is_ready, node), "the node is ready")
+    assert await cluster.get(node, "restarted") == node.name
+
+
 def sync_volume(stopped: Node, copy: Node) -> None:
     """Bring a copy up to date, but leave its marker."""
     for name in ("raft", "state"):
@@ -77,6 +116,7 @@ async def rejection(copy: Node) -> str:
     assert (copy.data / "identity.json").read_text() == identity
     (event,) = copy.events("node_cannot_start", since=since)
     assert "staging copy" in event["advice"]
+    assert "copy of" in event["error"]
     return event["error"]
 
 
@@ -182,9 +222,230 @@ async def test_copy_whose_network_comes_up_late_exits(tmp_path: Path) -> None:
         set_secrets(copy, "a")
         copy.signal(signal.SIGHUP)
         assert await copy.exited() == 1
-        assert copy.events("node_must_stop")[0]["reason"] == "CopiedDirectory"
+        (event,) = copy.events("node_must_stop", "node_cannot_start")
+        assert event["reason"] == "CopiedDirectory"
+        assert (copy.data / "COPY").exists()
         assert not copy.events("peer_connected", "leader_known")
         await check_unharmed(cluster, originals)
+
+
+async def test_copy_that_a_member_rejects_as_rolled_back_is_called_a_copy_and_does_not_heal(
+    tmp_path: Path,
+) -> None:
+    originals = cluster_nodes(tmp_path)
+    for node in originals:
+        set_secrets(node, "a")
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        original = originals[2]
+        (copy,) = copy_nodes(cluster, original)
+        original.kill()
+        await restart(cluster, original)
+        set_secrets(copy, "b")
+        patch(copy, "no_periodic_search")
+        copy.flags = [*original.flags, "--heal-corruption"]
+        copy.start()
+        await cluster.until(lambda: copy.events("node_started"), "silence lets the copy start")
+        set_secrets(copy, "a")
+        copy.signal(signal.SIGHUP)
+        (event,) = await cluster.until(lambda: copy.events("node_must_stop"), "the copy stops")
+        assert event["reason"] == "CopiedDirectory"
+        assert await copy.exited() == 1
+        assert copy.events("volume_rolled_back")
+        assert not copy.events("callback_failed", "peer_connected")
+        assert not (copy.data / "DAMAGED").exists()
+
+        original.kill()
+        assert "in the file COPY" in await rejection(copy)
+        await restart(cluster, original)
+        assert original.node_id == copy.node_id
+
+
+@pytest.mark.parametrize("is_cut_off", [False, pytest.param(True, marks=pytest.mark.integration)])
+async def test_old_volume_without_a_running_original_is_marked_and_rebuilt(
+    tmp_path: Path, is_cut_off: bool
+) -> None:
+    """If it is cut off at its start, it searches once more in vain."""
+    nodes = cluster_nodes(tmp_path)
+    for node in nodes:
+        set_secrets(node, "a")
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        node, old_id = nodes[2], nodes[2].node_id
+        old_volume = node.snapshot_volume(tmp_path / "old")
+        node.kill()
+        await restart(cluster, node)
+        node.kill()
+        node.wipe()
+        old_volume.rename(node.data)
+        since = node.log_end
+        if is_cut_off:
+            set_secrets(node, "b")
+            patch(node, "no_periodic_search")
+        node.start()
+        if is_cut_off:
+            await cluster.until(lambda: node.events("node_started", since=since), "the node starts")
+            set_secrets(node, "a")
+            node.signal(signal.SIGHUP)
+        assert await node.exited() == 1
+        node.start()
+        assert await node.exited() == 1
+        first, second = node.events("node_must_stop", "node_cannot_start")
+        assert "--heal-corruption, or with an empty data directory" in first["error"]
+        assert "if this node is a copy" in second["advice"]
+        assert (first["reason"], second["reason"]) == ("VolumeRolledBack", "CorruptLog")
+        assert (node.data / "DAMAGED").exists()
+        assert not (node.data / "COPY").exists()
+
+        if is_cut_off:
+            node.wipe()
+        else:
+            node.flags.append("--heal-corruption")
+        node.start()
+        await check_rebuilt(cluster, node, old_id)
+
+
+async def test_successor_in_a_shared_directory_serves_although_locks_are_local(
+    tmp_path: Path,
+) -> None:
+    async with running(cluster_nodes(tmp_path, 2)) as cluster:
+        await cluster.ready()
+        member, old = cluster.nodes
+        await cluster.write(member, "k", "v")
+        assert await cluster.get(old, "k")
+        successor = share_volume(cluster, old)
+        successor.start()
+        (event,) = await cluster.until(
+            lambda: successor.events("node_started", "node_cannot_start"), "the check ends"
+        )
+        assert event["event"] == "node_started", event
+        assert await old.exited() == 1
+        assert old.events("node_must_stop")[0]["reason"] == "DirectoryInUse"
+        assert await cluster.get(successor, "k") == "v"
+        await check_unharmed(cluster, [member, successor])
+        assert not (successor.data / "COPY").exists()
+
+
+@pytest.mark.integration
+async def test_successor_that_finds_its_predecessor_only_after_its_start_serves(
+    tmp_path: Path,
+) -> None:
+    """The predecessor has not noticed the takeover yet, as after a pause."""
+    member, old = nodes = cluster_nodes(tmp_path, 2)
+    for node in nodes:
+        set_secrets(node, "a")
+    patch(old, "no_epoch_watch")
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        await cluster.write(member, "k", "v")
+        assert await cluster.get(old, "k")
+        successor = share_volume(cluster, old)
+        set_secrets(successor, "b")
+        successor.start()
+        await cluster.until(lambda: successor.events("node_started"), "silence lets it start")
+        set_secrets(successor, "a")
+        successor.signal(signal.SIGHUP)
+        await cluster.until(
+            lambda: (
+                successor.events("copy_check_restarted", "node_must_stop") or not old.is_running
+            ),
+            "the successor finds its predecessor, unless a write has stopped that",
+        )
+        old.kill()
+        await cluster.write(successor, "after", "1")
+        assert await cluster.get(successor, "k") == "v"
+
+
+@pytest.mark.integration
+async def test_process_that_has_lost_its_directory_does_not_mark_it_as_a_copy(
+    tmp_path: Path,
+) -> None:
+    originals = cluster_nodes(tmp_path, 2)
+    for node in originals:
+        set_secrets(node, "a")
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        (node,) = copy_nodes(cluster, originals[1])
+        await cluster.write(originals[1], "k", "v")
+        assert await cluster.get(originals[1], "k")
+        set_secrets(node, "b")
+        patch(node, "no_epoch_watch")
+        node.start()
+        await cluster.until(lambda: node.events("node_started"), "silence lets it start")
+        (node.data / "LOCK").write_text("epoch=9 pid=1 host=other\n")
+        set_secrets(node, "a")
+        node.signal(signal.SIGHUP)
+        assert await node.exited() == 1
+        assert node.events("node_must_stop")[0]["reason"] == "DirectoryInUse"
+        assert not (node.data / "COPY").exists()
+
+
+async def test_copy_waits_for_its_original_to_stop_only_once_and_only_if_it_is_current(
+    tmp_path: Path,
+) -> None:
+    """Otherwise a restart of the original during the wait would give the copy its seat."""
+    originals = cluster_nodes(tmp_path, 2)
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        original = originals[1]
+        (outdated,) = copy_nodes(cluster, original)
+        await cluster.write(original, "k", "v")
+        assert await cluster.get(original, "k")
+        (current,) = copy_nodes(cluster, original)
+        await rejection(current)
+        for copy in (outdated, current):
+            patch(copy, "endless_takeover_wait")
+            assert "is running at" in await rejection(copy)
+        await check_unharmed(cluster, originals)
+
+
+@pytest.mark.integration
+async def test_original_returns_after_a_copy_has_taken_its_seat(tmp_path: Path) -> None:
+    async with running(cluster_nodes(tmp_path)) as cluster:
+        await cluster.ready()
+        original = cluster.nodes[2]
+        (copy,) = copy_nodes(cluster, original)
+        original.kill()
+        sync_volume(original, copy)
+        await restart(cluster, copy)
+        assert f"is running at 127.0.0.1:{copy.peer_port}" in await rejection(original)
+        (event,) = original.events("node_cannot_start")
+        assert "not affected" not in event["advice"]
+        assert "If it is the original" in event["advice"]
+        assert event["reason"] == "CopiedDirectory"
+
+        copy.kill()
+        original.flags.append("--heal-corruption")
+        assert "in the file COPY" in await rejection(original), "a clone has the same flags"
+        (original.data / "COPY").unlink()
+        original.start()
+        await check_rebuilt(cluster, original, copy.node_id)
+
+
+@pytest.mark.integration
+async def test_rejected_volume_starts_once_its_marker_is_deleted_or_as_a_new_node(
+    tmp_path: Path,
+) -> None:
+    async with running(cluster_nodes(tmp_path, 2)) as cluster:
+        await cluster.ready()
+        member, old = cluster.nodes
+        await cluster.write(member, "k", "v")
+        assert await cluster.get(old, "k")
+        (moved,), (clone,) = copy_nodes(cluster, old), copy_nodes(cluster, old)
+        await rejection(moved)
+        await rejection(clone)
+        old.kill()
+        sync_volume(old, moved)
+        (moved.data / "COPY").unlink()
+        await restart(cluster, moved)
+
+        clone.wipe()
+        clone.name, clone.flags = "own-name", [f"--retry-join=127.0.0.1:{member.peer_port}"]
+        clone.start()
+        await cluster.until(partial(cluster.is_ready, clone), "the clone joins")
+        assert await cluster.get(clone, "k") == "v"
+        assert moved.node_id == old.node_id != clone.node_id
+        await check_unharmed(cluster, [member, moved])
 
 
 @pytest.mark.parametrize("takes_addresses", [False, True])

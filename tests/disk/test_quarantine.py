@@ -12,6 +12,7 @@ from kvnode.disk.quarantine import (
     MARK_NAME,
     TARGET_NAME,
     check_corruption_marker,
+    delete_corruption_marker,
     known_cluster,
     quarantine_corrupt_data,
     write_corruption_marker,
@@ -44,6 +45,16 @@ def test_first_corruption_is_recorded_and_prevents_startup() -> None:
     disk.crash()
     with pytest.raises(CorruptLog, match=r"/d/DAMAGED.*12\.sst"):
         check_corruption_marker(disk, "/d")
+
+
+def test_marker_is_deleted_only_for_the_error_that_it_records() -> None:
+    disk = filled()
+    write_corruption_marker(disk, "/d", "the table 12.sst")
+    delete_corruption_marker(disk, "/d", "an old copy")
+    assert disk.exists(f"/d/{MARK_NAME}")
+    delete_corruption_marker(disk, "/d", "the table 12.sst")
+    disk.crash()
+    assert not disk.exists(f"/d/{MARK_NAME}")
 
 
 def test_interrupted_quarantine_loses_nothing() -> None:

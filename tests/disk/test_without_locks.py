@@ -58,7 +58,7 @@ def test_new_process_waits_for_the_previous_one(
     monkeypatch.setattr(fcntl, "flock", unsupported)
     monkeypatch.setattr(time, "sleep", waited.append)
     first = DataDir.open(str(tmp_path), "n-0")
-    assert not first.is_locked
+    assert any("has no locks" in warning for warning in first.warnings)
     assert not waited, "there was no previous process"
     first.watch_epoch()
     second = DataDir.open(str(tmp_path), "n-0")

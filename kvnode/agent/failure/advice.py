@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+from typing import Final
 
 from kvnode.config import Config
 from kvnode.errors import (
@@ -19,8 +20,14 @@ from kvnode.errors import (
     RecoveryUnfinished,
     Removed,
     VersionTooOld,
-    VolumeRolledBack,
 )
+
+_IDENTITY_PAGE: Final = "docs/operations/identity.md"
+_UNLESS_COPY: Final = (
+    "if this node is a copy of another one, stop it for good, because a rebuilt copy takes its original's "
+    f"seat; see {_IDENTITY_PAGE}. Otherwise:"
+)
+"""Precedes every advice to heal, because a later start cannot tell why the directory was marked."""
 
 
 def _is_forbidden(error: MustStop) -> bool:
@@ -48,30 +55,26 @@ def advice(error: MustStop, config: Config) -> str:
                 f"check the volume of {config.data_dir} (free space, kernel log), then start the node "
                 "again. It verifies its data at startup"
             )
-        case VolumeRolledBack():
-            return (
-                "if this node is a copy of another one, stop it for good, and see Make a staging copy in "
-                f"docs/operations/backup.md. Otherwise: {advice(CorruptLog(), config)}"
-            )
         case CorruptLog() if config.heal_corruption:
             return (
-                f"the node quarantines its data inside {config.data_dir} and joins as a new member if the "
-                "other nodes have a leader. Otherwise it logs healing_refused with the reason; keep the "
-                "files then, because they may be the only copy"
+                f"{_UNLESS_COPY} the node quarantines its data inside {config.data_dir} and joins as a new "
+                "member if the other nodes have a leader. If not, it logs healing_refused with the reason; "
+                "keep the files then, because they may be the only copy"
             )
         case CorruptLog():
             return (
-                "if the other nodes have a leader, start this node with --heal-corruption. It quarantines "
-                f"its data inside {config.data_dir}, joins as a new member and copies the data again. "
-                "Otherwise keep the files, because they may be the only copy"
+                f"{_UNLESS_COPY} if the other nodes have a leader, start this node with --heal-corruption. "
+                f"It quarantines its data inside {config.data_dir}, joins as a new member and copies the "
+                "data again. If they have none, keep the files, because they may be the only copy"
             )
         case DirectoryInUse():
             return f"stop the other process, or give this one a --data-dir other than {config.data_dir}"
         case CopiedDirectory():
             return (
-                "the running cluster is not affected. If this node is a copy, stop it for good, and see Make "
-                "a staging copy in docs/operations/backup.md. If it replaces the other process, stop that "
-                f"one, copy its data to {config.data_dir} again, delete the file COPY, and start this node"
+                "if this node is the copy, stop it for good, and see Make a staging copy in "
+                "docs/operations/backup.md. If it is the original, a copy has taken its seat: stop that "
+                f"process for good, delete the file COPY in {config.data_dir}, and start this node with "
+                f"--heal-corruption. For a node that has moved, see {_IDENTITY_PAGE}"
             )
         case DirectoryTooNew() | VersionTooOld():
             return (

@@ -34,6 +34,10 @@ class CopyMarker(NamedTuple):
     addresses: Sequence[str] = ()
     """The addresses of the nodes that reported the original."""
 
+    def applies_to(self, last_index: int) -> bool:
+        """Whether the volume was rejected, and has not been synced since."""
+        return bool(self.addresses) and last_index == self.last_index
+
     def blocking_address(
         self, last_index: int, own_address: str, applied_indexes: Mapping[str, int]
     ) -> str:
@@ -42,7 +46,7 @@ class CopyMarker(NamedTuple):
         ``applied_indexes`` has the nodes with this node's cluster ID that have responded, by address.
         """
         is_successor = last_index >= self.original_index and own_address == self.original_address
-        if is_successor or last_index != self.last_index:
+        if is_successor or not self.applies_to(last_index):
             return ""
         blocking = [
             at for at in self.addresses if applied_indexes.get(at, -1) >= self.original_index

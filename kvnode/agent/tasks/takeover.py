@@ -1,4 +1,7 @@
-"""Stops this node if a newer process takes over its data directory on a file system without locks."""
+"""Stops this node if a newer process takes over its data directory.
+
+A lock that was granted does not rule that out, because it may be local to this host.
+"""
 
 from __future__ import annotations
 
