@@ -220,6 +220,7 @@ async def test_page_recovers_from_a_survivor_and_from_a_backup(
         assert (n3.data / "raft").exists()
         n3.wipe()
         n3.start()
+        await cluster.until(lambda: cluster.is_ready(n3), "n3 joins the recovered cluster")
 
         # All servers are lost after some writes that the backup does not contain.
         save, *restore = steps("Restore a backup")

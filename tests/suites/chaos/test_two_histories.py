@@ -110,3 +110,35 @@ async def test_server_that_is_ahead_of_rolled_back_ones_heals(tmp_path: Path, ve
         assert stop["reason"] == "StateDiverged"
         assert "--heal-corruption" not in stop["advice"]
         assert (ahead.data / "set-aside-damaged/raft").exists()
+
+
+async def test_server_that_is_ahead_of_rolled_back_ones_is_recovered(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, flags=FLAGS) as cluster:
+        *majority, ahead = cluster.nodes
+        await cluster.ready()
+        copies = [node.snapshot_volume(node.directory / "snapshot") for node in majority]
+        await cluster.make_leader(ahead)
+        for _ in range(50):
+            await cluster.write(ahead, "key", "newest")
+        for node in cluster.nodes:
+            node.kill()
+        for node, copy in zip(majority, copies, strict=True):
+            node.wipe()
+            copy.rename(node.data)
+            node.start()
+        await cluster.ready()
+        ahead.start()
+        assert await ahead.exited() == 1
+        assert ahead.events("node_must_stop")[0]["reason"] == "StateDiverged"
+
+        for node in majority:
+            node.kill()
+            node.wipe()
+        (ahead.data / "DAMAGED").unlink()
+        assert (await run(ahead, RECOVER)).code == 0
+        ahead.start()
+        await cluster.ready()
+        for node in majority:
+            node.start()
+        await cluster.ready()
+        assert await cluster.get(majority[0], "key") == "newest"
