@@ -11,6 +11,8 @@ from kvnode.store.engine import Row, RowSource
 
 CLIENT_LIMITS_MAX: Final = 256
 """Changing this would make replicas diverge."""
+NAME_CHARACTERS_MAX: Final = 128
+"""The longest client or accessor ID in an archive. 0.8.0 rejects an archive with a longer one."""
 RATE_SCALE: Final = 1000
 """Rates are stored in thousandths of a request per second."""
 _VERSION: Final = 1

@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from kvnode.backup.archive.state import Fields, extra, list_field
 from kvnode.errors import BadArchive, BadRequest
-from kvnode.store.client_limits import CLIENT_LIMITS_MAX, ClientLimit, read_client_limits
+from kvnode.net.addresses import is_ip
+from kvnode.store.client_limits import (
+    CLIENT_LIMITS_MAX,
+    NAME_CHARACTERS_MAX,
+    ClientLimit,
+    read_client_limits,
+)
 from kvnode.store.commands.base import check_command
 from kvnode.store.commands.client_limit import SetClientLimit
 from kvnode.store.view import View
@@ -26,6 +32,10 @@ def archived_client_limits(header: Fields) -> tuple[ClientLimit, ...]:
             check_command(SetClientLimit(*limit))
         except (TypeError, ValueError, BadRequest) as error:
             raise BadArchive("a client limit of the archive is not readable") from error
+        if max(len(limit.client), len(limit.accessor)) > NAME_CHARACTERS_MAX:
+            if is_ip(limit.client):
+                continue  # 0.8.0 accepted a zone of any length, although no client can have it
+            raise BadArchive("a client limit of the archive has a name that is too long")
         if len(limits) >= CLIENT_LIMITS_MAX or not limit.scaled_rate:
             raise BadArchive("the archive has too many client limits, or one without a rate")
         limits[limit.client] = limit

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvnode.feature_levels import since
 from kvnode.features import Feature
@@ -10,16 +10,11 @@ from kvnode.store.batch import Batch
 from kvnode.store.client_limits import CLIENT_LIMITS_MAX, ClientLimit, read_client_limits
 from kvnode.store.commands.base import AuditRecord, applies
 from kvnode.store.commands.permissions import write
-from kvnode.store.encoding.validation import Int63, is_text
+from kvnode.store.encoding.validation import Int63
 from kvnode.store.engine import RowSource
 from kvnode.store.results import Result
 
 TOO_MANY_LIMITS: Final = "too many limits"
-_NAME_CHARACTERS_MAX: Final = 128
-
-
-def _is_short_text(value: object) -> bool:
-    return is_text(value) and len(value) <= _NAME_CHARACTERS_MAX
 
 
 @since(Feature.CLIENT_LIMITS)
@@ -29,8 +24,9 @@ class SetClientLimit(NamedTuple):
     Result: whether anything changed, or ``TOO_MANY_LIMITS``.
     """
 
-    client: Annotated[str, _is_short_text]
-    accessor: Annotated[str, _is_short_text]
+    client: str
+    """It may exceed ``NAME_CHARACTERS_MAX``, so that a limit that 0.8.0 has stored can be lifted."""
+    accessor: str
     scaled_rate: Int63
 
 

@@ -23,7 +23,12 @@ from kvnode.net.addresses import canonical_ip, is_ip
 from kvnode.net.api_error import ApiError
 from kvnode.net.documents.usage import LimitJson
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.client_limits import CLIENT_LIMITS_MAX, RATE_SCALE, read_client_limits
+from kvnode.store.client_limits import (
+    CLIENT_LIMITS_MAX,
+    NAME_CHARACTERS_MAX,
+    RATE_SCALE,
+    read_client_limits,
+)
 from kvnode.store.commands.client_limit import TOO_MANY_LIMITS, SetClientLimit
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
@@ -99,6 +104,11 @@ class ClientLimitRoutes:
             raise ApiError(400, f"the parameter rate is required; the {_BAD_RATE}")
         if request.name == ANONYMOUS_ID:
             raise ApiError(400, "the anonymous token cannot be limited; limit the client's address")
+        if len(request.name) > NAME_CHARACTERS_MAX:
+            raise ApiError(
+                400,
+                f"the client's name has {len(request.name)} characters; the limit is {NAME_CHARACTERS_MAX}",
+            )
         client = self._resolve(request.name)
         if (
             client is None

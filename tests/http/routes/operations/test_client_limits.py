@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import uuid
+from urllib.parse import quote
 
 import pytest
 
@@ -10,11 +11,14 @@ from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.backup.archive.client_limits import archived_client_limits
 from kvnode.backup.archive.state import EXTRA
 from kvnode.errors import BadArchive
+from kvnode.replica.codec import decode_foreign, encode
 from kvnode.store.client_limits import CLIENT_LIMITS_MAX
+from kvnode.store.commands.client_limit import SetClientLimit
 from tests.support.acl.client import AclClient, secret_for
 from tests.support.server import HttpNode, Start
 
 LIMIT = "/limits/192.0.2.1"
+LONGEST = "192.0.2.7%".ljust(128, "a")
 LISTED = [{"Client": "192.0.2.1", "Kind": "address", "RequestsPerSecond": 2.5, "Description": ""}]
 
 
@@ -85,6 +89,36 @@ async def test_restore_replaces_the_limits(node: HttpNode) -> None:
     assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
     assert await node.request_json("GET", "/limits") == LISTED
     assert list(node.replica.store.client_limits) == ["192.0.2.1"]
+
+
+@pytest.mark.real_time
+async def test_only_a_name_that_an_archive_can_hold_is_accepted(node: HttpNode) -> None:
+    path = f"/limits/{quote(LONGEST)}"
+    assert (await node.request("PUT", f"{path}a?rate=1")).status == 400
+    assert await node.request_json("PUT", f"{path}?rate=1") is True
+    archive = (await node.request("GET", "/v1/snapshot")).body
+    assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert list(node.replica.store.client_limits) == [LONGEST]
+
+
+@pytest.mark.real_time
+async def test_stored_name_that_is_too_long_is_lifted_or_omitted_by_a_restore(
+    node: HttpNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = f"/limits/{quote(LONGEST)}a"
+    with monkeypatch.context() as patch:  # as in 0.8.0
+        patch.setattr("kvnode.http.routes.operations.client_limits.NAME_CHARACTERS_MAX", 1000)
+        await node.request_json("PUT", f"{path}?rate=1")
+    await node.request_json("PUT", f"{LIMIT}?rate=2.5")
+    archive = (await node.request("GET", "/v1/snapshot")).body
+    assert await node.request_json("DELETE", path) is True
+    assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
+    assert await node.request_json("GET", "/limits") == LISTED
+
+
+def test_follower_can_forward_the_lifting_of_a_name_that_is_too_long() -> None:
+    command = SetClientLimit(f"{LONGEST}a", "", 0)
+    assert decode_foreign(encode(command), 1000) == command
 
 
 @pytest.mark.real_time
