@@ -190,6 +190,19 @@ async def test_large_bodies_leave_space_for_another_limited_client(node: HttpNod
     await delayed(node, "PUT", "/kv/b", bytes(1000))
 
 
+@pytest.mark.parametrize("end", ["served", "disconnected"])
+async def test_body_that_has_left_its_queue_frees_its_space(node: HttpNode, end: str) -> None:
+    await exhaust(node)
+    reader, writer = await delayed(node, "PUT", "/kv/a", bytes(30_000))
+    if end == "served":
+        await node.request_json("PUT", f"/limits/{LOCAL}?rate=0.1")
+        assert (await read_response(reader)).status == 200
+    else:
+        writer.close()
+        await until(lambda: not node.server.admission_control.delayed)
+    await delayed(node, "PUT", "/kv/a", bytes(30_000))
+
+
 async def test_long_queues_leave_space_for_another_limited_client(start: Start) -> None:
     node = await start(requests_max=256)
     admission = node.server.admission_control
