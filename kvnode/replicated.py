@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Final, Generic, TypeVar
 
 from kvnode.client import KvnodeClient, KVPair
@@ -142,7 +142,9 @@ async def take_part(
     """Campaign in a leader election repeatedly, until this task is cancelled.
 
     Each callback is a function or a coroutine function. If ``on_leader`` or ``on_follower`` raises ``NotNow``
-    or ``LockLost``, the term ends and the campaign continues. Any other exception ends this call.
+    or ``LockLost``, the term ends and the campaign continues. Any other exception ends this call. A
+    ``CancelledError`` of ``on_leader`` or ``on_change`` that this call has not caused becomes a
+    ``RuntimeError``.
 
     Args:
         client: The client.
@@ -184,7 +186,7 @@ async def _lead(work: Awaitable[object] | None) -> None:
         except asyncio.CancelledError:
             await _stop(task)
             raise
-        if not task.cancelled():
+        with _failing_if_cancelled("on_leader"):
             task.result()
     await asyncio.Event().wait()
 
@@ -207,7 +209,22 @@ async def _report_leaders(
     client: KvnodeClient, name: str, on_change: Callable[[str], object]
 ) -> None:
     async for leader in client.watch_election(name):
-        await callbacks.call(on_change, leader)
+        with _failing_if_cancelled("on_change"):
+            await callbacks.call(on_change, leader)
+
+
+@contextmanager
+def _failing_if_cancelled(callback: str) -> Iterator[None]:
+    """Raise ``RuntimeError`` for a cancellation that is not the running task's, which asyncio would hide."""
+    task = asyncio.current_task()
+    assert task is not None, "a coroutine runs in a task"
+    cancellations = task.cancelling()
+    try:
+        yield
+    except asyncio.CancelledError as error:
+        if task.cancelling() > cancellations:
+            raise
+        raise RuntimeError(f"{callback} was cancelled, or has awaited a cancelled task") from error
 
 
 def _to_json(value: Any) -> str:

@@ -39,7 +39,7 @@ class _Blocking(ContextDecorator):
 
     def __call__(self, func: F) -> F:
         """Decorate a function. A coroutine function gets the behavior of ``async with``."""
-        if inspect.iscoroutinefunction(func) or inspect.iscoroutinefunction(type(func).__call__):
+        if _is_coroutine_function(func):
             return cast("F", self._around_coroutine(func))
         return cast("F", self._around_function(func))
 
@@ -54,9 +54,14 @@ class _Blocking(ContextDecorator):
         return call
 
     def _around_function(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """Only its first call shows that a function returns a coroutine, as another decorator's may."""
+        """Decorate a plain function, which may be another decorator's wrapper of a coroutine function.
+
+        While an event loop runs, such a wrapper counts as a coroutine function, because a blocking wait could
+        stop the lock's holder. Without ``functools.wraps``, only the result of its first call reveals it.
+        """
         blocking = super().__call__(function)
-        returns_coroutines = False
+        wrapped = inspect.unwrap(function, stop=_is_coroutine_function)
+        returns_coroutines = _is_coroutine_function(wrapped)
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
@@ -76,6 +81,10 @@ class _Blocking(ContextDecorator):
             return result
 
         return call
+
+
+def _is_coroutine_function(function: Callable[..., Any]) -> bool:
+    return any(map(inspect.iscoroutinefunction, (function, type(function).__call__)))
 
 
 async def _nothing() -> None:

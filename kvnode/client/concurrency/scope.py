@@ -1,8 +1,7 @@
 """Runs a coroutine in the calling thread, with timeouts and cancellation.
 
-The coroutine never suspends. Where it would wait for the event loop, it blocks in its ``CancelScope``
-instead. Blocking functions are looked up in their modules at each call, because gevent may patch them at
-any time.
+The coroutine never waits for an event loop, but blocks in its ``CancelScope`` instead. Blocking functions
+are looked up in their modules at each call, because gevent may patch them at any time.
 """
 
 from __future__ import annotations
@@ -54,7 +53,8 @@ class CancelScope:
         token = CURRENT.set(self)
         self._hide_hooks()
         try:
-            work.send(None)
+            while work.send(None) is None:
+                pass  # a bare yield waits for nothing; aiohttp has one where it closes a pool
         except StopIteration as stop:
             result: T = stop.value
             return result

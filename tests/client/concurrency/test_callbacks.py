@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import io
+import subprocess
+import sys
 import threading
 from contextlib import suppress
+from functools import wraps
 
 import pytest
 
@@ -172,6 +175,34 @@ async def test_failed_leader_releases_its_term(kv):
     assert not await kv.keys()
 
 
+@pytest.mark.parametrize("callback", ["on_leader", "on_change"])
+async def test_callback_that_awaits_a_cancelled_task_ends_the_campaign(kv, callback):
+    async def await_cancelled_task(*_leader):
+        await until(kv.keys)
+        task = asyncio.create_task(asyncio.Event().wait())
+        task.cancel()
+        await task
+
+    with pytest.raises(ExceptionGroup) as caught:
+        await asyncio.wait_for(take_part(kv, "job", "a", **{callback: await_cancelled_task}), 60)
+    assert caught.group_contains(RuntimeError, match=f"{callback} was cancelled")
+    assert not await kv.keys()
+
+
+async def test_cancelling_the_campaign_with_its_callbacks_is_not_an_error(kv):
+    tasks = []
+
+    async def work(*_leader):
+        tasks.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    campaign = asyncio.create_task(take_part(kv, "job", "a", on_leader=work, on_change=work))
+    await until(lambda: len(tasks) == 2)
+    for task in tasks:
+        task.cancel()
+    await cancel(campaign)
+
+
 async def test_task_that_a_callback_returns_is_neither_awaited_nor_cancelled(kv):
     work = asyncio.create_task(asyncio.Event().wait())
     options = dict.fromkeys(("on_leader", "on_follower", "on_change"), lambda *_: work)
@@ -218,6 +249,51 @@ async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_
     await until(lambda: inside)
     assert await asyncio.gather(first, work(1), work(2)) == [0, 1, 2]
     assert not contenders()
+
+
+async def test_first_call_of_a_wrapped_coroutine_waits_without_blocking_the_loop(sync):
+    async def work():
+        return sync.keys("wrapped")
+
+    @sync.lock("wrapped", wait_s=HANG_S)
+    @wraps(work)
+    def wrapper():
+        return work()
+
+    with sync.lock("wrapped"):
+        waiting = asyncio.create_task(wrapper())
+        await until(lambda: sum("wrapped" in each.name for each in sync.sessions()) == 2)
+    assert await waiting == ("wrapped/.lock",)
+
+
+def test_wrapper_that_runs_its_coroutine_holds_the_lock(sync):
+    async def work():
+        return sync.keys("runner")
+
+    @sync.lock("runner")
+    @wraps(work)
+    def wrapper():
+        return asyncio.run(work())
+
+    assert wrapper() == ("runner/.lock",)
+
+
+CLOSED_LOOP = """
+import asyncio, sys
+from kvnode.client import SyncKvnodeClient
+
+kv, loop = SyncKvnodeClient(sys.argv[1]), asyncio.new_event_loop()
+loop.run_until_complete(kv.lock("closed-loop")(asyncio.sleep)(0))
+loop.close()
+kv.close()
+"""
+
+
+@pytest.mark.slow
+def test_synchronous_client_closes_after_the_loop_of_a_decorated_coroutine(address):
+    command = [sys.executable, "-c", CLOSED_LOOP, address]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=HANG_S)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_synchronous_decorator_registers_a_service_for_each_event_loop(sync):
