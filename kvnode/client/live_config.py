@@ -209,7 +209,7 @@ class Follower:
         try:
             reply = await self._requester.request(
                 "GET", kv_path(prefix), [("recurse", ""), *query], safe=True, wait_s=wait_s,
-                allow_missing=True, try_s=min(wait_s + _RESPONSE_S, limit_s / 2),
+                is_watch=True, allow_missing=True, try_s=min(wait_s + _RESPONSE_S, limit_s / 2),
                 deadline=None if limit_s == math.inf else time.monotonic() + limit_s,
                 patient=limit_s == math.inf,
                 retry=index is None,  # a retry would block again, and hide the outage

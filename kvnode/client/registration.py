@@ -103,6 +103,9 @@ class RegistrationRequests:
     ) -> None:
         self.registration, self._requester = registration, requester
         self._ttl_s = positive_seconds("ttl", ttl)
+        self._interval_s = self._ttl_s / 3
+        self._due_at = 0.0
+        """The monotonic time of the next heartbeat."""
         check = {
             "TTL": milliseconds(self._ttl_s),
             "DeregisterCriticalServiceAfter": milliseconds(
@@ -186,8 +189,8 @@ class RegistrationRequests:
             await runtime.sleep(self._ttl_s / 10)
         self._adopt(latest)
 
-    async def register(self) -> None:
-        """Register the instance on the current node, and remove it from the previous ones."""
+    async def register(self) -> str:
+        """Register the instance on the current node, and return the name of that node."""
         definition = self._definition
         if definition["Address"] is None:
             # Wait for the cluster first, because its name may not resolve yet.
@@ -202,13 +205,15 @@ class RegistrationRequests:
         # An existing check keeps its status, which is critical after a crash of the application.
         with ignoring_rejection(BadRequest):  # a load balancer chose another node
             await self._report()
-        await self._remove_copies(node)
+        return node
 
     async def run(self) -> None:
         """Send three heartbeats per TTL, until the job is cancelled or the instance is abandoned."""
-        registration, interval_s = self.registration, self._ttl_s / 3
         while True:
-            await runtime.sleep(min(interval_s, RETRY_S) if registration.error else interval_s)
+            if self.registration.error:
+                self._due_at = time.monotonic() + min(self._interval_s, RETRY_S)
+            await runtime.sleep(max(0.0, self._due_at - time.monotonic()))
+            self._due_at = time.monotonic() + self._interval_s
             await self._stand_by()
             if self._monitor.may_renew():
                 try:
@@ -220,22 +225,26 @@ class RegistrationRequests:
                 return await self.end()
 
     async def _beat(self) -> None:
+        """Send a heartbeat, and use the time until the next one to remove copies."""
         registration, sent_at = self.registration, time.monotonic()
         try:
             if self._is_registered:
-                await self._remove_copies(await self._report())
+                node = await self._report()
         except ForeignResponse:
             raise
         except BadRequest:  # this node does not have the check
             self._is_registered = False
         if not self._is_registered:
-            await self.register()
+            node = await self.register()
+        self._due_at = time.monotonic() + self._interval_s
         if registration.error is not None:
             LOG.warning("heartbeats of the service %s succeed again", registration.service_id)
         registration.error = None
-        self._shared.record(
-            AcknowledgedHeartbeat(self._sender, sent_at, registration.status, list(self._nodes))
-        )
+        beat = AcknowledgedHeartbeat(self._sender, sent_at, registration.status, list(self._nodes))
+        self._shared.record(beat)
+        await best_effort(self._remove_copies(node), self._interval_s)
+        if self._nodes != set(beat.nodes):
+            self._shared.record(beat._replace(nodes=list(self._nodes)))
 
     async def deregister(self) -> None:
         """Remove the instance from every node that holds it."""
@@ -295,9 +304,10 @@ class RegistrationRequests:
         service_id, owner = self.registration.service_id, self._owner()
         path = f"/v1/health/service/{path_segment(self._definition['Name'], 'service name')}"
         query = [("filter", f"Service.ID == {json.dumps(service_id, ensure_ascii=False)}")]
+        limit_s = _SEARCH_S if current is None else min(_SEARCH_S, self._interval_s / 2)
         try:
-            async with runtime.timeout(_SEARCH_S):
-                reply = await self._request("GET", path, query=query)
+            async with runtime.timeout(limit_s):
+                reply = await self._request("GET", path, query=query, is_urgent=current is None)
             instances = parse_instances(reply.body)
         except (KvnodeError, Expired):  # the search is best effort, and leaves the set unchanged
             return False
@@ -333,24 +343,34 @@ class RegistrationRequests:
                 {"Service": {"Verb": "delete", "Node": node, "Service": service}},
             ]
             try:
-                await self._put("/v1/txn", operations)
+                await self._put("/v1/txn", operations, is_urgent=False)
             except BadRequest as error:  # feature level 0 has no such transactions
                 if isinstance(error, TransactionFailed) and is_record_missing(str(error)):
                     return
             else:
                 return
-        await self._put("/v1/catalog/deregister", {"Node": node, "ServiceID": service_id})
+        instance = {"Node": node, "ServiceID": service_id}
+        await self._put("/v1/catalog/deregister", instance, is_urgent=not current)
 
-    async def _put(self, path: str, document: object = None) -> str:
+    async def _put(self, path: str, document: object = None, *, is_urgent: bool = True) -> str:
         """Send a write, and return the name of the node that served it."""
         body = None if document is None else json.dumps(document).encode()
-        return (await self._request("PUT", path, body)).headers.get("X-Kvnode-Node", "")
+        reply = await self._request("PUT", path, body, is_urgent=is_urgent)
+        return reply.headers.get("X-Kvnode-Node", "")
 
     async def _request(
-        self, method: str, path: str, body: bytes | None = None, query: Query = ()
+        self,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        query: Query = (),
+        *,
+        is_urgent: bool = True,
     ) -> Reply:
+        """Send a request. Only an urgent one leaves a slow node, because the cause may be a client limit."""
+        try_s = max(self._ttl_s / 4, RETRY_S) if is_urgent else math.inf
         return await self._requester.request(
-            method, path, query, body=body, safe=True, try_s=max(self._ttl_s / 4, RETRY_S),
+            method, path, query, body=body, safe=True, try_s=try_s,
             patient=self._is_registered or not self._start_disconnected,
         )  # fmt: skip
 

@@ -56,6 +56,11 @@ class Nodes:
                 raise Timeout("no response in time", took_effect="unknown")
             if fault == "rejects transactions" and request.url.name == "txn":
                 return Reply(400, {"X-Kvnode-Node": SECOND}, b"the feature level is too low")
+            is_exempt = not {"renew", "update", "destroy", "leader"}.isdisjoint(request.url.parts)
+            is_removal = request.url.name in ("txn", "deregister")
+            if {"frozen": True, "limited": not is_exempt, "delays removals": is_removal}.get(fault):
+                await asyncio.sleep(timeout_s)
+                raise Timeout("no response in time", took_effect="unknown")
             if fault in READ_FAULTS and "health" in request.url.path:
                 return READ_FAULTS[fault]
             self.reads += "health" in request.url.path
@@ -188,6 +193,54 @@ async def test_failed_search_affects_neither_heartbeats_nor_the_deregistration(
             await asyncio.sleep(1)
             assert service.error is None
     assert await nodes.holders() == []
+
+
+async def assert_stays_in_discovery(nodes: Nodes, node: str, duration_s: int) -> None:
+    for _ in range(4 * duration_s):
+        await asyncio.sleep(0.25)
+        assert node in [each.node for each in await nodes.direct[0].instances("web")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("watch", ["service", "lock", "session", "live_config", "election"])
+async def test_delayed_reads_neither_delay_nor_move_the_heartbeats(
+    nodes: Nodes, watch: str
+) -> None:
+    client = nodes.application()
+    async with web(client) as service, AsyncExitStack() as stack:
+        if watch == "election":
+            await anext(leaders := client.watch_election("job"))
+            stack.callback(asyncio.ensure_future(anext(leaders)).cancel)
+        elif watch != "service":
+            await stack.enter_async_context(getattr(client, watch)("job"))
+        nodes.faults = {0: "limited", 1: "limited"}
+        await assert_stays_in_discovery(nodes, FIRST, 3 * TTL_S)
+        if watch in ("live_config", "election"):  # their blocking queries have later deadlines
+            await asyncio.sleep(60)
+            await assert_stays_in_discovery(nodes, FIRST, 1)
+        assert service.error is None
+        nodes.faults = {}
+
+
+async def test_delayed_removal_of_a_copy_does_not_delay_the_heartbeats(nodes: Nodes) -> None:
+    async with web(nodes.application()):
+        nodes.faults = {0: "down", 1: "delays removals"}
+        await asyncio.sleep(TTL_S)
+        await assert_stays_in_discovery(nodes, SECOND, 3 * TTL_S)
+        nodes.faults = {}
+        await asyncio.sleep(TTL_S)
+        assert await nodes.holders() == [SECOND]
+
+
+@pytest.mark.slow
+async def test_heartbeats_renewals_and_watches_leave_a_frozen_node(nodes: Nodes) -> None:
+    client = nodes.application()
+    async with web(client), client.lock("job", ttl_s=10), client.live_config("app") as config:
+        nodes.faults = {0: "frozen"}
+        await asyncio.sleep(TTL_S)
+        await assert_stays_in_discovery(nodes, SECOND, 10)
+        await nodes.direct[1].put("app/a", "1")
+        await until(lambda: config.get("a"))
 
 
 async def test_stable_registration_rarely_reads_the_catalog(nodes: Nodes) -> None:

@@ -23,7 +23,7 @@ from kvnode.client.failures import (
 from kvnode.client.network.destination import DefaultDestination, Destination
 from kvnode.client.network.plain import PlainPool
 from kvnode.client.network.pools import Pools, load_aiohttp
-from kvnode.client.network.stalls import StallDetector
+from kvnode.client.network.stalls import NodeStalled, StallDetector
 from kvnode.client.network.transport import HttpTransport
 from kvnode.client.origin import is_core_route, is_not_found, is_success
 from kvnode.client.routes import Outgoing, Reply, base_url, route_url
@@ -108,6 +108,8 @@ class Requester:
         self._is_kvnode: bool | None = None
         """Whether the servers are kvnode and support idempotency keys. None until the first response."""
         self._preferred = 0
+        self._watch_offset = 0
+        """How many addresses the watches have moved beyond the preferred one."""
         self._stalls = [
             StallDetector(str(base.origin()), partial(self._probe, base))
             for base in self.bases
@@ -199,6 +201,7 @@ class Requester:
         safe: bool = False,
         once: bool = False,
         wait_s: float = 0,
+        is_watch: bool = False,
         allow_missing: bool = False,
         deadline: float | None = None,
         try_s: float = math.inf,
@@ -216,6 +219,8 @@ class Requester:
             once: The route accepts an ``Idempotency-Key``, so every failure can be retried against
                 kvnode.
             wait_s: The wait time of a blocking query. The server may add up to 1/16 of it (RC-65).
+            is_watch: The request is a read of a watch, even if it does not block. If it times out, only the
+                watches fail over. ``wait_s`` implies this.
             allow_missing: Return a 404 from kvnode or Consul as a response instead of raising it.
             deadline: The monotonic time at which to give up. Defaults to the client's timeout.
             try_s: The timeout of one attempt if there are several addresses.
@@ -231,8 +236,9 @@ class Requester:
         unreachable, outcome_unknown = 0, False
         cause: _Cause | None = None
         first_query, started = query, time.monotonic()
+        is_watch = is_watch or wait_s > 0
         while True:
-            number, left_s = self._preferred, deadline - time.monotonic()
+            number, left_s = self._address_for(is_watch), deadline - time.monotonic()
             url = route_url(self.bases[number], path, query)
             attempt = self._once(
                 Outgoing(method, url, body, headers), min(left_s, try_s) if self._stalls else left_s
@@ -241,15 +247,16 @@ class Requester:
                 attempt = self._stalls[number].watch(attempt, wait_s * 17 / 16)
             try:
                 reply = _unless_denied(url, await attempt)
-                succeeded = is_success(reply.status, reply.headers)
-                if succeeded or (allow_missing and is_not_found(*reply)):
+                if is_success(reply.status, reply.headers) or (
+                    allow_missing and is_not_found(*reply)
+                ):
                     self._note_success(number, reply)
                     return reply
                 raise _failure(url, reply, may_be_done=outcome_unknown and not safe)
             except OutcomeUnknown:
                 raise
             except NotNow as error:
-                self._fail_over(number)
+                self._fail_over(number, only_watches=is_watch and _may_be_delayed(error))
                 unreachable += isinstance(error, PeerUnreachable)
                 if method == "GET":
                     error.took_effect = "no"
@@ -314,10 +321,21 @@ class Requester:
             self._is_outage_logged = True
             runtime.LOG.warning("kvnode: %s; retrying for up to %.0f s", error, left_s)
 
-    def _fail_over(self, number: int) -> None:
-        """Prefer the next address, unless another request has already switched."""
-        if self._preferred == number:
+    def _address_for(self, is_watch: bool) -> int:
+        """Return the number of the address that receives the next watch, or the next other request."""
+        return (self._preferred + (self._watch_offset if is_watch else 0)) % len(self.bases)
+
+    def _fail_over(self, number: int, *, only_watches: bool = False) -> None:
+        """Prefer the next address, unless another request has already switched.
+
+        A watch that ``kvnode limit`` delays must not move the heartbeats, because a service would then have
+        to register again under the same limit. It cannot stay either, because its node may be frozen.
+        """
+        if self._preferred == number and not only_watches:
             self._preferred = (number + 1) % len(self.bases)
+            self._watch_offset = 0
+        elif self._address_for(is_watch=True) == number:
+            self._watch_offset += 1
 
     async def _supports_idempotency(self, deadline: float) -> bool:
         """Whether the servers apply a write with an ``Idempotency-Key`` at most once, as kvnode does."""
@@ -398,6 +416,12 @@ def _carry_cause(error: NotNow, earlier: _Cause | None) -> _Cause | None:
     if earlier is not None and isinstance(error, PeerUnreachable):
         return earlier
     return _Cause(str(error), error.reason)
+
+
+def _may_be_delayed(error: NotNow) -> bool:
+    """Whether an attempt was sent and has timed out, without any evidence that its node has failed."""
+    is_late = isinstance(error, Timeout) and error.took_effect == "unknown"
+    return is_late and not isinstance(error, NodeStalled)
 
 
 def _shorten_wait(

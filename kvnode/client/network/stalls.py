@@ -21,6 +21,10 @@ PROBE_S: Final = 2.0
 """The timeout of a probe."""
 
 
+class NodeStalled(Timeout):
+    """A node has responded neither to a request nor to a probe."""
+
+
 class StallDetector:
     """Watches the requests to one node. The overdue requests of an event loop share one probe."""
 
@@ -37,7 +41,7 @@ class StallDetector:
         """Return the response to a request, which the server may hold for ``wait_s``.
 
         Raises:
-            Timeout: The node has stalled. The request may still take effect.
+            NodeStalled: The node has stalled. The request may still take effect.
         """
         if (scope := CURRENT.get()) is not None:
             with scope.alarm(wait_s + OVERDUE_S, partial(self._probe_in, scope)):
@@ -86,5 +90,5 @@ class StallDetector:
             return isinstance(error, Timeout)
         return False
 
-    def _failure(self) -> Timeout:
-        return Timeout(f"{self._origin}: no response in time", took_effect="unknown")
+    def _failure(self) -> NodeStalled:
+        return NodeStalled(f"{self._origin}: no response in time", took_effect="unknown")

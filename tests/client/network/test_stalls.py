@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -13,8 +14,8 @@ from aiohttp import web
 from kvnode.client import KvnodeClient
 from kvnode.client.locks import Lease
 from kvnode.client.network import stalls
-from kvnode.client.routes import Reply
-from kvnode.errors import PeerUnreachable
+from kvnode.client.routes import Outgoing, Reply
+from kvnode.errors import PeerUnreachable, Timeout
 from tests.client.scripted_server import TOKEN, serving
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -32,6 +33,26 @@ async def test_reads_and_writes_fail_over_from_a_frozen_node(address: str) -> No
         async with KvnodeClient(addresses) as writer, KvnodeClient(addresses) as reader:
             assert await writer.put("stalls/a", "1")
             assert all(await asyncio.gather(reader.get("stalls/a"), reader.get("stalls/a")))
+
+
+@pytest.mark.parametrize("is_frozen", [True, False])
+async def test_blocking_query_moves_other_requests_only_from_a_frozen_node(is_frozen: bool) -> None:
+    hosts = []
+
+    async def send(request: Outgoing, timeout_s: float) -> Reply:
+        hosts.append(request.url.host)
+        if request.url.host == "first" and (is_frozen or "index" in request.url.query):
+            await asyncio.sleep(timeout_s)
+            raise Timeout("no response in time", took_effect="unknown")
+        return Reply(404, {"X-Kvnode-Node": "node", "X-Consul-Index": "2"}, b"")
+
+    async with KvnodeClient("first,second", timeout_s=1) as kv:
+        kv.requester._once = send
+        with nullcontext() if is_frozen else pytest.raises(Timeout):
+            await kv.read("a", index=1, wait_s=1)
+        await kv.read("a", index=1, wait_s=1)
+        await kv.get("a")
+    assert hosts[-2:] == ["second", "second" if is_frozen else "first"]
 
 
 async def test_release_fails_over_from_a_frozen_node(address: str) -> None:
