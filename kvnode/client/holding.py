@@ -192,10 +192,13 @@ class Holding(Generic[S]):
             self.value.lost = reason or cause
             self._cancel_jobs()
             if reason:
-                self._log_loss()
-                self._call_on_lost(is_on_loop=not runtime.is_blocking())
+                self._report_loss()
             try:
-                await self._release(is_lost=bool(reason), is_abandoned=is_abandoned)
+                missed_loss = await self._release(is_lost=bool(reason), is_abandoned=is_abandoned)
+                if missed_loss and not reason:
+                    self.value.lost = reason = missed_loss
+                    self._report_loss()
+                    await self._wait_for_on_lost()
             finally:
                 self._releaser = None
         return reason
@@ -206,15 +209,14 @@ class Holding(Generic[S]):
         if not self.is_inherited:  # the process must not exit during its owner's release
             await runtime.poll(lambda: self._releaser in (None, runtime.caller()))
 
-    async def _release(self, *, is_lost: bool, is_abandoned: bool) -> None:
-        """Release after ``on_lost`` has ended. If the owner may still be working, cause the lock-delay."""
+    async def _release(self, *, is_lost: bool, is_abandoned: bool) -> str:
+        """Release after ``on_lost`` has ended, and return ``Release.missed_loss``.
+
+        If the owner may still be working, cause the lock-delay.
+        """
         has_stopped = False
         try:
-            if self._stopping is not None:
-                with suppress(Expired):
-                    async with runtime.timeout(CLEAN_UP_S):
-                        await self._stopping.wait()
-                        self._stopping = None
+            await self._wait_for_on_lost()
             has_stopped = self._stopping is None and not (is_lost and is_abandoned)
         finally:
             self.release = Release(
@@ -224,6 +226,18 @@ class Holding(Generic[S]):
                 await self.release.run(CLEAN_UP_S, persist=False)
             else:
                 await self.release.run(self._options.release_s, is_lost=is_lost)
+        return self.release.missed_loss
+
+    def _report_loss(self) -> None:
+        self._log_loss()
+        self._call_on_lost(is_on_loop=not runtime.is_blocking())
+
+    async def _wait_for_on_lost(self) -> None:
+        if self._stopping is not None:
+            with suppress(Expired):
+                async with runtime.timeout(CLEAN_UP_S):
+                    await self._stopping.wait()
+                    self._stopping = None
 
     def _extend(self, valid_until: float) -> None:
         if self.value.lost:  # a late renewal does not undo a loss

@@ -88,6 +88,8 @@ class Lease:
         self.may_renew: Callable[[], bool] = lambda: True
         """Called before each periodic renewal. False skips it."""
         self.session_id = ""
+        self.may_have_released = False
+        """Whether an attempt of ``send_release`` has failed with an unknown outcome."""
 
     async def begin(self, deadline: float = math.inf) -> None:
         """Create the session, by the deadline and within the client's timeout."""
@@ -192,13 +194,13 @@ class Lease:
         blocking, wait_s = blocking_query(index, min(WAIT_S, self.ttl_s / 2))
         return await self.client.requester.request(
             "GET", path, [*query, *blocking], safe=True, wait_s=wait_s, allow_missing=True,
-            deadline=time.monotonic() + wait_s * 17 / 16 + self.ttl_s / 4,
+            is_watch=True, deadline=time.monotonic() + wait_s * 17 / 16 + self.ttl_s / 4,
         )  # fmt: skip
 
-    async def end(self) -> None:
-        """Destroy the session and release what it holds."""
+    async def end(self, *, retry: bool = True) -> None:
+        """Destroy the session and release what it holds. See ``send_release`` for ``retry``."""
         if self.session_id:
-            await self.send_release("PUT", f"/v1/session/destroy/{self.session_id}")
+            await self.send_release("PUT", f"/v1/session/destroy/{self.session_id}", retry=retry)
 
     async def send_release(
         self,
@@ -214,15 +216,17 @@ class Lease:
         Each address gets one attempt. ``retry`` allows more after that.
         """
         requester = self.client.requester
-        send = partial(
-            requester.request,
-            method,
-            path,
-            query,
-            body=body,
-            safe=True,
-            allow_missing=method == "GET",
-        )
+
+        async def send(*, retry: bool, try_s: float = math.inf) -> Reply:
+            try:
+                return await requester.request(
+                    method, path, query, body=body, safe=True, allow_missing=method == "GET",
+                    retry=retry, try_s=try_s,
+                )  # fmt: skip
+            except NotNow as error:
+                self.may_have_released |= error.took_effect == "unknown"
+                raise
+
         for _ in requester.bases[1:]:
             with suppress(NotNow):
                 return await send(retry=False, try_s=_RELEASE_TRY_S)
@@ -243,6 +247,8 @@ class Held(ABC):
         self._watched, self._query = watched, [*query, ("consistent", "")]
         self.index = 0
         """The log index at which the session locked ``key``, or 0 before the lock is acquired."""
+        self.missed_loss = ""
+        """Why the session no longer held the lock when ``release`` began, if that call has found out."""
 
     @property
     def key(self) -> str:
@@ -404,7 +410,11 @@ class Mutex(Held):
             await self._release_without_transaction()
 
     async def _release_without_transaction(self) -> None:
-        await self._put(self.key, self._value, LOCK_FLAGS, release=self._lease.session_id)
+        was_held = await self._put(
+            self.key, self._value, LOCK_FLAGS, release=self._lease.session_id
+        )
+        if not (was_held or self._lease.may_have_released):
+            self.missed_loss = f"{self.key} was no longer held by this session at its release"
         pair = await self._client.get(self.key)
         if pair is not None and not pair.session and pair.flags == LOCK_FLAGS:
             await self._client.delete(self.key, cas=pair.modify_index)
@@ -457,7 +467,9 @@ class Semaphore(Held):
         """Remove this session from the holders. The last one deletes the semaphore's key."""
         while True:
             reply = await self._lease.send_release("GET", kv_path(self._prefix), self._query)
-            lock, holders = self._read(parse_pairs(reply.items))
+            pairs = parse_pairs(reply.items)
+            self.missed_loss = self._why_lost(pairs)
+            lock, holders = self._read(pairs)
             rest = [holder for holder in holders if holder != self._lease.session_id]
             if len(rest) == len(holders) or await self._write(lock, rest):
                 break

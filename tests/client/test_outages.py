@@ -144,6 +144,81 @@ async def test_closing_the_client_ends_a_pending_release(
     assert len(await kv.sessions()) == 1
 
 
+async def test_closing_the_client_destroys_the_session_of_a_pending_release(
+    kv: KvnodeClient, network: Network
+) -> None:
+    async def drop_releases(request: Outgoing, timeout_s: float) -> Reply:
+        network.state = "up" if "destroy" in request.url.parts else "silent"
+        return await network._once(request, timeout_s)
+
+    async with network.client.lock("job", ttl_s="1h"):
+        network.client.requester._once = drop_releases
+    assert await kv.sessions(), "an open client avoids the lock-delay"
+    await network.client.close()
+    assert not await kv.sessions()
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+@pytest.mark.parametrize("cause", ["session", "key"])
+async def test_release_reports_a_loss_that_the_watch_has_missed(
+    kv: KvnodeClient, network: Network, limit: int, cause: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    events = []
+
+    async def on_lost() -> None:
+        await asyncio.sleep(1)
+        events.append("stopped")
+
+    lock = network.client.lock("job", limit=limit, ttl_s="1h", on_lost=on_lost)
+    await lock.acquire()
+    network.state = "silent"
+    await asyncio.sleep(1)
+    await (kv.destroy_session(lock.session_id) if cause == "session" else kv.delete(lock.key))
+    network.state = "up"
+    lock.check()
+    with pytest.raises(LockLost, match="no longer"):
+        await lock.release()
+    assert events == ["stopped"]
+    assert "is lost" in caplog.text
+    assert not await kv.sessions()
+
+
+@pytest.mark.parametrize("limit", [1, 2])
+@pytest.mark.parametrize("addresses", [1, 2])
+async def test_retry_of_a_release_is_not_a_loss(
+    kv: KvnodeClient, limit: int, addresses: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with KvnodeClient([str(kv.requester.bases[0])] * addresses) as client:
+        send = client.requester._once
+
+        async def lose_one_response(request: Outgoing, timeout_s: float) -> Reply:
+            reply = await send(request, timeout_s)
+            if request.method == "GET":
+                return reply
+            client.requester._once = send
+            raise Timeout("no response in time", took_effect="unknown")
+
+        async with client.lock("job", limit=limit):
+            client.requester._once = lose_one_response
+        await until(lambda: not client._cleanups)
+    assert "is lost" not in caplog.text
+    assert await kv.sessions() == await kv.keys() == ()
+
+
+async def test_expiry_during_a_slow_release_is_not_a_loss(
+    kv: KvnodeClient, network: Network
+) -> None:
+    async def send_after_the_expiry(request: Outgoing, timeout_s: float) -> Reply:
+        network.client.requester._once = network._once
+        await asyncio.sleep(3)
+        await kv.destroy_session(lock.session_id)
+        return await network._once(request, timeout_s)
+
+    async with network.client.lock("job", ttl_s=1) as lock:
+        network.client.requester._once = send_after_the_expiry
+    assert lock.lost == "it was released"
+
+
 async def test_closing_the_client_waits_for_the_release_of_another_task(
     kv: KvnodeClient, network: Network
 ) -> None:

@@ -88,6 +88,11 @@ class LockedRun:
                 if code is None:
                     await holding.abandon()  # the lock-delay covers what the guard cannot terminate
                     return NOT_HELD
+                if reason := await holding.end():
+                    print_message(
+                        f"kvnode: the lock is lost: {reason}; the command has exited with {code}"
+                    )
+                    return NOT_HELD
             finally:
                 if self._holding is not None:
                     await self._holding.end()
@@ -183,14 +188,17 @@ class LockedRun:
         return environment
 
     def _report_release(self, holding: Holding[Lock]) -> None:
-        assert holding.release is not None, "called before the release"
-        if holding.release.failure:
-            print_message(
-                "kvnode: the lock was not released, and becomes free when its session expires: "
-                f"{holding.release.failure}"
-            )
-        else:
+        release = holding.release
+        assert release is not None, "called before the release"
+        if not release.failure or (release.is_session_destroyed and self.limit > 1):
             self._log("the lock is released")
+            return
+        when = (
+            "after its lock-delay" if release.is_session_destroyed else "when its session expires"
+        )
+        print_message(
+            f"kvnode: the lock was not released, and becomes free {when}: {release.failure}"
+        )
 
     def _log(self, text: str) -> None:
         if self.verbose:

@@ -6,10 +6,12 @@ import signal
 import socket
 import subprocess
 import sys
+from contextlib import contextmanager
 
 import pytest
 
 from kvnode.client import SyncKvnodeClient
+from kvnode.errors import Timeout
 from kvnode.testing import Cluster
 from tests.support.waiting import HANG_S, block_until
 
@@ -131,3 +133,37 @@ def test_release_fails_over_from_a_frozen_node(lock, kv, cluster, follower, limi
     assert finish(holder) == (0, [])
     assert not kv.keys(name)
     assert not sessions_of(kv, name)
+
+
+@contextmanager
+def limited(kv, node):
+    """Delay every request to a node that a client limit applies to."""
+    kv.request("PUT", "/limits/127.0.0.1?rate=0.001")
+    try:
+        with SyncKvnodeClient(node.address, timeout_s=1) as other, pytest.raises(Timeout):
+            block_until(lambda: other.get("credit"))
+        yield
+    finally:
+        kv.request("DELETE", "/limits/127.0.0.1")
+
+
+def test_semaphore_whose_release_times_out_destroys_its_session(lock, kv, follower):
+    holder = lock("--ttl=60", "--limit=2", "delayed")
+    assert holder.stdout.readline() == "held\n"
+    with limited(kv, follower):
+        assert finish(holder) == (0, [])
+    assert not sessions_of(kv, "delayed")
+
+
+def test_loss_that_only_the_release_discovers_is_reported(lock, kv, follower):
+    holder = lock("--ttl=60", "missed")
+    assert holder.stdout.readline() == "held\n"
+    (session_id,) = sessions_of(kv, "missed")
+    with limited(kv, follower):
+        kv.put("missed/.lock", "", acquire=session_id)  # the next read of the watch is delayed
+        with SyncKvnodeClient(follower.address) as other:
+            other.request("GET", "/limits?consistent")  # the follower has applied the write
+        kv.destroy_session(session_id)
+        code, [message] = finish(holder)
+    assert code == 1
+    assert message.startswith("kvnode: the lock is lost: ")
