@@ -467,7 +467,7 @@ class Semaphore(Held):
         """Remove this session from the holders. The last one deletes the semaphore's key."""
         while True:
             reply = await self._lease.send_release("GET", kv_path(self._prefix), self._query)
-            pairs = parse_pairs(reply.items)
+            pairs: Sequence[KVPair] = parse_pairs(reply.items)
             self.missed_loss = self._why_lost(pairs)
             lock, holders = self._read(pairs)
             rest = [holder for holder in holders if holder != self._lease.session_id]

@@ -227,6 +227,7 @@ class RegistrationRequests:
     async def _beat(self) -> None:
         """Send a heartbeat, and use the time until the next one to remove copies."""
         registration, sent_at = self.registration, time.monotonic()
+        node = None
         try:
             if self._is_registered:
                 node = await self._report()
@@ -234,7 +235,7 @@ class RegistrationRequests:
             raise
         except BadRequest:  # this node does not have the check
             self._is_registered = False
-        if not self._is_registered:
+        if node is None:
             node = await self.register()
         self._due_at = time.monotonic() + self._interval_s
         if registration.error is not None:
