@@ -23,6 +23,7 @@ from kvnode import __version__
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.effective_settings import describe_settings
 from kvnode.agent.process import Process
+from kvnode.agent.rejected_files import RELOAD_REFUSED, describe_rejections, start_errors
 from kvnode.agent.settings import (
     discovery,
     fit_to_volume,
@@ -78,7 +79,7 @@ from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
-from kvnode.net.addresses import Address
+from kvnode.net.addresses import Address, parse_address
 from kvnode.net.api_error import ApiError
 from kvnode.ports import Hello, Recovered
 from kvnode.process import systemd
@@ -140,6 +141,8 @@ class Agent:
         """
         self._config = config
         self._reloaded_config = config
+        self._config_errors: list[str] = []
+        """Why the node would not start with the configuration that the latest reload has read."""
         self._discovery = discovery(config)
         self._logs = logs
         self._reload_config = read_again
@@ -201,7 +204,7 @@ class Agent:
             ownership = Ownership(self._config)
             monitors = self._build_monitors(replica, files)
             http = self._build_http(disk, replica, transport, files, monitors, ownership)
-            await self._keep_running(self._security.watch(), "certificates")
+            await self._watch_files(replica)
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
             await self._start(replica, transport, http, probes)
@@ -443,6 +446,15 @@ class Agent:
         )
         return http
 
+    async def _watch_files(self, replica: Replica) -> None:
+        security = self._security
+        security.advertised_host = partial(_host_for_peers, replica)
+        replica.conditions.watch(
+            RELOAD_REFUSED,
+            lambda: describe_rejections(self._config_errors, security.lasting_problems),
+        )
+        await self._keep_running(security.watch(), "certificates")
+
     async def _start_monitors(self, replica: Replica, monitors: _Monitors) -> None:
         monitors.stalls.start()  # not earlier: startup may block the loop, but serves no client yet
         await self._keep_running(monitors.times.run(), "times of changes")
@@ -642,7 +654,9 @@ class Agent:
             loaded = self._reload_config()
         except SettingError as error:
             _LOG.error("reload_refused", error=str(error))
+            self._config_errors = [str(error)]
             return [f"the configuration was not reloaded: {error}"]
+        self._config_errors = start_errors(self._config, loaded)
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
         if self._access is not None:
@@ -699,6 +713,12 @@ def _start_scrubber(disk: _Disk, replica: Replica) -> None:
     log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
     store = EngineVerifier()
     replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
+
+
+def _host_for_peers(replica: Replica) -> str:
+    """Return the node's advertised host, or an empty string if it is its cluster's only member."""
+    is_alone = len(replica.raft.membership.members) == 1
+    return "" if is_alone else parse_address(replica.node.transport.hello.address).host
 
 
 def _name_of(replica: Replica, node_id: str) -> str:

@@ -95,6 +95,11 @@ class ClusterHosts:
         return any(f"{label}-".startswith(f"{own}-") for own in ("localhost", *self._own_labels))
 
 
+def listed_hosts(hosts: Sequence[str]) -> list[str]:
+    """Return the distinct hosts that ``cluster_hosts`` names, without their ports."""
+    return list(dict.fromkeys(_parse(host).host for host in hosts if host and host != ANY_HOST))
+
+
 def routable_hosts(hosts: Sequence[str]) -> list[str]:
     """Return the hosts in ``cluster_hosts`` that mean the same on every machine, without their ports.
 

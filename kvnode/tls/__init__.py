@@ -25,7 +25,7 @@ Invariants:
 
 - A new connection uses the newest valid certificate. Open connections keep theirs and are not closed.
 - If changed files fail the trial handshake, the old certificate stays in use, and the failure is logged
-  and counted.
+  and counted. The same holds if they lose the name that peers verify (``agent.tasks.security``).
 - Sessions are not resumed on the peer port, so a CA that is removed from the file is no longer trusted.
 - Handshakes in progress are limited in number and duration. At the limit, the oldest one is canceled.
 - Only OpenSSL reads the node's private key. Keys and secrets are never logged.

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from kvnode.errors import SettingError
-from kvnode.tls.names import Certificate, certificate_names
+from kvnode.tls.names import Certificate, certificate_names, matches
 from kvnode.tls.pem import detect_non_pem_format
 from kvnode.tls.ssl_context import client_context, server_context
 
@@ -50,6 +50,12 @@ class LeafCertificate(NamedTuple):
     ca_not_after: float
     """When the CAs that issued the certificate stop vouching for it; infinity if peers do not use it."""
     serial: str
+    alt_names: tuple[tuple[str, str], ...] = ()
+    """The subject alternative names, each with its type."""
+
+    def is_valid_for(self, host: str) -> bool:
+        """Whether one of the names matches a DNS name or an IP address."""
+        return matches({"subjectAltName": self.alt_names}, host)
 
 
 class Contexts(NamedTuple):
@@ -190,6 +196,7 @@ def _trial_handshake(files: TlsFiles) -> LeafCertificate:
         not_after=ssl.cert_time_to_seconds(certificate["notAfter"]),
         ca_not_after=_ca_not_after(files, client) if files.peers else float("inf"),
         serial=str(certificate.get("serialNumber", "")),
+        alt_names=tuple(certificate.get("subjectAltName", ())),
     )
 
 

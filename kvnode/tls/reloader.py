@@ -32,6 +32,8 @@ class Reloader(Generic[T]):
         reloads: Number of successful reloads.
         failures: Number of failed reloads.
         problem: Why the latest reload failed, or empty if it did not.
+        lasting_problem: ``problem``, once two consecutive polls have failed. The first may have seen only
+            half of a rotation.
     """
 
     def __init__(self, what: str, paths: tuple[str, ...], make: Callable[[], T]) -> None:
@@ -52,7 +54,7 @@ class Reloader(Generic[T]):
         self.value = make()
         self.reloads = 0
         self.failures = 0
-        self.problem = ""
+        self.problem = self.lasting_problem = ""
 
     def refresh(self, *, again: bool = False) -> bool:
         """Poll the files and reload the value if they changed. Blocks, and must not run concurrently.
@@ -61,21 +63,27 @@ class Reloader(Generic[T]):
             again: Reload even if the files are unchanged.
 
         Returns:
-            Whether ``value`` was replaced. A failed reload is logged once per change.
+            Whether ``value`` was replaced. A failed reload is logged and counted once per change. Each poll
+            retries it, because the cause may lie outside the files, such as an I/O error.
         """
         before = self._stat_files()
-        if before == self._seen and not again:
+        is_new = again or before != self._seen
+        if not is_new and not self.problem:
             return False
-        self.problem = ""
         try:
             value = self._make()
-        except SettingError as error:
-            # The new key may not have been written yet. Its arrival will count as another change.
+        except (SettingError, OSError) as error:
             self._seen = before
-            self.failures += 1
-            self.problem = f"the {self._what} was not reloaded: {error}"
-            _LOG.error("reload_refused", what=self._what, error=str(error), kept="the one in use")
+            problem = f"the {self._what} was not reloaded: {error}"
+            self.lasting_problem = problem if self.problem else ""
+            self.problem = problem
+            if is_new:
+                self.failures += 1
+                _LOG.error(
+                    "reload_refused", what=self._what, error=str(error), kept="the one in use"
+                )
             return False
+        self.problem = self.lasting_problem = ""
         if self._stat_files() != before:
             return False  # the files changed during the load; the next poll retries
         self._seen = before

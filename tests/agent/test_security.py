@@ -7,8 +7,9 @@ from structlog.testing import capture_logs
 
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.security import Security, read_secrets, tls_files
+from kvnode.conditions import Conditions
 from kvnode.config import SettingError, load
-from tests.support.certificates import Files
+from tests.support.certificates import HOSTS, Files
 from tests.support.waiting import until
 
 ONE, TWO = "first-secret-0123456789", "second-secret-0123456789"
@@ -115,6 +116,97 @@ async def test_changed_files_are_reloaded_and_counted(files, tmp_path):
     path.write_text(TWO)
     await security.poll()
     assert security.problems == []
+
+
+async def test_rotation_in_progress_is_not_a_lasting_problem(files):
+    old_key = files.issue().key
+    security = Security(config(files=files))
+    for _ in range(2):
+        pair = files.issue()
+        files.write(pair._replace(key=old_key))
+        await security.poll()
+        assert (len(security.problems), security.lasting_problems) == (1, [])
+        files.write(pair)
+        await security.poll()
+        assert security.problems == security.lasting_problems == []
+
+
+async def test_second_poll_confirms_a_problem_until_its_repair(files, tmp_path):
+    path = tmp_path / "secret"
+    path.write_text(ONE)
+    security = Security(config(f"--peer-secret-file={path}", files=files))
+    files.issue("second", trust=("first",))
+    path.write_text("hunter2")
+    await security.poll()
+    await security.poll()
+    certificate, secret = security.lasting_problems
+    assert f"{files.cert} cannot be verified" in certificate
+    assert f"{path}: secret 1 has 7 characters" in secret
+    assert "hunter2" not in secret
+    files.issue()
+    path.write_text(ONE)
+    await security.poll()
+    assert security.lasting_problems == []
+
+
+@pytest.mark.parametrize(
+    ("flags", "host", "days", "rejected_for"),
+    [
+        pytest.param(["--tls-server-name=old"], "n1", 30, "old", id="server name"),
+        pytest.param([], "old", 30, "old", id="advertised host"),
+        pytest.param([], "10.0.0.1", 30, "10.0.0.1", id="advertised IP address"),
+        pytest.param(["--tls-server-name=localhost"], "old", 30, "", id="server name has changed"),
+        pytest.param([], "n1.kvnode.test.svc.cluster.local", 30, "", id="wildcard covers it"),
+        pytest.param(["--tls-server-name=old"], "", 30, "", id="no other member"),
+        pytest.param(["--tls-peers=off"], "old", 30, "", id="peers use no TLS"),
+        pytest.param([], "n1", 30, "", id="name was missing before"),
+        pytest.param([], "old", -1, "", id="old certificate has expired"),
+    ],
+)
+async def test_reload_is_rejected_only_if_peers_would_stop_accepting_the_node(
+    files, flags, host, days, rejected_for
+):
+    files.issue(
+        hosts=("old", "10.0.0.1", "localhost", "n1.kvnode.test.svc.cluster.local"), days=days
+    )
+    security = Security(config(*flags, files=files))
+    security.advertised_host = lambda: host
+    before = security.http()
+    files.issue()
+    await security.poll()
+    assert (security.http() is before) == bool(rejected_for)
+    expected = f"{files.cert} is not valid for {rejected_for},"
+    assert [expected in problem for problem in security.problems] == [True] * bool(rejected_for)
+
+
+@pytest.mark.parametrize(
+    ("flags", "lost"),
+    [
+        (["--cluster-hosts=KV.example:443,kv.example,localhost"], "kv.example"),
+        (["--cluster-hosts=10.0.0.1:8500"], "10.0.0.1"),
+        (
+            ["--cluster-hosts=ingress.example,*"],
+            "",
+        ),  # the chart lists such names, but certifies none
+        (["--cluster-hosts=kv.example", "--no-tls-http"], ""),
+        ([], ""),
+    ],
+)
+async def test_lost_cluster_host_is_a_warning_until_it_returns(files, flags, lost):
+    security, conditions = Security(config(*flags, files=files)), Conditions()
+    security.report_to(conditions)
+
+    async def warnings_after_renewal(*hosts):
+        before = metrics(security)["kvnode_tls_reloads_total", "certificate"]
+        files.issue(hosts=(*HOSTS, *hosts))
+        await security.poll()
+        assert metrics(security)["kvnode_tls_reloads_total", "certificate"] == before + 1
+        return [(each.is_warning, f"for {lost}, " in each.message) for each in conditions.active()]
+
+    assert await warnings_after_renewal("kv.example", "10.0.0.1") == []
+    for _ in range(2):
+        assert await warnings_after_renewal() == [(True, True)] * bool(lost)
+    assert await warnings_after_renewal("kv.example", "10.0.0.1") == []
 
 
 async def test_files_are_polled_without_a_signal(files, monkeypatch):

@@ -99,6 +99,22 @@ def test_change_during_a_load_is_picked_up_by_the_next_poll(files, tmp_path):
     assert watched.value == "three"
 
 
+def test_failure_outside_the_files_is_retried(files):
+    errors = []
+
+    def make() -> None:
+        if errors:
+            raise errors.pop()
+
+    watched = Reloader("thing", (files.cert,), make)
+    errors += [OSError("too many open files")] * 2
+    files.issue()
+    assert (watched.refresh(), watched.lasting_problem) == (False, "")
+    assert watched.refresh() is False
+    assert "too many open files" in watched.lasting_problem
+    assert (watched.refresh(), watched.lasting_problem, watched.failures) == (True, "", 1)
+
+
 def test_initial_load_must_succeed(files):
     Path(files.cert).write_text("x")
     with pytest.raises(SettingError):

@@ -8,7 +8,7 @@ from kvnode.agent.checks.placeholders import placeholders_in
 from kvnode.agent.checks.scripts import Scripts
 from kvnode.agent.settings import peer_address
 from kvnode.agent.tasks.configured_services import registration_of
-from kvnode.agent.tasks.security import read_secrets, tls_files
+from kvnode.agent.tasks.security import peer_name_error, read_secrets, tls_files
 from kvnode.config import Config, LoadedConfig
 from kvnode.config.notices import ConfigNotices
 from kvnode.discovery.retry_join import parse_retry_join
@@ -58,11 +58,26 @@ def file_problems(config: Config) -> list[str]:
 
 
 def certificate_warnings(config: Config) -> list[str]:
-    """Return a message if the certificate has expired or expires soon. A node starts nevertheless."""
+    """Return messages about the certificate's dates and its name for peers. A node starts nevertheless."""
     if not (config.tls_cert_file and config.tls_key_file):
         return []
     try:
-        warning = expiry_warning(build(tls_files(config)).leaf, time.time())
+        leaf = build(tls_files(config)).leaf
     except SettingError:
         return []  # ``file_problems`` reports it
-    return [f"{config.tls_cert_file}: {warning}"] if warning else []
+    expiry = expiry_warning(leaf, time.time())
+    warnings = [f"{config.tls_cert_file}: {expiry}"] if expiry else []
+    name = _configured_peer_name(config)
+    if name and (error := peer_name_error(config, leaf, name)):
+        warnings.append(f"{error}; reissue it with that name")
+    return warnings
+
+
+def _configured_peer_name(config: Config) -> str:
+    """Return the name that peers verify, if a setting gives it. The node's flags are unknown here."""
+    if config.tls_server_name or not config.advertise:
+        return config.tls_server_name
+    try:
+        return peer_address(config).host
+    except SettingError:
+        return ""  # ``value_problems`` reports it

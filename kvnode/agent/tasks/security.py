@@ -21,8 +21,9 @@ from prometheus_client.registry import Collector
 from kvnode.conditions import Conditions, Severity, declare
 from kvnode.config import Config
 from kvnode.errors import SettingError
+from kvnode.net.cluster_hosts import listed_hosts
 from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
-from kvnode.tls.contexts import Contexts, TlsFiles, build
+from kvnode.tls.contexts import Contexts, LeafCertificate, TlsFiles, build
 from kvnode.tls.expiry import RENEW, expiry_warning, format_time, warning_period_s
 from kvnode.tls.listener import HandshakeRejection
 from kvnode.tls.reloader import Reloader
@@ -44,6 +45,13 @@ _CERTIFICATE_DATES: Final = declare(
     meaning="The node's certificate or CA expires soon, has expired or is not valid yet.",
     remedy="See docs/operations/tls.md.",
 )
+_CERTIFICATE_NAME_LOST: Final = declare(
+    "certificate_name_lost",
+    Severity.WARNING,
+    meaning="A reloaded certificate lacks a name in `cluster_hosts` that an earlier one had. The node "
+    "forgets this when it restarts.",
+    remedy="Reissue the certificate with that name, unless a proxy terminates TLS for it.",
+)
 
 
 class Security(Collector):
@@ -62,10 +70,19 @@ class Security(Collector):
         self._log_limiter = LogLimiter(60.0, total_per_interval=5)
         self.http_refused = 0
         """The number of failed handshakes on the HTTP port."""
+        self.advertised_host: Callable[[], str] = lambda: ""
+        """Returns the host at which the other members reach this node, or an empty string if it has none."""
+        self._peer_name = ""
+        """The name that a reloaded certificate must keep. It is copied for the thread before each poll."""
+        self._served_hosts: set[str] = set()
+        """The hosts in ``cluster_hosts`` for which the HTTP port has had a certificate."""
+        self._lost_hosts: list[str] = []
         self._certificate: Reloader[Contexts] | None = None
         if config.tls_cert_file:
-            files = tls_files(config)
-            self._certificate = Reloader("certificate", files.paths, lambda: build(files))
+            self._certificate = Reloader(
+                "certificate", tls_files(config).paths, self._load_certificate
+            )
+            self._compare_hosts(self._certificate.value.leaf)
             self._log_certificate("certificate_loaded")
         secret_files = (config.peer_secret_file,) if config.peer_secret_file else ()
         self._secrets = Reloader("peer secret", secret_files, lambda: read_secrets(config))
@@ -101,21 +118,59 @@ class Security(Collector):
         reloaders = (self._certificate, self._secrets)
         return [each.problem for each in reloaders if each is not None and each.problem]
 
+    @property
+    def lasting_problems(self) -> list[str]:
+        """The ``problems`` that a second poll has confirmed, unlike those of a rotation in progress."""
+        reloaders = (self._certificate, self._secrets)
+        return [each.lasting_problem for each in reloaders if each and each.lasting_problem]
+
     def report_to(self, conditions: Conditions) -> None:
         """Register this component's conditions."""
         conditions.watch(_CERTIFICATE_DATES, self._describe_expiry)
+        conditions.watch(_CERTIFICATE_NAME_LOST, self._describe_lost_hosts)
 
     def _describe_expiry(self) -> str:
         certificate = self._certificate
         return expiry_warning(certificate.value.leaf, self._clock()) if certificate else ""
 
+    def _describe_lost_hosts(self) -> str:
+        if not self._lost_hosts:
+            return ""
+        return (
+            f"{self._config.tls_cert_file} is no longer valid for {', '.join(self._lost_hosts)}, which "
+            "cluster_hosts lists, so clients of that address reject it"
+        )
+
+    def _compare_hosts(self, leaf: LeafCertificate) -> None:
+        hosts = listed_hosts(self._config.cluster_hosts) if self._config.tls_http else []
+        valid = set(filter(leaf.is_valid_for, hosts))
+        self._served_hosts |= valid
+        self._lost_hosts = sorted(self._served_hosts - valid)
+
+    def _load_certificate(self) -> Contexts:
+        """Load the files, and reject a certificate that would make the peers stop accepting this node."""
+        contexts = build(tls_files(self._config))
+        if self._certificate is None or not self._peer_name:
+            return contexts
+        old, name = self._certificate.value.leaf, self._peer_name
+        is_accepted = old.is_valid_for(name) and self._clock() < old.not_after
+        if is_accepted and (error := peer_name_error(self._config, contexts.leaf, name)):
+            raise SettingError(
+                f"--tls-cert-file: {error}. To change that name, keep both in the certificate until "
+                "all nodes have restarted with the new one"
+            )
+        return contexts
+
     async def poll(self, *, again: bool = False) -> None:
         """Reload the files that have changed, or all of them if ``again`` is set."""
         async with self._busy:
+            host = self.advertised_host()
+            self._peer_name = host and (self._config.tls_server_name or host)
             if self._certificate is not None and await asyncio.to_thread(
                 self._certificate.refresh, again=again
             ):
                 self._warn_after = float("-inf")
+                self._compare_hosts(self._certificate.value.leaf)
                 self._log_certificate("certificate_reloaded")
             if await asyncio.to_thread(self._secrets.refresh, again=again):
                 _LOG.info("peer_secret_reloaded", accepted=len(self._secrets.value.accepted))
@@ -224,6 +279,14 @@ def tls_files(config: Config) -> TlsFiles:
         verify_clients=config.tls_verify_clients and config.tls_http,
         min_version=_TLS_VERSIONS[config.tls_min_version],
     )
+
+
+def peer_name_error(config: Config, leaf: LeafCertificate, name: str) -> str:
+    """Describe a certificate that peers reject because it lacks the ``name`` they verify; else return ""."""
+    if config.tls_peers == "off" or leaf.is_valid_for(name):
+        return ""
+    flag = "--tls-server-name" if config.tls_server_name else "--advertise"
+    return f"{config.tls_cert_file} is not valid for {name}, which the other nodes verify ({flag})"
 
 
 def read_secrets(config: Config) -> PeerSecrets:

@@ -27,7 +27,8 @@ def validate(
 
     Pass all files of a node together. The KVNODE_* variables apply as they do to the node. An unusable
     certificate or secret file is a warning, because it may exist only on the node's host. A certificate
-    that has expired or expires soon is a warning even with --strict, because a node starts with it.
+    that has expired, expires soon or lacks the name that peers verify is a warning even with --strict,
+    because a node starts with it.
 
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """

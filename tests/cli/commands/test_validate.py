@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -85,6 +86,32 @@ def test_missing_secret_file_fails_only_a_strict_validation(run: Run, tmp_path: 
     assert (lenient.exit_code, lenient.output) == (0, "")
     assert strict.exit_code == 1
     assert strict.stderr.count("/absent") == 1
+
+
+@pytest.mark.parametrize(
+    ("settings", "missing"),
+    [
+        ('tls_server_name = "server.kvnode"', "server.kvnode"),
+        ('advertise = "n1.example:8300"', "n1.example"),
+        ('tls_server_name = "localhost"\nadvertise = "n1.example"', ""),
+        ('advertise = "kvnode-0.kvnode.test.svc.cluster.local"', ""),
+        ('tls_server_name = "server.kvnode"\ntls_peers = "off"', ""),
+        (
+            'cluster_hosts = ["kv.example"]',
+            "",
+        ),  # as in the chart, which passes --advertise as a flag
+    ],
+)
+def test_certificate_without_the_name_for_peers_is_a_warning(
+    run: Run, tmp_path: Path, settings: str, missing: str
+) -> None:
+    tls, file = Files(tmp_path / "tls"), tmp_path / "a.toml"
+    tls.issue()
+    paths = f'tls_cert_file = "{tls.cert}"\ntls_key_file = "{tls.key}"\ntls_ca_file = "{tls.ca}"'
+    file.write_text(f"{paths}\n{settings}\n")
+    done = run("validate", "--strict", str(file))
+    assert done.exit_code == 0
+    assert re.findall("is not valid for (.*?),", done.stderr) == ([missing] if missing else [])
 
 
 @pytest.mark.parametrize(
