@@ -115,7 +115,8 @@ class BenchClient:
     async def _get(self, connection: BenchConnection, key: int) -> OperationResult:
         response = await connection.request("GET", self._path(key) + "?raw")
         if response.status in (200, 404):
-            self._keys.check(key, response.body if response.status == 200 else None)
+            value = response.body if response.status == 200 else None
+            self._keys.check(key, value, response.body_bytes)
         return _classify_read(response)
 
     def _path(self, key: int) -> str:

@@ -28,6 +28,8 @@ class BenchResponse(NamedTuple):
     """Whether the response has a Retry-After header."""
     consul_index: int = 0
     """The value of X-Consul-Index."""
+    body_bytes: int = 0
+    """The length of the whole body."""
 
 
 NO_RESPONSE: Final = BenchResponse(0, b"", retry_later=False)
@@ -153,6 +155,7 @@ class BenchConnection(asyncio.Protocol):
 
     def on_body(self, body: bytes) -> None:
         """Buffer the body or its beginning."""
+        self._body_bytes += len(body)
         if self._whole_body:
             self._body += body
         elif len(self._body) < BODY_PREFIX_BYTES:
@@ -161,12 +164,15 @@ class BenchConnection(asyncio.Protocol):
     def on_message_complete(self) -> None:
         """Complete the pending request."""
         status = self._parser.get_status_code()
-        response = BenchResponse(status, self._body, self._retry_later, self._index)
+        response = BenchResponse(
+            status, self._body, self._retry_later, self._index, self._body_bytes
+        )
         self._reset_response()
         self._finish(response)
 
     def _reset_response(self) -> None:
         self._body = b""
+        self._body_bytes = 0
         self._retry_later = False
         self._index = 0
 

@@ -96,8 +96,14 @@ class KeyTracker:
         if writer not in ("", self.run_id) and value[:VALUE_BYTES_MIN] not in self._earlier:
             self.other_runs.add(writer)
 
-    def check(self, key: int, value: bytes | None) -> None:
-        """Check the result of a linearizable read, which is None if the key is missing."""
+    def check(self, key: int, value: bytes | None, length: int) -> None:
+        """Check the result of a linearizable read.
+
+        Args:
+            key: The number of the key.
+            value: The beginning of the value, or None if the key is missing.
+            length: The length of the whole value in bytes.
+        """
         if not self._has_begun:
             self._earlier.add((value or b"")[:VALUE_BYTES_MIN])
             return
@@ -110,6 +116,8 @@ class KeyTracker:
             expected = self._value(put, min(self._value_bytes, BODY_PREFIX_BYTES))
             if value[:BODY_PREFIX_BYTES] != expected:
                 put, found = -1, f"a corrupt value of {found}"
+            elif length != self._value_bytes:
+                put, found = -1, f"{length:,} instead of {self._value_bytes:,} bytes of {found}"
         else:
             put, found = -1, "a value that this run did not write"
             self.note_writer(value)

@@ -286,6 +286,8 @@ class BenchmarkRun:
                 self.results.note(operation, reply.outcome, due + reply.setup_s, completed)
                 if reply.outcome is not RequestOutcome.ANSWERED:
                     await self._note_failure(reply.response)
+                elif reply.response.status == 404:
+                    self.results.tallies[operation].not_found += 1
         finally:
             if interval and next_due < self._end:
                 self.results.unsent += ceil((self._end - next_due) / interval)

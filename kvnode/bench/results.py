@@ -24,6 +24,8 @@ class OperationStats:
     times: LatencyHistogram = field(default_factory=LatencyHistogram)
     """The latencies in seconds, from a request's scheduled time to its response."""
     unanswered: Counter[RequestOutcome] = field(default_factory=Counter)
+    not_found: int = 0
+    """The number of successful reads that found no key."""
 
     @property
     def answered(self) -> int:
@@ -163,6 +165,7 @@ class Results:
                     "answered": stats.answered,
                     "per_second": round(stats.answered / seconds, 1) if seconds else 0.0,
                     **{outcome.value: stats.unanswered[outcome] for outcome in _UNANSWERED},
+                    "not_found": stats.not_found,
                     "latency_ms": stats.times.document(),
                     "all_latency_ms": stats.times.percentiles_ms(stats.unanswered.total()),
                     "histogram": stats.times.bins(),

@@ -40,6 +40,7 @@ def verdicts(run: Mapping[str, Any]) -> dict[str, Verdict]:
     subjects = {
         "capacity": _capacity(run),
         "requests": _requests(run),
+        "reads": _reads(run),
         "thresholds": _thresholds(run),
         "verification": _verification(run),
         "generator": _generator(run),
@@ -70,6 +71,21 @@ def _requests(run: Mapping[str, Any]) -> Verdict | None:
             "warning", f"The rate was missed: {run['unsent']:,} requests were never sent."
         )
     return None
+
+
+def _reads(run: Mapping[str, Any]) -> Verdict | None:
+    """Warn about reads that found no key. A mix with deletes explains some of them, but not all."""
+    operations = run["operations"]
+    counts = [
+        f"{each['not_found']:,} of {each['answered']:,} {name} operations"
+        for name, each in operations.items()
+        if each.get("not_found")
+        and ("delete" not in operations or each["not_found"] == each["answered"])
+    ]
+    if not counts:
+        return None
+    detail = "They count as successful, also for thresholds, although they returned no value."
+    return Verdict("warning", f"{' and '.join(counts)} found no key.", detail)
 
 
 def _verification(run: Mapping[str, Any]) -> Verdict:

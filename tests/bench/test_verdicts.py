@@ -57,6 +57,32 @@ async def test_sound_store_passes_and_the_unchecked_operations_are_named():
     assert not store.data
 
 
+@pytest.mark.parametrize("mix", ["put get", "put get delete"])
+async def test_gets_that_find_no_key_are_reported(mix):
+    async with fake_store() as (store, url):
+        store.override = lambda request, _: (
+            web.Response(status=404) if "raw" in request.query else None
+        )
+        limits = [Threshold.parse("p99<20ms")]
+        document = await Experiment(plan(url, mix, rate=100), thresholds=limits).run()
+    gets = document["operations"]["get"]
+    assert gets["not_found"] == gets["answered"] > 0
+    verdict = RunSummary.of("run", document).verdicts["reads"]
+    assert verdict.text == "{answered} of {answered} get operations found no key.".format(**gets)
+    assert (verdict.state, verdict.is_fatal) == ("warning", False)
+
+
+@pytest.mark.parametrize("length", [2000, 4000, 4001])
+async def test_length_of_a_long_value_is_verified(length):
+    async with fake_store() as (store, url):
+        load = BenchmarkRun(plan(url, "put", value_bytes=4000))
+        await load.fill()
+        key = load.keys.names[0]
+        store.data[key] = store.data[key].ljust(length, b"v")[:length]
+        found = [each.found.partition(" of write")[0] for each in await load.verify()]
+    assert found == ([] if length == 4000 else [f"{length:,} instead of 4,000 bytes"])
+
+
 async def test_slow_handshakes_do_not_count_as_latency(monkeypatch):
     loop = asyncio.get_running_loop()
     connect = loop.create_connection
@@ -329,8 +355,8 @@ def test_write_with_an_unknown_outcome_can_apply_only_once(is_delete):
     keys.note(0, unknown, RequestOutcome.UNKNOWN)
     for is_lost in (False, True):
         keys.note(0, keys.next_value()[0], RequestOutcome.ANSWERED)
-        keys.check(0, value)
-        keys.check(0, value)
+        keys.check(0, value, len(value or b""))
+        keys.check(0, value, len(value or b""))
         assert bool(keys.lost) == is_lost
 
 
