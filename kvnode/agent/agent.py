@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -64,6 +64,7 @@ from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.restrictions import Restrictions
 from kvnode.catalog.ownership import Ownership
+from kvnode.conditions import Severity, declare
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.discovery.retry_join import ambiguous_seeds
 from kvnode.disk.data_dir import DataDir
@@ -98,6 +99,13 @@ from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
 
 _LOG = structlog.get_logger("kvnode.agent")
+
+_DNS_NOT_SERVED: Final = declare(
+    "dns_not_served",
+    Severity.WARNING,
+    meaning="The DNS port could not be opened at startup, so the node runs without DNS.",
+    remedy="Free the port or choose another, and restart the node. If it needs no DNS, set --dns-port=-1.",
+)
 
 Observer = Callable[[Replica, int], Coroutine[Any, Any, None]]
 """A task that runs while the node serves. It is called with the replica and the HTTP port."""
@@ -156,6 +164,7 @@ class Agent:
         self._outage: OutageMonitor | None = None
         self._access: AccessControl | None = None
         self._dns_addresses: list[Address] = []
+        self._dns_failure = ""
         self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
         self._started = asyncio.Event()
@@ -560,8 +569,9 @@ class Agent:
         )
 
     async def _start_dns(self, replica: Replica) -> None:
-        """Start the DNS server. If its port is in use, the node logs a warning and runs without DNS."""
+        """Start the DNS server. If its port is in use, the node reports that and runs without DNS."""
         config = self._config
+        replica.conditions.watch(_DNS_NOT_SERVED, lambda: self._dns_failure)
         if config.dns_port < 0:
             return
         host = config.dns_client or config.client
@@ -574,6 +584,7 @@ class Agent:
             self._dns_addresses = await listen_addresses(host, dns.port)
         except (OSError, ValueError) as error:
             _LOG.warning("dns_not_served", reason=str(error))
+            self._dns_failure = f"DNS is not served: {error}"
         else:
             _LOG.info("dns_served", port=dns.port, domain=config.dns_domain)
 

@@ -181,7 +181,7 @@ class Config:
     dns_port: int = _dns(
         8600,
         "UDP and TCP port for DNS queries for services and nodes. If the port is in use, the node "
-        "logs this and starts without DNS. 0 picks a free port; -1 disables DNS, and is the "
+        "warns and starts without DNS. 0 picks a free port; -1 disables DNS, and is the "
         "default with --tls-verify-clients.",
         bounds=(-1, 65535),
         consul_json=("ports.dns",),

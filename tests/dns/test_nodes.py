@@ -13,6 +13,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
+from kvnode.diagnosis import analyze
 from tests.support import processes
 from tests.support.dns_lookups import look_up
 from tests.support.ports import free_ports
@@ -61,6 +62,12 @@ async def test_service_discovery_while_nodes_and_checks_fail(tmp_path: Path) -> 
         assert sum("dns_served" in log for log in logs) == 1
         assert sum("dns_not_served" in log for log in logs) == 2
         server = next(node for node in cluster.nodes if "dns_served" in node.log.read_text())
+        diagnosis = analyze(await cluster.pods(server))
+        warned = [
+            each.partition(": DNS is not served: --dns-port")[0] for each in diagnosis.warnings
+        ]
+        assert warned == [node.name for node in cluster.others(server)]
+        assert not any("DNS" in problem.summary for problem in diagnosis.problems)
         listener = socket.create_server(("127.0.0.1", watched))
         async with aiohttp.ClientSession() as session:
             url = f"{server.url}/v1/agent/service/register"
