@@ -102,7 +102,7 @@ async def main() -> bytes:
         directory = Path(made)
         (directory / "browser").mkdir()
         async with (
-            running_cluster(directory) as nodes,
+            running_cluster(directory, flags=["--dns-port=-1"]) as nodes,
             chromium(directory / "browser") as browser,
             browser.tab() as tab,
         ):

@@ -20,6 +20,7 @@ MANAGEMENT = "11111111-1111-4111-8111-111111111111"
 @pytest_asyncio.fixture(loop_scope="session", scope="module")
 async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
+    flags.append("--dns-port=-1")  # the overview would warn if the default port is in use
     async with running_cluster(tmp_path_factory.mktemp("acls"), 1, flags=flags) as cluster:
         cluster.session.headers["X-Consul-Token"] = MANAGEMENT
         await cluster.ready()

@@ -138,7 +138,8 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
     metrics: set[str] = set()
     with tempfile.TemporaryDirectory() as folder:
         unpack(VOLUME, Path(folder))
-        # The fields of DebugConfig must not depend on whether the default DNS port is free.
+        # The fields of DebugConfig must not depend on whether the default DNS port is free. One node
+        # gets this port, and the others show the fields of a condition.
         dns = {"KVNODE_DNS_PORT": str(free_ports(1)[0])}
         environment = released.environment(version) if version else dns
         async with running(nodes_on(Path(folder), record, environment)) as cluster:
