@@ -300,13 +300,18 @@
     description: >-
       Renewal is overdue. Nodes load a new certificate without a restart.
 - alert: KvnodeCertificateRefused
-  expr: increase(kvnode_tls_reload_failures_total{{ $pods }}[1h]) > 0
+  {{- /* Images up to 0.8.0 lack the condition, and only count failures. */}}
+  {{- $refused := printf "kvnode_condition{code=\"reload_refused\",%s}" $matchers }}
+  expr: >-
+    {{ $refused }} == 1
+    or increase(kvnode_tls_reload_failures_total{{ $pods }}[1h]) > 0
+    unless on (namespace, pod) {{ $refused }}
   labels:
     severity: warning
   annotations:
-    summary: {{`"{{ $labels.pod }} could not load a new {{ $labels.what }}"`}}
+    summary: {{`"{{ $labels.pod }} has rejected its changed certificate, peer secret or configuration"`}}
     description: >-
-      The node continues to use the old one. The log event reload_refused gives the reason.
+      The node continues to use the old one, but might not start again. `kvnode status` gives the file and the reason.
 - alert: KvnodeAclsBypassable
   expr: kvnode_acl_peer_port_unprotected{{ $pods }} > 0 or kvnode_acl_weaker_members{{ $pods }} > 0
   for: 1h

@@ -48,6 +48,7 @@ STUCK = 'kvnode_raft_follower_stuck_seconds{member="kvnode-1"}'
 BACKUP = "kvnode_backup_last_success_timestamp_seconds"
 JOB = 'kube_cronjob_status_%s{cronjob="kvnode-backup",pod=""}'
 RELOADS = 'kvnode_tls_reload_failures_total{what="certificate"}'
+REFUSED = 'kvnode_condition{code="reload_refused",severity="problem"}'
 BASE: Series = {
     "kvnode_raft_is_leader": "1x90",
     'kvnode_raft_is_leader{pod="kvnode-1"}': "0x90",
@@ -156,7 +157,10 @@ SCENARIOS = {
         {"kvnode_tls_certificate_expiry_seconds": "500000x90"}, 70, "CertificateExpires"
     ),
     "an old CA": Scenario({"kvnode_tls_ca_expiry_seconds": "500000x90"}, 70, "CertificateExpires"),
-    "a reload fails": Scenario({RELOADS: "0 0 1"}, 2, "CertificateRefused"),
+    "a reload fails on 0.8.0": Scenario({RELOADS: "0 0 1"}, 2, "CertificateRefused"),
+    "a rejected file stays": Scenario({RELOADS: "0 0 1x90", REFUSED: "0 0 1x90"}, 70, "CertificateRefused"),
+    "a rejected file is corrected": Scenario({RELOADS: "0 0 1x90", REFUSED: "0 0 1 0x90"}, 5),
+    "a poll sees half of a rotation": Scenario({RELOADS: "0 0 1", REFUSED: "0x90"}, 2),
     "an open peer port": Scenario({"kvnode_acl_peer_port_unprotected": "1x90"}, 70, "AclsBypassable"),
     "a member without ACLs": Scenario({"kvnode_acl_weaker_members": "1x90"}, 70, "AclsBypassable"),
     "a wrong peer secret": Scenario({"kvnode_peers_secret_refused_total": "0+1x90"}, 20, "PeerRefused"),

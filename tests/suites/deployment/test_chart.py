@@ -861,7 +861,7 @@ def _hints(schema: dict[str, Any], at: str = "") -> Iterator[tuple[str, str]]:
 CLUSTER = "apps/v1/StatefulSet"
 """A kind that Helm knows whenever it has queried a real cluster."""
 NOTED = {
-    "replicas: 3": "of which 1 may fail",
+    "replicas: 3": "of which 1 may fail once all are ready",
     "replicas: 4": "an even number",
     "replicas: 1": "the only copy",
     "replicas: 0": "no pods",
@@ -882,7 +882,7 @@ def test_notes_reflect_the_values(values: str) -> None:
     output = notes(values)
     warned = [text for other, text in NOTED.items() if other != values and text in output]
     assert NOTED[values] in output
-    assert warned in ([], ["of which 1 may fail"])
+    assert warned in ([], [NOTED["replicas: 3"]])
 
 
 @pytest.mark.parametrize("name", ["default", "production"])

@@ -1524,10 +1524,12 @@ spec:
         severity: critical
     - alert: KvnodeCertificateRefused
       annotations:
-        description: The node continues to use the old one. The log event reload_refused gives the reason.
+        description: The node continues to use the old one, but might not start again. `kvnode status` gives the file and
+          the reason.
         runbook_url: docs/operations/alerts.md#kvnodecertificaterefused
-        summary: '{{ $labels.pod }} could not load a new {{ $labels.what }}'
-      expr: increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h]) > 0
+        summary: '{{ $labels.pod }} has rejected its changed certificate, peer secret or configuration'
+      expr: kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"} == 1 or increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h])
+        > 0 unless on (namespace, pod) kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"}
       labels:
         severity: warning
     - alert: KvnodeAclsBypassable
