@@ -99,7 +99,7 @@ def _has_stalls(label: str, baseline: RunSummary, run: RunSummary) -> bool:
 def differing_settings(before: RunSummary, after: RunSummary) -> list[str]:
     """Return the names of the settings that differ, except for the addresses."""
     names = [name for name in before.settings if name != "addresses"]
-    return [name for name in names if before.settings[name] != after.settings.get(name)]
+    return [name for name in names if before.load[name] != after.load.get(name)]
 
 
 def _obstacle(before: RunSummary, after: RunSummary) -> str:

@@ -66,6 +66,8 @@ class RunSummary:
     operations: list[tuple[str, ...]]
     """A row of ``OPERATION_COLUMNS`` for each operation."""
     settings: dict[str, str]
+    load: dict[str, object]
+    """The settings in a comparable format. The mix is each operation's fraction of the requests."""
     figures: dict[str, float]
     """The totals and the figures of each operation, by label."""
     series: list[Point]
@@ -116,6 +118,7 @@ class RunSummary:
             leader_changes=[_number(at) for at in document.get("leader_changes_s", ())],
             operations=[_row(*item) for item in document["operations"].items()],
             settings={key: _setting(value) for key, value in document["settings"].items()},
+            load={**document["settings"], "mix": _fractions(document["settings"]["mix"])},
             figures={label: _number(figure) for label, figure in _figures(document)},
             series=list(_series(document)),
             histogram=dict(sorted(histogram.items())),
@@ -136,6 +139,10 @@ def _setting(value: object) -> str:
     if isinstance(value, list):
         return ", ".join(value)
     return "unlimited" if value is None else str(value)
+
+
+def _fractions(mix: Mapping[str, int]) -> dict[str, float]:
+    return {name: weight / sum(mix.values()) for name, weight in mix.items() if weight}
 
 
 def _unserved(document: Mapping[str, Any]) -> dict[str, float]:

@@ -7,7 +7,7 @@ from random import Random
 import pytest
 from yarl import URL
 
-from kvnode.bench.comparison import compare, p_value, side_by_side
+from kvnode.bench.comparison import compare, differing_settings, p_value, side_by_side
 from kvnode.bench.plan import Operation, RequestOutcome
 from kvnode.bench.results import Results
 from kvnode.bench.summary import RunSummary
@@ -180,3 +180,21 @@ def test_p99_that_failures_hide_is_not_reported_as_tested(failures, is_fatal):
     verdict = compare(measured(1, failures=50), measured(1, failures=failures))
     assert verdict.is_fatal == is_fatal
     assert ("too few successful requests for total p99" in verdict.text) == is_fatal
+
+
+@pytest.mark.parametrize(
+    ("change", "names"),
+    [
+        ({"mix": {"get": 80, "put": 20}}, []),
+        ({"mix": {"put": 1, "get": 4}}, []),
+        ({"rate": 100}, []),  # jq rewrites 100.0
+        ({"mix": {"get": 20, "put": 80}}, ["mix"]),
+        ({"mix": {"put": 20, "stale": 80}}, ["mix"]),
+    ],
+)
+def test_settings_are_compared_by_their_meaning(change, names):
+    document = Results(plan(URL("http://unused"), "put get"), lambda: 0).document()
+    settings = document["settings"] | {"mix": {"put": 20, "get": 80}, "rate": 100.0}
+    before = RunSummary.of("before", document | {"settings": settings})
+    after = RunSummary.of("after", document | {"settings": settings | change})
+    assert differing_settings(before, after) == names
