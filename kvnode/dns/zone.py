@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from kvnode.catalog.prepared_queries import PreparedQuery
 from kvnode.catalog.prepared_queries import resolve as resolve_query
 from kvnode.dns import wire
 from kvnode.dns.catalog_cache import CatalogCache, HealthyInstances
@@ -226,7 +227,7 @@ class Zone:
             return self._node(".".join(parts), kind, self._resolver(kind, external, depth))
         if lookup_kind == "service":
             return self._service(text, *_service_and_tag(parts), kind)
-        return self._query(text, ".".join(parts), kind)
+        return self._query(text, parts, kind)
 
     def _resolver(self, kind: int, external: Resolve, depth: int) -> Resolve:
         """Return a function that resolves aliases for a query of type ``kind``.
@@ -269,11 +270,14 @@ class Zone:
             return _negative(has_children=tag in healthy.tag_parents)
         return self._instances(text, healthy, name, tag, None, kind)
 
-    def _query(self, text: str, name: str, kind: int) -> DnsReply | _ServiceRecords:
+    def _query(self, text: str, parts: list[str], kind: int) -> DnsReply | _ServiceRecords:
         store = self._unfiltered()
-        query = resolve_query(store.engine.get, name)
+        query = _prepared_query(store, parts)
         if query is None or not (found := self._catalog.selected(query.selection)).instances:
-            return _negative(has_children=name in self._catalog.query_parents(store))
+            # _tcp.query.consul is the parent of _db._tcp.query.consul.
+            name = ".".join(parts[:-1] if parts[-1].startswith("_") else parts)
+            parents = self._catalog.query_parents(store)
+            return _negative(has_children=not name or name in parents or ".".join(parts) in parents)
         near = self._settings.node_name if query.near == "_agent" else query.near
         chosen = self._instances(text, found, query.selection.service, "", query.ttl_s, kind)
         return chosen._replace(near=near)
@@ -446,6 +450,15 @@ def _no_records(_item: AnswerItem) -> tuple[ResourceRecord, ...]:
 
 def _has_tag(instance: Instance, tag: str) -> bool:
     return tag in [own_tag.lower() for own_tag in instance.service.tags]
+
+
+def _prepared_query(store: ReadableStore, parts: list[str]) -> PreparedQuery | None:
+    """Resolve ``NAME``, or ``_NAME._PROTOCOL`` (RFC 2782) unless a query's own name begins like that."""
+    query = resolve_query(store.engine.get, ".".join(parts))
+    is_rfc_2782 = len(parts) > 1 and parts[0].startswith("_") and parts[-1].startswith("_")
+    if not is_rfc_2782 or (query is not None and query.name.startswith("_")):
+        return query
+    return resolve_query(store.engine.get, ".".join(parts[:-1])[1:])
 
 
 def _service_and_tag(parts: list[str]) -> tuple[str, str]:

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 import struct
 from collections.abc import Callable
@@ -16,11 +17,14 @@ import pytest
 from dnslib import RCODE, A, DNSRecord
 
 from kvnode.auth.enforcer import AccessControl
+from kvnode.catalog.prepared_queries import rows_to_write
+from kvnode.catalog.query_definitions import read_query
 from kvnode.dns import DnsServer, DnsSettings
 from kvnode.dns.catalog_cache import CatalogCache, HealthyInstances, Unfinished
 from kvnode.errors import NoLeader, PermissionDenied
 from kvnode.http import HttpSettings
 from kvnode.scheduling.steps import Steps
+from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
@@ -341,6 +345,37 @@ async def test_prepared_query_puts_the_near_node_first() -> None:
         define(replica, 42, Near="none")
         found = [await look_up(server, "q.1.query.consul", "SRV") for _ in range(20)]
         assert len({answer.rr[0].rdata.port for answer in found}) > 1
+
+
+async def test_prepared_query_has_an_rfc_2782_name() -> None:
+    replica = ObservedReplica()
+    for port, name in enumerate(("db", "dotted", "literal", "web"), 1):
+        register(replica, Service("n1", name, name, port=port))
+
+    def store(name: str, service: str, **fields: object) -> None:
+        body = {"Name": name, "Service": {"Service": service}, **fields}
+        query = read_query(json.dumps(body).encode())._replace(query_id=f"id-{service}")
+        replica.apply(AclWrite(replica.store.data_index, tuple(rows_to_write(query))))
+
+    async with running(replica) as server:
+
+        async def ports(name: str) -> list[int] | None:
+            answer = await look_up(server, f"{name}.consul", "SRV")
+            is_missing = answer.header.rcode == RCODE.NXDOMAIN
+            return None if is_missing else [record.rdata.port for record in answer.rr]
+
+        store("db", "db")
+        store("a.b", "dotted")
+        store("_own._tcp", "literal")
+        expected = {
+            "_db._tcp.query": [1], "_DB._udp.query.dc1": [1], "_a.b._tcp.query": [2],
+            "_own._tcp.query": [3], "_tcp.query": [], "b._tcp.query": [], "_web._tcp.query": None,
+            "db._tcp.query": None, "_db.tcp.query": None,
+        }  # fmt: skip
+        assert {name: await ports(name) for name in expected} == expected
+        store("", "${name.full}", Template={"Type": "name_prefix_match"})
+        expected["_web._tcp.query"] = [4]
+        assert {name: await ports(name) for name in expected} == expected
 
 
 async def test_prepared_query_sets_the_ttl() -> None:
