@@ -65,6 +65,8 @@ class ProbeDialer:
         async with self._loading:
             if key not in self._contexts:
                 context = await asyncio.to_thread(trusting_context)
+                # Python's own list lacks the suites with SHA-1, which Consul's probes offer.
+                context.set_ciphers("DEFAULT")
                 if definition.tls_skip_verify:
                     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
                 if protocol:

@@ -145,3 +145,28 @@ async def test_target_that_accepted_the_connection_is_not_reported_as_blocked(
     result = await Prober().probe(check("http", "http://192.0.2.1"))
     assert result.status == "critical"
     assert "NetworkPolicy" not in result.output
+
+
+@pytest.mark.parametrize(
+    ("suite", "expected"),
+    [("ECDHE-ECDSA-AES128-SHA", "passing"), ("ECDHE-ECDSA-NULL-SHA", "critical")],
+)
+async def test_probe_offers_the_default_cipher_suites_of_openssl(
+    prober: Prober, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, suite: str, expected: str
+) -> None:
+    def without_sha1() -> ssl.SSLContext:
+        """Python's default, which some distributions replace with OpenSSL's."""
+        context = trusting_context()
+        context.set_ciphers("@SECLEVEL=2:ECDH+AESGCM:ECDH+CHACHA20:ECDH+AES:!aNULL:!eNULL:!SHA1")
+        return context
+
+    monkeypatch.setattr(dialer, "trusting_context", without_sha1)
+    pair = make_certificate(make_ca(), "db", ("db.example",))
+    (tmp_path / "pair").write_bytes(pair.cert + pair.key)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "pair")
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    context.set_ciphers(f"{suite}:@SECLEVEL=0")
+    async with await asyncio.start_server(Target().serve, "127.0.0.1", 0, ssl=context) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        assert (await prober.probe(check("http", url, tls_skip_verify=True))).status == expected
