@@ -90,7 +90,7 @@ def service_registration(document: Any, node: str, *, replace_checks: bool) -> R
     """
     fields = FieldChecker()
     with _decoding():
-        parsed = _object_fields(fields, document, known.SERVICE)
+        parsed = _object_fields(fields, with_single_port(document), known.SERVICE)
         name = parsed.text("Name")
         service = _service(fields, parsed, node, parsed.text("ID") or name, name)
         raw = [parsed.get("Check"), *(parsed.typed("Checks", list, "[]structs.Checks") or ())]
@@ -345,7 +345,7 @@ def _catalog_service(fields: FieldChecker, members: JsonFields, node: str) -> Se
     value = members.get("Service")
     if value is None:
         return None
-    inner = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
+    inner = _object_fields(fields, with_single_port(value), known.CATALOG_SERVICE, ".Service")
     name = inner.text("Service")
     service = _service(fields, inner, node, inner.text("ID") or name, name)
     weights = effective_weights(service)
@@ -422,7 +422,7 @@ def txn_record(fields: FieldChecker, kind: str, operation: JsonFields) -> tuple[
         return _node(parsed, "Meta"), parsed.uint("ModifyIndex")
     node = operation.text("Node")
     if kind == "Service":
-        parsed = _object_fields(fields, value, known.CATALOG_SERVICE, ".Service")
+        parsed = _object_fields(fields, with_single_port(value), known.CATALOG_SERVICE, ".Service")
         name = parsed.text("Service")
         service = _service(fields, parsed, node, parsed.text("ID"), name)
         return service._replace(weights=effective_weights(service)), parsed.uint("ModifyIndex")
@@ -459,6 +459,30 @@ def check_limits(record: Record) -> None:
         validate(record)
     except ValueError as error:
         raise InvalidDefinition(f"Invalid {type(record).__name__.lower()}: {error}") from error
+
+
+def with_single_port(service: Any) -> Any:
+    """Replace a service's ``Ports`` with ``Port`` if the list has one entry. The port's name is dropped.
+
+    Consul's responses have both fields, so ``Port`` may repeat the number. Any other service is returned
+    unchanged, and its ``Ports`` are unsupported.
+
+    Raises:
+        ValueError: The entry is malformed.
+    """
+    if not isinstance(service, dict):
+        return service
+    members = JsonFields(service, "", "struct")
+    ports = members.get("Ports")
+    if not isinstance(ports, list) or len(ports) != 1:
+        return service
+    port = JsonFields(ports[0], ".Ports", "structs.ServicePort").integer("Port")
+    if not port:
+        raise ValueError("the entry of Ports has no Port")
+    if members.integer("Port") not in (0, port):
+        return service
+    others = {name: item for name, item in service.items() if name.lower() not in ("port", "ports")}
+    return {**others, "Port": port}
 
 
 def _service(

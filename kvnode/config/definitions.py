@@ -42,7 +42,8 @@ def _as_request(body: Any) -> Any:
         return body
     request = dict(body)
     for name, value in body.items():
-        if name.lower() == "checks":
+        is_block = isinstance(value, dict) and any(value.values())
+        if name.lower() == "checks" or (name.lower() == "ports" and is_block):
             request[name] = _as_list(value)
         elif name.lower() == "weights" and isinstance(value, dict):
             # A missing weight is 1 in a file, but 0 in a request.

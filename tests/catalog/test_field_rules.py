@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -11,8 +12,11 @@ import pytest
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog import field_rules
 from kvnode.catalog.errors import InvalidDefinition
-from kvnode.catalog.field_rules import FieldRules, normalize_name
+from kvnode.catalog.field_rules import FieldChecker, FieldRules, normalize_name
+from kvnode.config.definitions import take_definitions
+from kvnode.config.files import read_document
 from kvnode.feature_levels import level_of
+from kvnode.gocompat.go_json import JsonFields
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import CheckDefinition
 
@@ -86,7 +90,10 @@ LOOK = {"HTTP": "http://127.0.0.1/", "Interval": "10s"}
 @pytest.mark.parametrize(
     ("make", "given", "named"),
     [
-        (service, {"Ports": [{"Name": "a", "Port": 1}]}, "Ports"),
+        (service, {"Ports": [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 2}]}, "only one port"),
+        (service, {"Port": 2, "Ports": [{"Name": "a", "Port": 1}]}, "only one port"),
+        (service, {"Ports": [{"Name": "a", "Prot": 1}]}, "Ports has no Port"),
+        (service, {"Ports": [{"Port": "1"}]}, "Ports.Port of type int"),
         (service, {"SocketPath": "/s"}, "SocketPath"),
         (service, {"connect": {"sidecar_service": {}}}, "Connect"),
         (service, {"Namespace": "team"}, "Namespace"),
@@ -103,6 +110,43 @@ def test_unsupported_field_is_rejected_by_name(
 ) -> None:
     with pytest.raises(InvalidDefinition, match=named):
         make(**given)
+
+
+ONE_PORT = [{"Name": "http", "Port": 8080, "Default": True}]
+
+
+@pytest.mark.parametrize(
+    "given",
+    [
+        {"Ports": ONE_PORT},
+        {"Ports": ONE_PORT, "Port": 0},
+        {"Ports": ONE_PORT, "port": 8080},
+        {"ports": [{"port": 8080}]},
+        {"Ports": [], "Port": 8080, "Exports": "an unknown field, not a typo"},
+    ],
+)
+def test_list_of_one_port_is_that_port(given: dict[str, Any]) -> None:
+    assert service(Address="192.0.2.1", **given) == service(Address="192.0.2.1", Port=8080)
+    expected = catalog(Service={"Service": "s", "ID": "s", "Port": 8080})
+    record = {"Service": "s", "ID": "s", **given}
+    assert catalog(Service=record) == expected
+    operation = JsonFields({"Node": "n", "Service": record}, "", "")
+    assert bodies.txn_record(FieldChecker(), "Service", operation)[0] == expected.service
+
+
+@pytest.mark.parametrize(
+    "ports",
+    [
+        'ports = [{ name = "http", port = 8080, default = true }]',
+        'ports { name = "http" port = 8080 }',
+        "port = 8080 ports {}",
+    ],
+)
+def test_list_of_one_port_in_a_file_is_that_port(ports: str, tmp_path: Path) -> None:
+    file = tmp_path / "web.hcl"
+    file.write_text(f'service {{ name = "web" {ports} }}')
+    [definition] = take_definitions(read_document(file, "auto", []), file.name)
+    assert service(**definition.body) == service(Port=8080)
 
 
 def test_unsupported_fields_with_empty_values_are_accepted() -> None:

@@ -300,7 +300,10 @@ class CatalogRecordReader:
             raise BadArchive(f"the registration of {name[:60]!r} is malformed") from error
         if (one := command.service) is not None:
             found.services[fold(one.service_id)] = one
-            if len(list_field(service, b"Ports")) > (0 if service.get(b"Port") else 1):
+            if len(list_field(service, b"Ports")) > 1 or _default_port(service) not in (
+                0,
+                one.port,
+            ):
                 reason = "a service has one port in kvnode, so only the default port was restored"
                 self._omissions.add("port list", reason, f"{name}/{one.service_id}")
         for each in command.checks:

@@ -7,8 +7,9 @@ from typing import Any, Final
 
 from kvnode.acl.templates import TEMPLATES
 from kvnode.cli.migration.findings import MigrationFinding, not_compared, note, problem
-from kvnode.cli.migration.inventory import ConsulInventory
+from kvnode.cli.migration.inventory import ConsulInventory, InstanceRecords
 from kvnode.cli.migration.records import Record
+from kvnode.kubernetes.services import NAMESPACE, NODE, SOURCE
 
 _Options = dict[str, tuple[Callable[[Any], bool], str]]
 """For each path in ``DebugConfig``: whether a value turns the feature on, and the feature's name."""
@@ -69,10 +70,21 @@ def is_in_mesh(service: Record) -> bool:
     return bool(service.get("Kind") or (service.get("Connect") or {}).get("Native"))
 
 
+def _is_from_consul_k8s(registration: InstanceRecords) -> bool:
+    """Whether the catalog sync of consul-k8s maintains an instance. Its node can have another name."""
+    meta = registration.service.get("Meta") or {}
+    return SOURCE in meta.items() and (registration.node == NODE or NAMESPACE in meta)
+
+
 def feature_findings(consul: ConsulInventory) -> Iterator[MigrationFinding]:
     """Yield a finding for each feature in Consul's configuration or data that kvnode lacks."""
     for feature in (*consul.unsupported, *_in_use(BLOCKING_OPTIONS, consul), *_in_records(consul)):
         yield problem(f"Consul uses {feature}")
+    for node in {each.node for each in consul.registrations if _is_from_consul_k8s(each)}:
+        yield problem(
+            f"Consul uses consul-k8s, which requires gRPC, so nothing would update the instances on the "
+            f"node {node}; sync them with the chart's syncServices instead"
+        )
     for feature in _in_use(NOTED_OPTIONS, consul):
         yield note(f"Consul has {feature}, which has no effect in kvnode")
     for label, query in consul.queries.values():

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Any, Final
 from urllib.parse import quote
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
+from kvnode.catalog.definitions import with_single_port
 from kvnode.cli.connection import expect_requests
 from kvnode.cli.migration.inventory import (
     MARKER,
@@ -212,6 +214,8 @@ class _InventoryReader:
 
 def _registration(entry: Record) -> InstanceRecords:
     service = entry["Service"]
+    with suppress(ValueError):  # the comparison reports the list as a difference
+        service = with_single_port(service)
     address = service["Address"] or entry["Node"]["Address"]
     tags = tuple(sorted(service["Tags"] or ()))
     instance = Instance(service["Service"], address, service.get("Port", 0), tags)

@@ -24,6 +24,7 @@ from kvnode.cli.migration.inventory import (
     Member,
     Policy,
 )
+from kvnode.cli.migration.reader import _registration
 from kvnode.cli.migration.setting_rules import NOT_COMPARED, RULES
 from kvnode.client import KVPair, Source
 from kvnode.config.settings import SETTINGS, Config
@@ -283,3 +284,44 @@ def test_empty_check_type_is_unknown_only_at_an_agent(node: str, subjects: list[
     consul = replace(CONSUL, nodes=nodes, checks=[*CONSUL.checks, theirs])
     kvnode = replace(KVNODE, nodes=nodes, checks=[*KVNODE.checks, theirs | {"Type": "tcp"}])
     assert failed(consul, kvnode) == subjects
+
+
+@pytest.mark.parametrize(
+    ("node", "meta", "is_synced"),
+    [
+        ("k8s-sync", {"external-source": "kubernetes"}, True),
+        ("cluster-2", {"external-source": "kubernetes", "external-k8s-ns": "shop"}, True),
+        ("web1", {"external-source": "kubernetes"}, False),
+        ("k8s-sync", {"external-source": "terraform"}, False),
+        ("k8s-sync", None, False),
+    ],
+)
+def test_instance_of_consul_k8s_blocks_the_switch(
+    node: str, meta: dict[str, str] | None, is_synced: bool
+) -> None:
+    consul, kvnode = (replace(each, registrations=on(node, Meta=meta)) for each in (CONSUL, KVNODE))
+    assert failed(consul, kvnode) == ["features"] * is_synced
+    problems = messages(compare_clusters(consul, kvnode), Level.PROBLEM)["features"]
+    assert all("syncServices" in line and node in line for line in problems)
+
+
+HTTP_PORT = {"Name": "http", "Port": 80, "Default": True}
+
+
+@pytest.mark.parametrize(
+    ("fields", "subjects"),
+    [
+        ({"Port": 0, "Ports": [HTTP_PORT]}, []),
+        ({"Port": 80, "Ports": [HTTP_PORT]}, []),
+        ({"Port": 0, "Ports": [HTTP_PORT | {"Port": 81}]}, ["services"]),
+        ({"Port": 80, "Ports": [{"Name": "http"}]}, ["services"]),
+        ({"Port": 80, "Ports": [HTTP_PORT, {"Name": "admin", "Port": 81}]}, ["services"]),
+    ],
+)
+def test_list_of_one_port_equals_that_port(fields: dict, subjects: list[str]) -> None:
+    def read(ports: dict) -> list[InstanceRecords]:
+        service = {"ID": "web-1", "Service": "web", "Address": "192.0.2.1", "Tags": [], **ports}
+        return [_registration({"Node": {"Node": "web1"}, "Service": service, "Checks": []})]
+
+    consul = replace(CONSUL, registrations=read(fields))
+    assert failed(consul, replace(KVNODE, registrations=read({"Port": 80}))) == subjects
