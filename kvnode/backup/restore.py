@@ -121,7 +121,7 @@ async def restore(
             skipped=report.skipped + loaded.acls.omissions,
             warnings=report.warnings + loaded.acls.warnings,
         )
-    report = report._replace(warnings=report.warnings + warnings)
+    report = report._replace(warnings=report.warnings + loaded.warnings + warnings)
     _log(report, loaded)
     return report
 

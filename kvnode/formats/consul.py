@@ -10,11 +10,13 @@ from typing import Any, Final
 
 from kvnode.formats.items import Item
 from kvnode.gocompat.go_json import UINT64_MAX, JsonFields, load_file
+from kvnode.gocompat.scopes import scope_name
 
 _FIELDS: Final = frozenset({
     "key", "value", "value_base64", "flags", "createindex", "modifyindex", "lockindex", "create_index",
     "modify_index", "lock_index", "session", "namespace", "partition", "ttl",
 })  # fmt: skip
+_SCOPE_FIELDS: Final = ("namespace", "partition")
 _PIECE_BYTES: Final = 256 << 10
 _ROW_BYTES: Final = 50
 """The size of a row without its key and value."""
@@ -23,6 +25,9 @@ _ARRAY_HINT: Final = 'an array is read as a Consul export, so write other lists 
 
 class Export(list[Item]):
     """The items of an export. Unlike those of a configuration file, their keys include the prefix."""
+
+    scoped: Sequence[tuple[str, Item]] = ()
+    """Every entry with its scope, including repeated keys. Empty unless an entry names its scope."""
 
 
 def is_entry(document: Any) -> bool:
@@ -40,7 +45,7 @@ def parse(document: bytes) -> Export:
     """Parse the output of ``kvnode kv export`` or ``consul kv export``, or the response to ``GET
     ?recurse``.
 
-    If a key appears twice, the last entry wins.
+    If a key appears twice, the last entry wins. The caller checks ``Export.scoped`` for conflicts.
 
     Raises:
         ValueError: The document is not an export.
@@ -51,7 +56,15 @@ def parse(document: bytes) -> Export:
     if not isinstance(rows, list):
         raise ValueError("not an array")  # noqa: TRY004  # the input is invalid
     items = [_exported_item(row) or _item(row, at) for at, row in enumerate(rows)]
-    return Export({item.key: item for item in items}.values())
+    export = Export({item.key: item for item in items}.values())
+    if any(name.lower() in _SCOPE_FIELDS for name in set().union(*rows)):
+        export.scoped = list(zip(map(_scope, rows), items, strict=True))
+    return export
+
+
+def _scope(row: Any) -> str:
+    fields = JsonFields(row, "", "")
+    return scope_name(*(str(fields.get(name) or "") for name in _SCOPE_FIELDS))
 
 
 def _exported_item(row: Any) -> Item | None:

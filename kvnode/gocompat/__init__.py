@@ -1,1 +1,1 @@
-"""JSON, numbers, durations and regular expressions as Go handles them, for compatibility with Consul."""
+"""JSON, numbers, durations and regular expressions as Go handles them, and Consul's scopes."""

@@ -13,7 +13,7 @@ from kvnode.feature_levels import level_of
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreFinish
 from tests.backup.sites import PATH, NewSite, Site, skipped
-from tests.support.archives import ID, SESSION, archive, state
+from tests.support.archives import ID, SESSION, archive, key, state
 
 NODE = {b"Node": b"db", b"Address": b"10.0.0.7"}
 
@@ -41,6 +41,8 @@ async def test_every_unsupported_record_is_named(site: Site) -> None:
     records = [
         service(b"many", Ports=ports),
         service(b"one", Ports=ports[:1]),
+        service(b"same", Ports=ports[:1], Port=1),
+        service(b"other", Ports=ports[:1], Port=3),
         service(b"proxy", Kind=b"connect-proxy"),
         service(b"socket", SocketPath=b"/s"),
         (0, NODE | {b"Check": {b"CheckID": b"of-proxy", b"ServiceID": b"proxy"}}),
@@ -59,7 +61,7 @@ async def test_every_unsupported_record_is_named(site: Site) -> None:
     ]
     report = await site.restore(archive(state(records)))
     assert skipped(report) == {
-        "port list": ["db/many"],
+        "port list": ["db/many", "db/other"],
         "service": ["db/proxy", "db/socket", "agent/web"],
         "check": ["db/of-proxy"],
         "check definition": ["db/os"],
@@ -72,10 +74,21 @@ async def test_every_unsupported_record_is_named(site: Site) -> None:
     }
     assert "secret" not in str(report)
     services = (await site.send("GET", "/v1/catalog/node/db"))["Services"]
-    assert {name: one["Port"] for name, one in services.items()} == {"many": 2, "one": 1}
+    restored = {name: one["Port"] for name, one in services.items()}
+    assert restored == {"many": 2, "one": 1, "same": 1, "other": 3}
     assert [one["ID"] for one in await site.send("GET", "/v1/acl/binding-rules")] == ["good"]
     response = await site.request("PUT", PATH, archive(state([(12, {}), (12, {})])))
     assert (response.body, response.headers["x-kvnode-skipped"]) == (b"", "2")
+
+
+async def test_merged_scopes_are_named_in_a_warning(site: Site) -> None:
+    default = key(b"a", Namespace=b"default", Partition=b"default")
+    assert not (await site.restore(archive(state([default]))))["Warnings"]
+    records = [default, key(b"b", Namespace=b"blue"), service(b"web", Partition=b"eu")]
+    report = await site.restore(archive(state(records)))
+    [warning] = report["Warnings"]
+    assert "the default namespace of the partition 'eu', the namespace 'blue':" in warning
+    assert await site.send("GET", "/v1/kv/?keys") == ["a", "b"]
 
 
 async def test_a_policy_with_a_mistake_still_denies(site: Site) -> None:

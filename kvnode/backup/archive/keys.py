@@ -15,7 +15,9 @@ from kvnode.backup.archive.container import open_container
 from kvnode.backup.archive.state import Fields, Reader, number, raw_bytes, text
 from kvnode.client.differences import Source
 from kvnode.client.results import KVPair
+from kvnode.errors import BadArchive
 from kvnode.gocompat.go_text import INT64_MAX, format_duration
+from kvnode.gocompat.scopes import require_mergeable
 
 _STATE_BYTES_MAX: Final = 1 << 40
 
@@ -24,11 +26,11 @@ def read_source(archive: IO[bytes], prefix: str = "") -> Source:
     """Verify a seekable archive of kvnode or Consul, and return its keys under a prefix.
 
     Raises:
-        BadArchive: The file is not an archive, or is corrupt.
+        BadArchive: The file is not an archive, is corrupt, or has a key that differs between scopes.
     """
     with tempfile.TemporaryFile() as scratch:
         container = open_container(archive, scratch, _STATE_BYTES_MAX, lambda _size: None)
-        pairs = _sorted(_pairs(container.state, prefix))
+        pairs = _sorted(container.state, prefix)
     return Source(prefix=prefix, pairs={pair.key[len(prefix) :]: pair for pair in pairs})
 
 
@@ -36,25 +38,35 @@ def stream_pairs(archive: IO[bytes], prefix: str = "") -> Iterator[KVPair]:
     """Yield the keys under a prefix in order. Only those of an unsorted archive are held in memory.
 
     Raises:
-        BadArchive: The file is not an archive, or is corrupt. This is raised before the first key.
+        BadArchive: As in ``read_source``. This is raised before the first key.
     """
     with tempfile.TemporaryFile() as scratch:
         state = open_container(archive, scratch, _STATE_BYTES_MAX, lambda _size: None).state
         is_sorted = all(one.key < other.key for one, other in pairwise(_pairs(state, prefix)))
         state.seek(0)
-        yield from _pairs(state, prefix) if is_sorted else _sorted(_pairs(state, prefix))
+        yield from _pairs(state, prefix) if is_sorted else _sorted(state, prefix)
 
 
 def _pairs(state: IO[bytes], prefix: str) -> Iterator[KVPair]:
+    return map(_pair, _key_records(state, prefix))
+
+
+def _key_records(state: IO[bytes], prefix: str) -> Iterator[Fields]:
     start = prefix.encode(errors="surrogateescape")
     for record in Reader(state, frozenset({records.KV})).records():
         if record.fields is not None and raw_bytes(record.fields, b"Key").startswith(start):
-            yield _pair(record.fields)
+            yield record.fields
 
 
-def _sorted(pairs: Iterator[KVPair]) -> list[KVPair]:
-    """Sort keys by name. If a name occurs twice, the later record counts."""
-    by_key = {pair.key: pair for pair in pairs}
+def _sorted(state: IO[bytes], prefix: str) -> list[KVPair]:
+    """Return the keys by name. If a name occurs twice in one scope, the later record counts."""
+    scoped = [(records.scope(fields), _pair(fields)) for fields in _key_records(state, prefix)]
+    by_key = {pair.key: pair for _, pair in scoped}
+    if len(by_key) < len(scoped):
+        try:
+            require_mergeable((pair.key, scope, (pair.value, pair.flags)) for scope, pair in scoped)
+        except ValueError as error:
+            raise BadArchive(str(error)) from error
     return [by_key[key] for key in sorted(by_key)]
 
 

@@ -42,6 +42,7 @@ from kvnode.backup.archive.state import (
 from kvnode.catalog.prepared_queries import PreparedQuery
 from kvnode.errors import BadArchive, BadRequest
 from kvnode.gocompat.go_text import parse_duration_ns
+from kvnode.gocompat.scopes import MergedScopes
 from kvnode.limits import ARCHIVE_INDEX, LimitError
 from kvnode.store.client_limits import ClientLimit
 from kvnode.store.commands.base import check_command
@@ -106,6 +107,7 @@ class LoadedArchive(NamedTuple):
     queries: Table[PreparedQuery]
     quotas: tuple[Quota, ...] = ()
     client_limits: tuple[ClientLimit, ...] = ()
+    warnings: tuple[str, ...] = ()
 
 
 def load(state: IO[bytes], index: int = 0, scratch: ScratchRows | None = None) -> LoadedArchive:
@@ -152,6 +154,7 @@ def _load(state: IO[bytes], index: int, scratch: ScratchRows) -> LoadedArchive:
         queries,
         archived_quotas(reader.header, KEY_BYTES_MAX),
         archived_client_limits(reader.header),
+        first_pass.warnings(),
     )
 
 
@@ -180,6 +183,7 @@ class _FirstPass:
         self.highest_index = 0
         self.keys = 0
         self.out_of_order = False
+        self._scopes = MergedScopes()
         self._last = b""
         self._holders: Counter[str] = Counter()
 
@@ -198,7 +202,11 @@ class _FirstPass:
         kind, fields, _, _ = record
         if fields is None:
             self._skip(kind)
-        elif kind == records.KV:
+            return
+        for part in (fields, fields.get(b"Service"), fields.get(b"Check")):
+            if isinstance(part, dict):
+                self._scopes.add(records.scope(part))
+        if kind == records.KV:
             self._key(fields)
         elif kind == records.TABLE_INDEX:
             self.acls.add_index(fields)
@@ -210,6 +218,15 @@ class _FirstPass:
             self.queries.add(fields, is_from_kvnode=self.catalog.is_from_kvnode)
         else:
             self.acls.add(kind, fields)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return a warning if the archive has namespaces or partitions."""
+        if not (warning := self._scopes.warning()):
+            return ()
+        effects = (
+            "their ACL rules apply to all data, and catalog entries with the same name are merged"
+        )
+        return (f"{warning}: {effects}",)
 
     def _skip(self, kind: int) -> None:
         if kind == records.TOMBSTONE:

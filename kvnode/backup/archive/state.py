@@ -15,6 +15,7 @@ from typing import IO, Any, Final, NamedTuple
 import msgpack
 
 from kvnode.errors import BadArchive
+from kvnode.gocompat.scopes import DEFAULT_SCOPE, scope_name
 from kvnode.limits import ARCHIVE_RECORD, ARCHIVE_RECORD_VALUES, LimitError
 from kvnode.store.encoding.records import named
 
@@ -414,3 +415,10 @@ def extra(fields: Fields) -> Fields:
     if not isinstance(found, dict):
         raise BadArchive("the Kvnode field of a record is not a map")
     return found
+
+
+def scope(fields: Fields) -> str:
+    """Name the namespace and partition of a record of Consul Enterprise."""
+    if b"Namespace" not in fields and b"Partition" not in fields:
+        return DEFAULT_SCOPE
+    return scope_name(text(fields, b"Namespace"), text(fields, b"Partition"))

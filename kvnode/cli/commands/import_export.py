@@ -24,7 +24,7 @@ from kvnode.cli.keys.effects import (
     require_dry_run,
     with_effect,
 )
-from kvnode.cli.keys.file_items import read_items
+from kvnode.cli.keys.file_items import read_inputs
 from kvnode.cli.keys.missing_slash import warn_of_joined_names
 from kvnode.cli.keys.moments import call_on_history, moment_option
 from kvnode.cli.keys.plans import (
@@ -325,7 +325,8 @@ def import_(
     options = ReadOptions(
         documents=document, variables=variables, environment=os.environ, ini_dialect=ini_dialect
     )
-    inputs = [(given, read_items(given, form, options)) for given in data or ["-"]]
+    data = data or ["-"]
+    inputs = list(zip(data, read_inputs(data, form, options), strict=True))
     found = {item.key: item for _, items in inputs for item in items}
     exports = [given for given, items in inputs if isinstance(items, Export)]
     store(

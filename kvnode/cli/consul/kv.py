@@ -130,7 +130,7 @@ def _export(line: Line) -> int:
 
 def _import(line: Line) -> int:
     from kvnode.cli.commands.import_export import store
-    from kvnode.cli.keys.file_items import read_items
+    from kvnode.cli.keys.file_items import read_inputs
     from kvnode.cli.output import Output
     from kvnode.formats.options import ReadOptions
 
@@ -138,7 +138,7 @@ def _import(line: Line) -> int:
         raise NotConsulSyntax("--prefix adds no slash")
     prefix = line.text("prefix").rstrip("/")
     prefix += "/" if prefix else ""
-    items = read_items(line.argument(0) or "-", None, ReadOptions(environment=os.environ))
+    [items] = read_inputs([line.argument(0) or "-"], None, ReadOptions(environment=os.environ))
     last_values = list({item.key: item for item in items}.values())
     store(Api(line).cluster, last_values, prefix, Output.text, dry_run=False, prune=False)
     return print_lines(f"Imported: {prefix}{item.key}" for item in items)

@@ -8,16 +8,43 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import fail, print_message
 from kvnode.formats import FileFormat, Item, read
+from kvnode.formats.consul import Export
 from kvnode.formats.folders import read_folder
 from kvnode.formats.options import ReadOptions
+from kvnode.gocompat.scopes import MergedScopes, require_mergeable
 
 _WARNINGS_MAX: Final = 20
 
 
-def read_items(given: str, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:
+def read_inputs(
+    arguments: Sequence[str], form: FileFormat | None, options: ReadOptions, prefix: str = ""
+) -> list[Sequence[Item]]:
+    """Return the items of each argument, or exit with 2.
+
+    The keys under ``prefix`` must not conflict between the namespaces and partitions of exports.
+    """
+    inputs = [_read_items(given, form, options) for given in arguments]
+    exports = [items for items in inputs if isinstance(items, Export)]
+    scoped = [
+        each for export in exports for each in export.scoped if each[1].key.startswith(prefix)
+    ]
+    try:
+        require_mergeable((item.key, scope, item) for scope, item in scoped)
+    except ValueError as error:
+        fail(str(error), code=2)
+    merged = MergedScopes()
+    for scope, _ in scoped:
+        merged.add(scope)
+    if warning := merged.warning():
+        warn(warning)
+    return inputs
+
+
+def _read_items(given: str, form: FileFormat | None, options: ReadOptions) -> Sequence[Item]:
     """Read the items of one argument. The @ before a file name is optional."""
     if given == "-" or given.strip()[:1] in ("", "[", "{"):
         return _parsed(argument_bytes(given), "", form, options)

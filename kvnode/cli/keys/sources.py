@@ -17,7 +17,7 @@ from kvnode.cli.archives.age_keys import IdentityFiles
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_text, path
-from kvnode.cli.keys.file_items import read_items
+from kvnode.cli.keys.file_items import read_inputs
 from kvnode.cli.keys.moments import call_on_history, parse_moment, read_moment
 from kvnode.cli.output import fail
 from kvnode.client import ClientTls, KVPair, Source
@@ -163,7 +163,8 @@ def _read(
     if origin.startswith("s3://") or _is_archive(origin[1:]):
         return read_archive(origin.removeprefix("@"), prefix, keys)
     given = "-" if origin == "@-" else origin
-    return file_source(read_items(given, None, ReadOptions(environment=os.environ)), prefix)
+    [items] = read_inputs([given], None, ReadOptions(environment=os.environ), prefix)
+    return file_source(items, prefix)
 
 
 class _ExportSource(Source):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from kvnode.formats.consul import parse
 from kvnode.formats.folders import write_folder
 from tests.cli.shared_nodes import Run
 from tests.cli.writes import undo_line
+from tests.support import archives
 
 
 @pytest.mark.integration
@@ -39,6 +41,77 @@ def test_export_and_import_round_trip(run: Run, tmp_path: Path) -> None:
     file.write_bytes(exported)
     assert run("kv", "import", "--prefix", "copy/", f"@{file}").exit_code == 0
     assert len(json.loads(run("kv", "export", "copy/exp/").stdout)) == 41
+
+
+def scoped_entry(key: str, value: str, **scope: str) -> dict[str, object]:
+    return {"key": key, "flags": 0, "value": base64.b64encode(value.encode()).decode(), **scope}
+
+
+@pytest.mark.parametrize(
+    "other", [{"namespace": "green"}, {}, {"Namespace": "blue", "Partition": "eu"}]
+)
+def test_key_that_differs_between_scopes_is_rejected_before_any_write(
+    run: Run, other: dict[str, str]
+) -> None:
+    export = json.dumps([
+        scoped_entry("clash/first", "1"),
+        scoped_entry("clash/url", "one secret", namespace="blue"),
+        scoped_entry("clash/url", "another secret", **other),
+    ]).encode()  # fmt: skip
+    for arguments in ((), ("--from", "@-#clash/"), ("--prefix", "clash/", "--prune")):
+        done = run("kv", "import", *arguments, stdin=export)
+        assert done.exit_code == 2
+        assert "'clash/url' differs between the namespace 'blue' and" in done.stderr
+        assert "secret" not in done.stderr
+    assert json.loads(run("kv", "export", "clash/").stdout) == []
+
+
+def test_scopes_conflict_across_files_but_a_plain_input_overrides(run: Run) -> None:
+    blue, green, plain = (
+        json.dumps([scoped_entry("layers/url", value, **scope)])
+        for value, scope in (("b", {"namespace": "blue"}), ("g", {"namespace": "green"}), ("p", {}))
+    )
+    assert run("kv", "import", blue, green).exit_code == 2
+    assert run("kv", "import", blue, plain).exit_code == 0
+    assert run("kv", "get", "layers/url").stdout.strip() == "p"
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_warned"),
+    [
+        (("old", "blue"), ("new", "Blue"), True),
+        (("new", "blue"), ("new", "green"), True),
+        (("old", ""), ("new", "default"), False),
+    ],
+)
+def test_scopes_that_lose_no_value_are_imported(
+    run: Run, first: tuple[str, str], second: tuple[str, str], is_warned: bool
+) -> None:
+    rows = [scoped_entry("merged/url", value, namespace=name) for value, name in (first, second)]
+    done = run("kv", "import", json.dumps(rows))
+    assert (done.exit_code, "warning: kvnode has no namespaces" in done.stderr) == (0, is_warned)
+    assert run("kv", "get", "merged/url").stdout.strip() == "new"
+
+
+@pytest.mark.parametrize("kind", ["export", "archive"])
+def test_conflict_between_scopes_blocks_only_its_own_prefix(
+    run: Run, tmp_path: Path, kind: str
+) -> None:
+    rows = [("both/url", "b", "blue"), ("only/url", kind, "blue"), ("both/url", "g", "green")]
+    file = tmp_path / kind
+    if kind == "export":
+        file.write_text(json.dumps([scoped_entry(k, v, namespace=name) for k, v, name in rows]))
+    else:
+        keys = [
+            archives.key(k.encode(), v.encode(), Namespace=name.encode()) for k, v, name in rows
+        ]
+        file.write_bytes(archives.archive(archives.state(keys)))
+        done = run("kv", "export", "--snapshot", str(file))
+        assert (done.exit_code, done.stdout) == (2, "")
+    done = run("kv", "import", "--from", f"@{file}#both/")
+    assert (done.exit_code, "'both/url' differs between" in done.stderr) == (2, True)
+    assert run("kv", "import", "--from", f"@{file}#only/").exit_code == 0
+    assert run("kv", "get", "only/url").stdout.strip() == kind
 
 
 def test_empty_export_is_an_empty_array(run: Run) -> None:

@@ -34,6 +34,14 @@ def test_options_of_kvnode_keep_their_meaning(consul: Consul) -> None:
     assert consul("lock m -- sh -c 'exit 7'")[0] == 7
 
 
+def test_import_rejects_a_key_that_differs_between_namespaces(consul: Consul) -> None:
+    blue = '{"key": "url", "value": "MQ==", "namespace": "blue"}'
+    green = '{"key": "url", "value": "Mg==", "namespace": "green"}'
+    code, output, error = consul(f"kv import '[{blue}, {green}]'")
+    assert (bool(code), output, "'url' differs between" in error) == (True, "", True)
+    assert consul(f"kv import '[{blue}]'")[:2] == (0, "Imported: url\n")
+
+
 def test_lock_has_its_released_exit_code_and_arguments_without_a_flag_of_consul(
     consul: Consul,
 ) -> None:
