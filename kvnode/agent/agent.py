@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -23,6 +23,7 @@ from kvnode import __version__
 from kvnode.agent.checks.runner import CheckRunner
 from kvnode.agent.effective_settings import describe_settings
 from kvnode.agent.process import Process
+from kvnode.agent.rejected_files import RELOAD_REFUSED, describe_rejections, start_errors
 from kvnode.agent.settings import (
     discovery,
     fit_to_volume,
@@ -63,6 +64,7 @@ from kvnode.agent.tasks.takeover import watch_epoch
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.restrictions import Restrictions
 from kvnode.catalog.ownership import Ownership
+from kvnode.conditions import Severity, declare
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
 from kvnode.discovery.retry_join import ambiguous_seeds
 from kvnode.disk.data_dir import DataDir
@@ -78,7 +80,7 @@ from kvnode.feature_levels import LEVEL
 from kvnode.http.context import HttpContext, HttpSettings
 from kvnode.http.server.server import HttpServer
 from kvnode.kubernetes import ApiServer
-from kvnode.net.addresses import Address
+from kvnode.net.addresses import Address, parse_address
 from kvnode.net.api_error import ApiError
 from kvnode.ports import Hello, Recovered
 from kvnode.process import systemd
@@ -97,6 +99,13 @@ from kvnode.transport.settings import TransportSettings
 from kvnode.transport.tcp import TcpTransport
 
 _LOG = structlog.get_logger("kvnode.agent")
+
+_DNS_NOT_SERVED: Final = declare(
+    "dns_not_served",
+    Severity.WARNING,
+    meaning="The DNS port could not be opened at startup, so the node runs without DNS.",
+    remedy="Free the port or choose another, and restart the node. If it needs no DNS, set --dns-port=-1.",
+)
 
 Observer = Callable[[Replica, int], Coroutine[Any, Any, None]]
 """A task that runs while the node serves. It is called with the replica and the HTTP port."""
@@ -140,6 +149,8 @@ class Agent:
         """
         self._config = config
         self._reloaded_config = config
+        self._config_errors: list[str] = []
+        """Why the node would not start with the configuration that the latest reload has read."""
         self._discovery = discovery(config)
         self._logs = logs
         self._reload_config = read_again
@@ -153,6 +164,7 @@ class Agent:
         self._outage: OutageMonitor | None = None
         self._access: AccessControl | None = None
         self._dns_addresses: list[Address] = []
+        self._dns_failure = ""
         self._reloads: set[asyncio.Task[list[str]]] = set()
         """The running reload tasks. The event loop keeps only weak references to tasks."""
         self._started = asyncio.Event()
@@ -201,7 +213,7 @@ class Agent:
             ownership = Ownership(self._config)
             monitors = self._build_monitors(replica, files)
             http = self._build_http(disk, replica, transport, files, monitors, ownership)
-            await self._keep_running(self._security.watch(), "certificates")
+            await self._watch_files(replica)
             hints = persist_hints(transport.dialer.hints, disk.data_dir.path)
             await self._keep_running(hints, "address hints")
             await self._start(replica, transport, http, probes)
@@ -443,6 +455,15 @@ class Agent:
         )
         return http
 
+    async def _watch_files(self, replica: Replica) -> None:
+        security = self._security
+        security.advertised_host = partial(_host_for_peers, replica)
+        replica.conditions.watch(
+            RELOAD_REFUSED,
+            lambda: describe_rejections(self._config_errors, security.lasting_problems),
+        )
+        await self._keep_running(security.watch(), "certificates")
+
     async def _start_monitors(self, replica: Replica, monitors: _Monitors) -> None:
         monitors.stalls.start()  # not earlier: startup may block the loop, but serves no client yet
         await self._keep_running(monitors.times.run(), "times of changes")
@@ -548,8 +569,9 @@ class Agent:
         )
 
     async def _start_dns(self, replica: Replica) -> None:
-        """Start the DNS server. If its port is in use, the node logs a warning and runs without DNS."""
+        """Start the DNS server. If its port is in use, the node reports that and runs without DNS."""
         config = self._config
+        replica.conditions.watch(_DNS_NOT_SERVED, lambda: self._dns_failure)
         if config.dns_port < 0:
             return
         host = config.dns_client or config.client
@@ -562,6 +584,7 @@ class Agent:
             self._dns_addresses = await listen_addresses(host, dns.port)
         except (OSError, ValueError) as error:
             _LOG.warning("dns_not_served", reason=str(error))
+            self._dns_failure = f"DNS is not served: {error}"
         else:
             _LOG.info("dns_served", port=dns.port, domain=config.dns_domain)
 
@@ -642,7 +665,9 @@ class Agent:
             loaded = self._reload_config()
         except SettingError as error:
             _LOG.error("reload_refused", error=str(error))
+            self._config_errors = [str(error)]
             return [f"the configuration was not reloaded: {error}"]
+        self._config_errors = start_errors(self._config, loaded)
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
         if self._access is not None:
@@ -699,6 +724,12 @@ def _start_scrubber(disk: _Disk, replica: Replica) -> None:
     log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
     store = EngineVerifier()
     replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
+
+
+def _host_for_peers(replica: Replica) -> str:
+    """Return the node's advertised host, or an empty string if it is its cluster's only member."""
+    is_alone = len(replica.raft.membership.members) == 1
+    return "" if is_alone else parse_address(replica.node.transport.hello.address).host
 
 
 def _name_of(replica: Replica, node_id: str) -> str:
