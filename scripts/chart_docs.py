@@ -30,6 +30,8 @@ OWNED = frozenset(
     }
 )  # fmt: skip
 """Settings that the chart passes as flags, so they would have no effect in ``settings``."""
+UNSUPPORTED = frozenset({"tls_port", "tls_client"})
+"""Settings of a port that the chart's Services and NetworkPolicy do not cover."""
 
 
 class Row(NamedTuple):
@@ -103,7 +105,9 @@ def settings_schema() -> dict[str, Any]:
     from kvnode.config.settings import SETTINGS
 
     properties = {
-        name: _schema_of(s) for name, s in SETTINGS.items() if name not in OWNED and not s.secret
+        name: _schema_of(s)
+        for name, s in SETTINGS.items()
+        if name not in OWNED | UNSUPPORTED and not s.secret
     }
     return {"type": "object", "additionalProperties": False, "properties": properties}
 

@@ -66,6 +66,7 @@ from kvnode.auth.restrictions import Restrictions
 from kvnode.catalog.ownership import Ownership
 from kvnode.conditions import Severity, declare
 from kvnode.config import Config, Definition, LoadedConfig, SettingError
+from kvnode.config.listeners import HttpListener, http_listeners
 from kvnode.discovery.retry_join import ambiguous_seeds
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
@@ -109,6 +110,7 @@ _DNS_NOT_SERVED: Final = declare(
 
 Observer = Callable[[Replica, int], Coroutine[Any, Any, None]]
 """A task that runs while the node serves. It is called with the replica and the HTTP port."""
+_Probes = dict[HttpListener, StartupProbeServer]
 
 
 class _Disk(NamedTuple):
@@ -227,7 +229,8 @@ class Agent:
             _start_scrubber(disk, replica)
             await self._start_registrations(disk.data_dir, replica, monitors.checks)
             await self._start_tasks(replica, api, ownership)
-            await probes.resume(http.make_protocol)
+            for probe in probes.values():
+                await probe.resume(http.make_protocol)
             if self._observer is not None:
                 await self._keep_running(self._observer(replica, http.port), "observer")
             systemd.ready()
@@ -239,17 +242,21 @@ class Agent:
         _LOG.info("node_stopped")
         return 0
 
-    def _open_startup_probes(self) -> StartupProbeServer:
-        """Open the HTTP port, on which probes are served until the HTTP server starts."""
-        config, tls = self._config, self._security.http
-        probes = StartupProbeServer(config.node_name, config.client, config.http_port, tls)
-        self._stack.callback(probes.close)
-        probes.open()
+    def _open_startup_probes(self) -> _Probes:
+        """Open the ports of the HTTP API, on which probes are served until the HTTP server starts."""
+        probes: _Probes = {}
+        for listener in http_listeners(self._config):
+            tls = self._security.http if listener.is_tls else None
+            probe = StartupProbeServer(self._config.node_name, listener.hosts, listener.port, tls)
+            self._stack.callback(probe.close)
+            probe.open()
+            probes[listener] = probe
         return probes
 
-    def _report_progress(self, probes: StartupProbeServer, step: str) -> None:
+    def _report_progress(self, probes: _Probes, step: str) -> None:
         if self._replica is None:  # snapshots are also read later
-            probes.report(step)
+            for probe in probes.values():
+                probe.report(step)
             systemd.starting(step)
 
     async def _open_disk(self, progress: Callable[[str], None]) -> tuple[_Disk, Recovered]:
@@ -283,7 +290,7 @@ class Agent:
             name=record.name,
             boot=record.boot,
             address=str(peer_address(config)),
-            http_address=http_address(config, config.http_port),
+            http_address="",  # known once the port is bound
             expect=expect,
             runs=record.runs,
             term=recovered.hard_state.term,
@@ -421,7 +428,7 @@ class Agent:
                 settings=HttpSettings.of(
                     config,
                     http_connections_max=min(config.http_connections_max, files.clients),
-                    handshakes_max=files.http_handshakes,
+                    handshakes_max=files.http_handshakes // max(1, len(http_listeners(config))),
                     spool_dir=disk.data_dir.spool_path,
                     spool_reserve_bytes=replica.node.volume.policy.spool_floor,
                 ),
@@ -539,16 +546,18 @@ class Agent:
         replica: Replica,
         transport: TcpTransport,
         http: HttpServer,
-        probes: StartupProbeServer,
+        probes: _Probes,
     ) -> None:
         """Start the HTTP server before the transport, because peers learn its address in the handshake."""
         config = self._config
-        probes.hand_over()
-        if config.http_port >= 0:
-            with _listen_errors("--http-port", config.client, config.http_port):
-                await http.start(config.client, config.http_port, probes.sockets)
-            address = http_address(config, http.port)
-            transport.hello = transport.hello._replace(http_address=address)
+        for probe in probes.values():
+            probe.hand_over()
+        addresses: list[str] = []
+        for (flag, hosts, port, is_tls), probe in probes.items():
+            with _listen_errors(flag, hosts, port):
+                bound_port = await http.start(hosts, port, probe.sockets, is_plain=not is_tls)
+            addresses.append(http_address(config, hosts, bound_port))
+        transport.hello = transport.hello._replace(http_address=addresses[0] if addresses else "")
         with _listen_errors("--peer-port", config.bind, config.peer_port):
             await transport.start()
         # All objects created so far live as long as the process, so the garbage collector can skip
@@ -564,6 +573,7 @@ class Agent:
             boot=transport.hello.boot,
             peer_address=transport.hello.address,
             http_address=transport.hello.http_address,
+            tls_address=addresses[-1] if config.tls_port >= 0 else "",
             data_dir=config.data_dir,
             index=replica.status().last_index,
         )

@@ -8,6 +8,7 @@ from typing import Final
 
 from kvnode.auth.agent_tokens import DEFAULT, DNS
 from kvnode.auth.enforcer import AccessControl
+from kvnode.config.listeners import wants_https
 from kvnode.config.protections import has_peer_tls
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.net.addresses import Address
@@ -31,13 +32,13 @@ def describe_settings(
         for name, setting in SETTINGS.items()
         if not setting.secret and setting.form not in ("path", "url")
     }
-    has_https = bool(started.tls_cert_file) and started.tls_http
+    has_https = bool(started.tls_cert_file) and wants_https(started)
     has_secret = bool(started.peer_secret or started.peer_secret_file)
     values |= {
         "acl_default_token": access.agent_token_id(DEFAULT) if access else "",
         "acl_dns_token": access.agent_token_id(DNS) if access else "",
         "dns_port": dns[0].port if dns else -1,
-        "tls_http": has_https,
+        "tls_http": has_https and started.tls_http,
         "tls_verify_clients": has_https and started.tls_verify_clients,
         "authenticates_peers": has_secret or has_peer_tls(started),
     }

@@ -94,11 +94,9 @@ def peer_address(config: Config) -> Address:
     return address._replace(host=_own_address()) if address.host in _WILDCARDS else address
 
 
-def http_address(config: Config, port: int) -> str:
-    """Return the address at which clients reach this node, or an empty string without an HTTP server."""
-    if port < 0:
-        return ""
-    return str(Address(_advertised_host(config.client) or peer_address(config).host, port))
+def http_address(config: Config, hosts: str, port: int) -> str:
+    """Return the address at which clients reach a port that listens on ``hosts``."""
+    return str(Address(_advertised_host(hosts) or peer_address(config).host, port))
 
 
 async def listen_addresses(hosts: str, port: int) -> list[Address]:

@@ -42,6 +42,7 @@ from kvnode.catalog.check_kinds import (
 )
 from kvnode.catalog.findings import Finding, Findings
 from kvnode.config import Config
+from kvnode.config.listeners import http_listeners
 from kvnode.features import Feature
 from kvnode.net.cluster_hosts import ClusterHosts
 from kvnode.store.catalog_reads import CatalogReader
@@ -168,7 +169,7 @@ class Ownership:
         self.hosts = ClusterHosts(config.cluster_hosts, filter(None, own_names))
         self.kept: set[bytes] | None = set()
         self.findings = Findings()
-        self._http_port = config.http_port
+        self._http_ports = [listener.port for listener in http_listeners(config)]
 
     def is_active(self, store: Store) -> bool:
         """Whether this node serves the cluster's address, and the feature level allows that."""
@@ -184,7 +185,7 @@ class Ownership:
         """Explain why a request to this node missed another server's ID, unless it chose this node."""
         if self.hosts.includes(host):
             return advice.inactive_hosts()
-        entry = self.hosts.entry_for(host, self._http_port, client)
+        entry = self.hosts.entry_for(host, self._http_ports, client)
         return advice.unlisted_host(host, entry) if entry else None
 
     def keep(self, record_id: str) -> None:

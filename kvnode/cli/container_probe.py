@@ -17,6 +17,7 @@ from typing import Final
 
 from kvnode.config import Config, SettingError
 from kvnode.config.invocation import ENTRY_POINT, Invocation
+from kvnode.config.listeners import http_listeners
 from kvnode.config.loading import load_with_errors
 from kvnode.net.addresses import listen_hosts
 from kvnode.tls.ssl_context import client_context
@@ -48,19 +49,18 @@ def settings_of(process: Path) -> Config | None:
 
 def probe(config: Config, name: str) -> str:
     """Request a node's ``/health/NAME``. Return the problem, or "" if there is none."""
-    # If the port is disabled or unknown, a running process has to suffice.
-    if config.http_port <= 0:
+    listener = next((each for each in http_listeners(config) if each.port), None)
+    # If the ports are disabled or unknown, a running process has to suffice.
+    if listener is None:
         return ""
-    host = listen_hosts(config.client)[0]
+    host, port = listen_hosts(listener.hosts)[0], listener.port
     host = _LOOPBACK.get(host, host)
-    connection = http.client.HTTPConnection(host, config.http_port, timeout=_TIMEOUT_S)
-    if config.tls_cert_file and config.tls_http:
+    connection = http.client.HTTPConnection(host, port, timeout=_TIMEOUT_S)
+    if listener.is_tls:
         # Skip verification, as the kubelet does: the certificate may name another address.
         context = client_context()
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        connection = http.client.HTTPSConnection(
-            host, config.http_port, timeout=_TIMEOUT_S, context=context
-        )
+        connection = http.client.HTTPSConnection(host, port, timeout=_TIMEOUT_S, context=context)
     try:
         with closing(connection):
             connection.request("GET", f"/health/{name}")
@@ -69,7 +69,7 @@ def probe(config: Config, name: str) -> str:
                 return ""
             return response.read().decode(errors="replace").strip() or response.reason
     except (OSError, http.client.HTTPException) as error:
-        return f"{host} port {config.http_port}: {error}"
+        return f"{host} port {port}: {error}"
 
 
 def _nodes() -> Iterator[Config]:

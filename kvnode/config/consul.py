@@ -54,8 +54,11 @@ IGNORED_VALUES = frozenset(
 )
 """Flags with a value that are reported as having no effect."""
 
-REPLACEMENTS: Final = {"watches": "; run each handler with consul watch or kvnode kv watch"}
-"""Advice that is appended to the notice about an ignored key."""
+REPLACEMENTS: Final = {
+    "https-port": "; use --tls-port",
+    "watches": "; run each handler with consul watch or kvnode kv watch",
+}
+"""Advice that is appended to the notice about an ignored key or flag."""
 
 _ANY: Final = object()
 

@@ -58,13 +58,24 @@ def read_file_keys(
     return found
 
 
-def apply_listeners(found: dict[str, Value], findings: ConfigNotices) -> None:
-    """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files."""
+def apply_listeners(
+    found: dict[str, Value], findings: ConfigNotices, *, has_tls_port: bool
+) -> None:
+    """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files.
+
+    If the node has a ``tls_port``, that port takes the place of ``ports.https``.
+    """
     keys = findings.keys
     https, http = keys.get("ports.https"), keys.get("addresses.http")
-    if https is not None:
+    general = keys.get("client_addr", FileValue(SETTINGS["client"].default, "client_addr"))
+    if https is not None and not has_tls_port:
         _apply_https_port(found, https, findings.notices)
-    if https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
+    if has_tls_port:
+        if (own := keys.get("addresses.https")) and own.value:
+            found.setdefault("tls_client", convert(SETTINGS["tls_client"], *own))
+        elif http and http.value:  # Consul's HTTPS port stays on client_addr
+            found.setdefault("tls_client", convert(SETTINGS["tls_client"], *general))
+    elif https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
         keys.pop("addresses.https", None)  # there is no such listener
     elif "addresses.https" in keys:
         http = keys["addresses.https"]
@@ -74,7 +85,6 @@ def apply_listeners(found: dict[str, Value], findings: ConfigNotices) -> None:
     # The address of one listener overrides client_addr, also that of a later file.
     found["client"] = client = convert(SETTINGS["client"], *http)
     if not is_loopback(str(client)):  # Consul's DNS port stays on client_addr
-        general = keys.get("client_addr", FileValue(SETTINGS["client"].default, "client_addr"))
         found.setdefault("dns_client", convert(SETTINGS["dns_client"], *general))
 
 
@@ -95,7 +105,7 @@ def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
 
 
 def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[Notice]) -> None:
-    """Apply ``ports.https``. kvnode has one HTTP port, which takes this value if ``ports.http`` is -1."""
+    """Apply ``ports.https``, which opens no second port. It is the HTTP port if ``ports.http`` is -1."""
     port = convert(SETTINGS["http_port"], *https)
     if not isinstance(port, int) or port <= 0:
         return
@@ -103,8 +113,8 @@ def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[N
         found["http_port"] = port
     elif found.get("http_port", SETTINGS["http_port"].default) != port:
         detail = (
-            f"{https.place}: kvnode has one port, --http-port, which serves HTTPS if a "
-            "certificate is configured"
+            f"{https.place}: this port is not opened, and --http-port serves HTTPS if a certificate is "
+            f"configured; to serve both as Consul does, set --tls-port={port} and --tls-http=false"
         )
         notices.append(Notice("member_ignored", detail))
 

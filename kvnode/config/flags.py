@@ -99,5 +99,7 @@ def _skip_consul_flag(
     if has_requirement(key := name.replace("-", "_")):
         findings.keys[key] = FileValue(value, f"-{name}")
     else:
-        detail = f"-{name} is a Consul flag that has no effect here"
+        detail = (
+            f"-{name} is a Consul flag that has no effect here{consul.REPLACEMENTS.get(name, '')}"
+        )
         findings.notices.append(Notice("flag_ignored", detail))

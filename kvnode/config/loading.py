@@ -23,9 +23,10 @@ from kvnode.config.invocation import (
     image_data_dir,
     image_files,
 )
+from kvnode.config.listeners import http_listeners, wants_https
 from kvnode.config.misspellings import intended_setting, widens_access
 from kvnode.config.notices import ConfigNotices, FileValue, Notice, UnknownName
-from kvnode.config.protections import check_protections, has_peer_tls
+from kvnode.config.protections import check_protections, has_peer_tls, is_loopback
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
 from kvnode.errors import SettingError
@@ -104,7 +105,8 @@ def load_with_errors(
         notices += ignored_image_variables(environ)
         with findings.collecting():
             mounted = image_files(environ, notices)
-    early_config = Config(**(variables | flags))  # type: ignore[arg-type]
+    early = variables | flags
+    early_config = Config(**early, given=tuple(early))  # type: ignore[arg-type]
     files, definitions = _read_files(early_config, mounted, environ, findings)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
@@ -121,6 +123,7 @@ def load_with_errors(
         _check_https_port(config, keys)
         _report_implied_tls(config, given, findings)
     check_protections(config, findings)
+    _report_unverified_port(config, notices)
     _report_down_policy(config, findings)
     _report_unknown(config, findings)
     loaded = LoadedConfig(
@@ -212,8 +215,9 @@ def _read_files(
     for name, text in texts:
         with findings.collecting():
             read(parse_document(text.encode(), name, "hcl"), name)
+    tls_port = where.tls_port if "tls_port" in where.given else found.get("tls_port", -1)
     with findings.collecting():
-        apply_listeners(found, findings)
+        apply_listeners(found, findings, has_tls_port=tls_port != -1)
     return found, definitions
 
 
@@ -290,13 +294,26 @@ def _with_consul_defaults(config: Config, given: Mapping[str, Value]) -> Config:
 
 def _exempt_plain_http(config: Config, notices: list[Notice]) -> Config:
     """Apply Consul's ``verify_incoming`` only to the peer port if HTTPS is explicitly off, as Consul does."""
-    if not config.tls_verify_clients or config.tls_http or not has_peer_tls(config):
+    if not config.tls_verify_clients or wants_https(config) or not has_peer_tls(config):
         return config
     detail = "verify_incoming applies only to the peer port, because --tls-http is off"
     if "dns_port" not in config.given:
         detail += "; it also turns DNS off, unless you set --dns-port"
     notices.append(Notice("protection_missing", detail))
     return replace(config, tls_verify_clients=False)
+
+
+def _report_unverified_port(config: Config, notices: list[Notice]) -> None:
+    """Warn if other hosts can avoid the client certificates of ``tls_port`` by using plain HTTP."""
+    if not config.tls_verify_clients or config.tls_port < 0:
+        return
+    for listener in http_listeners(config):
+        if not listener.is_tls and not is_loopback(listener.hosts):
+            detail = (
+                f"--tls-verify-clients (verify_incoming) does not cover port {listener.port}, which serves "
+                f"plain HTTP on {listener.hosts}; set --client=127.0.0.1 with --tls-client, or --http-port=-1"
+            )
+            notices.append(Notice("protection_missing", detail))
 
 
 def _report_unknown(config: Config, findings: ConfigNotices) -> None:
@@ -337,6 +354,9 @@ def _conflicts(config: Config, given: Mapping[str, Value]) -> Iterator[str]:
     yield from _tls_conflicts(config)
     if config.peer_port and config.peer_port == config.http_port:
         yield f"--peer-port: {config.peer_port} is also the HTTP port"
+    if config.tls_port > 0 and config.tls_port in (config.http_port, config.peer_port):
+        other = "HTTP" if config.tls_port == config.http_port else "peer"
+        yield f"--tls-port: {config.tls_port} is also the {other} port"
     if config.acl_default_policy == "deny" and "acl_enabled" not in given:
         yield (
             "--acl-default-policy: deny has no effect while ACLs are disabled; set --acl-enabled, or "
@@ -365,11 +385,14 @@ def _report_implied_tls(
         return
     https = keys.get("ports.https")
     has_https = https is not None and convert(SETTINGS["http_port"], *https) not in (0, -1)
-    if config.http_port >= 0 and not has_https and "tls_http" not in given:
-        clients = " --tls-verify-clients=false" if config.tls_verify_clients else ""
+    has_tls_port = config.tls_port >= 0
+    if config.http_port >= 0 and (has_tls_port or not has_https) and "tls_http" not in given:
+        needs_https = config.tls_verify_clients and not has_tls_port
+        clients = " --tls-verify-clients=false" if needs_https else ""
+        where = "there" if has_tls_port else "without ports.https"
         detail = (
             f"{certificate.place}: port {config.http_port} serves only HTTPS, whereas Consul serves plain "
-            f"HTTP without ports.https; set --tls-http to confirm this, or --tls-http=false{clients}"
+            f"HTTP {where}; set --tls-http to confirm this, or --tls-http=false{clients}"
         )
         notices.append(Notice("https_implied", detail))
     if config.tls_verify_clients and "dns_port" not in given:
@@ -392,15 +415,17 @@ def _report_down_policy(config: Config, findings: ConfigNotices) -> None:
 
 
 def _tls_conflicts(config: Config) -> Iterator[str]:
-    if config.tls_verify_clients and not config.tls_http:
+    if config.tls_verify_clients and not wants_https(config):
         yield (
             "--tls-verify-clients: client certificates require HTTPS, but --tls-http is off; change one of "
-            "the two"
+            "the two, or set --tls-port"
         )
     if bool(config.tls_cert_file) != bool(config.tls_key_file):
         missing = "--tls-key-file" if config.tls_cert_file else "--tls-cert-file"
         yield f"{missing}: the certificate and the key must be set together"
     if not config.tls_cert_file:
+        if config.tls_port >= 0:
+            yield "--tls-port: requires --tls-cert-file and --tls-key-file"
         if config.tls_verify_clients:
             yield "--tls-verify-clients: requires --tls-cert-file and --tls-key-file"
         return

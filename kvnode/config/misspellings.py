@@ -107,7 +107,7 @@ _SETTING_BY_SPELLING: Final = {
         *setting.consul_json,
         *(_PROTECTIONS[name].synonyms.split() if name in _PROTECTIONS else ()),
     )
-}
+} | {"httpsport": "tls_port"}
 
 
 def intended_setting(name: str) -> str:

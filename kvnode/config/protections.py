@@ -12,6 +12,7 @@ import ipaddress
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
+from kvnode.config.listeners import wants_https
 from kvnode.config.notices import ConfigNotices, Notice
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert, is_off
@@ -38,8 +39,8 @@ def _never(_config: Config) -> bool:
     return False
 
 
-def _serves_plain_http(config: Config) -> bool:
-    return not (config.tls_cert_file and config.tls_http)
+def _lacks_https(config: Config) -> bool:
+    return not (config.tls_cert_file and wants_https(config))
 
 
 def is_loopback(hosts: str) -> bool:
@@ -78,6 +79,11 @@ def _limits_listener(name: str) -> _Requirement:
         is_met,
         f"another setting overrides this address; set {setting.flag} to it, or remove one of the two",
     )
+
+
+def _limits_https_listener(config: Config, value: Any) -> bool:
+    name = "tls_client" if config.tls_port >= 0 else "client"
+    return _limits_listener(name).is_met(config, value)
 
 
 def _has_tls_version(config: Config, value: Any) -> bool:
@@ -141,7 +147,11 @@ _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {
     "acl_datacenter": _PRIMARY,
     "primary_datacenter": _PRIMARY,
     "addresses.http": _limits_listener("client"),
-    "addresses.https": _limits_listener("client"),
+    "addresses.https": _Requirement(
+        _limits_https_listener,
+        "another setting overrides this address; set --client to it (--tls-client with --tls-port), or "
+        "remove one of the two",
+    ),
     "audit.enabled": _unsupported(
         "Consul's audit sinks are not supported; use --acl-audit instead", _never
     ),
@@ -186,8 +196,8 @@ _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {
     "tls.internal_rpc.verify_server_hostname": _PEER_TLS,
     "tls.https.verify_incoming": _CLIENT_CERTIFICATES,
     "tls.https.ca_file": _same_as("tls_ca_file", lambda config: config.tls_verify_clients),
-    "tls.https.cert_file": _same_as("tls_cert_file", _serves_plain_http),
-    "tls.https.key_file": _same_as("tls_key_file", _serves_plain_http),
+    "tls.https.cert_file": _same_as("tls_cert_file", _lacks_https),
+    "tls.https.key_file": _same_as("tls_key_file", _lacks_https),
     **{
         f"tls.{section}.{key}": requirement
         for section in ("defaults", "internal_rpc", "https")

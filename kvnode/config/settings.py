@@ -146,9 +146,23 @@ class Config:
     )
     http_port: int = _network(
         8500,
-        "Port of the HTTP API. 0 picks a free port; -1 disables the HTTP server.",
+        "Port of the HTTP API. 0 picks a free port; -1 disables it.",
         bounds=(-1, 65535),
         consul_json=("ports.http",),
+    )
+    # Not named https_port: Consul's -https-port and ports.https must not open a port that earlier
+    # versions left closed.
+    tls_port: int = _network(
+        -1,
+        "Second port of the HTTP API, which always serves HTTPS. With --no-tls-http, the node serves both "
+        "HTTP and HTTPS. Requires --tls-cert-file. 0 picks a free port; -1 disables it.",
+        bounds=(-1, 65535),
+    )
+    tls_client: str = _network(
+        "",
+        "Listen address of --tls-port, or several separated by spaces. Defaults to the address that "
+        "Consul's files give its HTTPS port, or else to --client.",
+        form="hosts",
     )
     peer_port: int = _network(
         8300,
@@ -500,11 +514,11 @@ class Config:
     )  # fmt: skip
     tls_http: bool = _security(
         True,
-        "Serve HTTPS on the HTTP port. Has no effect without --tls-cert-file.",
+        "Serve HTTPS on --http-port. Has no effect without --tls-cert-file.",
     )
     tls_verify_clients: bool = _security(
         False,
-        "Require HTTP clients to present a certificate signed by --tls-ca-file (mTLS). The routes "
+        "Require HTTPS clients to present a certificate signed by --tls-ca-file (mTLS). The routes "
         "under /health/ stay open, because probes have no certificate.",
         consul_json=(
             "verify_incoming", "verify_incoming_https", "tls.defaults.verify_incoming",

@@ -37,7 +37,7 @@ class HttpSettings(Config):
     header_bytes_max: int = 32 * 1024
     """The total size of a request's header lines. A larger request gets 431."""
     handshakes_max: int = 256
-    """Concurrent TLS handshakes. Further connections wait, unless they can replace a stalled one."""
+    """Concurrent TLS handshakes per port. Further connections wait, unless they replace a stalled one."""
     requests_max: int = 8_192
     """Requests in progress on all connections."""
     pending_bytes_max: int = 64 * 1024 * 1024
@@ -79,11 +79,6 @@ class HttpSettings(Config):
         return " ".join(self.node_name.split())
 
     @property
-    def clients_verified(self) -> bool:
-        """Whether all routes except the health routes require a verified client certificate."""
-        return self.tls_verify_clients and self.tls_http
-
-    @property
     def session_ttl_min_ns(self) -> int:
         """``session_ttl_min_s`` in nanoseconds, the unit of Consul's API."""
         return round(self.session_ttl_min_s * 10**9)
@@ -121,7 +116,7 @@ class HttpContext:
     leave: Callable[[], Awaitable[None]] | None = None
     """Implements ``PUT /v1/agent/leave``. It returns once the node has left, before it stops."""
     tls: Callable[[], ssl.SSLContext] | None = None
-    """Returns the TLS context for the next connection. None means plain HTTP."""
+    """Returns the TLS context for the next HTTPS connection. None means only plain HTTP."""
     tls_refused: Callable[[HandshakeRejection], None] = lambda _: None
     """Called for each connection whose TLS handshake failed."""
     activity: Iterable[Mapping[str, object]] = ()

@@ -53,7 +53,7 @@ class ClusterHosts:
                 return False
         return self._cache[header]
 
-    def entry_for(self, header: str, own_port: int, client: str) -> str:
+    def entry_for(self, header: str, own_ports: Sequence[int], client: str) -> str:
         """Return the entry that would make a ``Host`` header an address of the cluster.
 
         The result is empty if the header is this node's own address, or is not safe to show to an operator.
@@ -67,7 +67,7 @@ class ClusterHosts:
         if not self._is_own(target.host):
             return f"[{target.host}]" if ":" in target.host else target.host
         has_sidecar = _is_loopback(target.host) and not _is_loopback(client)
-        if target.port == own_port and not has_sidecar:
+        if target.port in own_ports and not has_sidecar:
             return ""
         return str(Address(target.host, target.port or _DEFAULT_PORTS[0]))
 

@@ -86,7 +86,7 @@ def _secure_settings(given: Config) -> dict[str, Any]:
     if given.acl_enabled:
         return settings
     # The application has published a port for other clients.
-    if given.http_port or given.dns_port >= 0:
+    if given.http_port or given.tls_port >= 0 or given.dns_port >= 0:
         logger.warning("secret_key does not protect the HTTP port; configure acl_enabled")
         return settings
     token = uuid.UUID(bytes=hmac.digest(secret.digest(), b"management token", "sha256")[:16])

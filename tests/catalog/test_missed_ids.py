@@ -160,7 +160,7 @@ async def test_miss_reveals_nothing_and_reports_no_address_of_a_node(servers):
     ],
 )
 def test_suggested_entry_matches_the_header_and_is_plain_text(header, client, entry):
-    assert ClusterHosts((), ["kvnode-0"]).entry_for(header, 8500, client) == entry
+    assert ClusterHosts((), ["kvnode-0"]).entry_for(header, [8500], client) == entry
     assert ClusterHosts([entry], ["kvnode-0"]).includes(header) == bool(entry)
 
 

@@ -20,6 +20,7 @@ from prometheus_client.registry import Collector
 
 from kvnode.conditions import Conditions, Severity, declare
 from kvnode.config import Config
+from kvnode.config.listeners import wants_https
 from kvnode.errors import SettingError
 from kvnode.net.cluster_hosts import listed_hosts
 from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
@@ -106,9 +107,9 @@ class Security(Collector):
 
     @property
     def http(self) -> Callable[[], ssl.SSLContext] | None:
-        """A function that returns the TLS context for the next HTTP connection, or None for plain HTTP."""
+        """A function that returns the TLS context for the next HTTPS connection, or None without HTTPS."""
         certificate = self._certificate
-        if certificate is None or not self._config.tls_http:
+        if certificate is None or not wants_https(self._config):
             return None
         return lambda: certificate.value.http
 
@@ -142,7 +143,7 @@ class Security(Collector):
         )
 
     def _compare_hosts(self, leaf: LeafCertificate) -> None:
-        hosts = listed_hosts(self._config.cluster_hosts) if self._config.tls_http else []
+        hosts = listed_hosts(self._config.cluster_hosts) if wants_https(self._config) else []
         valid = set(filter(leaf.is_valid_for, hosts))
         self._served_hosts |= valid
         self._lost_hosts = sorted(self._served_hosts - valid)
@@ -276,7 +277,7 @@ def tls_files(config: Config) -> TlsFiles:
         key=config.tls_key_file,
         ca=config.tls_ca_file if peers or config.tls_verify_clients else "",
         peers=peers,
-        verify_clients=config.tls_verify_clients and config.tls_http,
+        verify_clients=config.tls_verify_clients and wants_https(config),
         min_version=_TLS_VERSIONS[config.tls_min_version],
     )
 

@@ -89,7 +89,7 @@ async def listen(
 
 
 class HttpServer:
-    """A node's HTTP server. Call ``start`` and later ``close``. It cannot be restarted."""
+    """A node's HTTP server. Call ``start`` for each port, and later ``close``. It cannot be restarted."""
 
     def __init__(self, context: HttpContext) -> None:
         """Build the server. The event loop must be running."""
@@ -156,36 +156,41 @@ class HttpServer:
         self._app = AiohttpHandler(self._pipeline)
         fast_context = FastPathContext(self._pipeline, self.router, self._app.make_protocol)
         self._fast_server = FastPathServer(fast_context)
-        self._server: PlainListener | TlsListener | None = None
+        self._listeners: list[PlainListener | TlsListener] = []
         self._tls, self._tls_refused = context.tls, context.tls_refused
 
     @property
     def port(self) -> int:
-        """The bound port, which is useful after starting with port 0."""
-        server = self._server
-        assert server is not None, "not started"
-        return server.port
+        """The first bound port, which is useful after starting with port 0."""
+        assert self._listeners, "not started"
+        return self._listeners[0].port
 
-    async def start(self, host: str, port: int, bound: Sequence[socket.socket] = ()) -> None:
-        """Start listening (see ``kvnode.net.addresses.listen_hosts``). Port 0 selects a free port.
+    async def start(
+        self, host: str, port: int, bound: Sequence[socket.socket] = (), *, is_plain: bool = False
+    ) -> int:
+        """Listen on a port (see ``kvnode.net.addresses.listen_hosts``), and return it. 0 selects a free one.
 
-        ``bound`` holds the listening sockets if the port is open already. The caller closes them.
+        ``bound`` holds the listening sockets if the port is open already. The caller closes them. The port
+        serves HTTPS if the server has a TLS context, unless ``is_plain`` is set.
 
         Raises:
             OSError: The address cannot be bound.
         """
-        self._server = await listen(
+        listener = await listen(
             host,
             port,
             self._fast_server.make_connection,
-            self._tls,
+            None if is_plain else self._tls,
             refused=self._tls_refused,
             handshakes_max=self._settings.handshakes_max,
             bound=bound,
         )
-        self._fast_server.start()
-        if self.access is not None:
-            self.access.freshness.start(asyncio.get_running_loop())
+        if not self._listeners:
+            self._fast_server.start()
+            if self.access is not None:
+                self.access.freshness.start(asyncio.get_running_loop())
+        self._listeners.append(listener)
+        return listener.port
 
     def make_protocol(self) -> asyncio.Protocol:
         """Return the protocol for a connection that was accepted before ``start``."""
@@ -201,11 +206,12 @@ class HttpServer:
         """Stop listening, wait up to half of ``shutdown_s`` for requests in progress, then abort the
         rest.
         """
-        if self._server is None:
+        if not self._listeners:
             return
         if self.access is not None:
             self.access.freshness.stop()
-        self._server.close()
+        for listener in self._listeners:
+            listener.close()
         if self._pipeline.closing and self._fast_server.connections:
             await asyncio.sleep(_IN_FLIGHT_GRACE_S)
         self._pipeline.closing = True
@@ -218,9 +224,10 @@ class HttpServer:
         await self._wait_sent(deadline)
         await self._app.close()
         self._fast_server.close()
-        if isinstance(self._server, TlsListener):
-            await self._server.wait_closed()
-        self._server = None
+        for listener in self._listeners:
+            if isinstance(listener, TlsListener):
+                await listener.wait_closed()
+        self._listeners = []
 
     async def _wait_sent(self, deadline: float) -> None:
         """Wait for clients to read their remaining responses, as long as they make progress."""

@@ -1,0 +1,106 @@
+"""Only ``tls_port`` opens a second port, and the protections of Consul's HTTPS port apply to it."""
+
+from __future__ import annotations
+
+import pytest
+
+from kvnode.config import LoadedConfig, SettingError, load
+from kvnode.config.listeners import http_listeners
+
+TLS = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
+BOTH = "tls_http = false\ntls_port = 8501\n"
+LOCAL_HTTP = "http://127.0.0.1:8500"
+
+
+def configured(hcl: str, *flags: str, **environ: str) -> LoadedConfig:
+    return load(["--data-dir=/d", *TLS, f"-hcl={hcl}", *flags], environ)
+
+
+def urls(loaded: LoadedConfig) -> list[str]:
+    listeners = http_listeners(loaded.config)
+    return [f"http{'s' * each.is_tls}://{each.hosts}:{each.port}" for each in listeners]
+
+
+@pytest.mark.parametrize(
+    ("hcl", "url"),
+    [
+        ("ports { http = 8500, https = 8501 }", "https://127.0.0.1:8500"),
+        ("ports { https = 8501 }\ntls_http = false", LOCAL_HTTP),
+        ('ports { https = 8501 }\naddresses { https = "unix:///s" }\ntls_http = false', LOCAL_HTTP),
+        ('ports { http = -1, https = 8501 }\naddresses { https = "::" }', "https://:::8501"),
+        ('tls_client = "0.0.0.0"\ntls_http = false', LOCAL_HTTP),
+    ],
+)
+def test_configuration_without_tls_port_has_one_listener(hcl: str, url: str) -> None:
+    assert urls(configured(hcl)) == [url]
+
+
+def test_other_names_for_an_https_port_only_point_to_tls_port() -> None:
+    hcl = "ports { https = 1 }\nhttps_port = 2\ntls_http = false"
+    loaded = configured(hcl, "-https-port=3", KVNODE_HTTPS_PORT="4")
+    assert urls(loaded) == [LOCAL_HTTP]
+    hints = [notice.detail.lower().replace("-", "_") for notice in loaded.notices]
+    assert ["tls_port" in hint for hint in hints] == [True] * 3
+
+
+@pytest.mark.parametrize(
+    ("hcl", "expected"),
+    [
+        (BOTH, [LOCAL_HTTP, "https://127.0.0.1:8501"]),
+        ("tls_port = 8501", ["https://127.0.0.1:8500", "https://127.0.0.1:8501"]),
+        (BOTH + 'tls_client = "0.0.0.0"', [LOCAL_HTTP, "https://0.0.0.0:8501"]),
+        (BOTH + 'addresses { https = "0.0.0.0" }', [LOCAL_HTTP, "https://0.0.0.0:8501"]),
+        (
+            BOTH + 'client_addr = "0.0.0.0"\naddresses { http = "127.0.0.1" }',
+            [LOCAL_HTTP, "https://0.0.0.0:8501"],
+        ),
+        (
+            BOTH + 'addresses { http = "0.0.0.0" }',
+            ["http://0.0.0.0:8500", "https://127.0.0.1:8501"],
+        ),
+        (BOTH + "ports { http = -1, https = 8501 }", ["https://127.0.0.1:8501"]),
+        (BOTH + 'tls { https { cert_file = "c" } }', [LOCAL_HTTP, "https://127.0.0.1:8501"]),
+    ],
+)
+def test_tls_port_adds_a_listener(hcl: str, expected: list[str]) -> None:
+    loaded = configured(hcl)
+    assert urls(loaded) == expected
+    assert loaded.notices == ()
+
+
+def test_variable_overrides_the_tls_port_of_a_file() -> None:
+    hcl = BOTH + 'ports { https = 8501 }\naddresses { https = "0.0.0.0" }'
+    assert urls(configured(hcl, KVNODE_TLS_PORT="8511")) == [LOCAL_HTTP, "https://0.0.0.0:8511"]
+    assert urls(configured(hcl, KVNODE_TLS_PORT="-1")) == [LOCAL_HTTP]
+
+
+@pytest.mark.parametrize("key", ["verify_incoming", "verify_incoming_https", "tls_verify_clients"])
+@pytest.mark.parametrize(
+    ("flags", "is_bypassed"),
+    [
+        (["--client=0.0.0.0"], True),
+        (["--tls-client=0.0.0.0"], False),
+        (["--client=0.0.0.0", "--http-port=-1"], False),
+        (["--client=0.0.0.0", "--tls-http"], False),
+    ],
+)
+def test_client_certificates_apply_and_an_exposed_plain_port_is_reported(
+    key: str, flags: list[str], is_bypassed: bool
+) -> None:
+    loaded = configured(f"{BOTH}{key} = true", *flags)
+    assert loaded.config.tls_verify_clients
+    assert [notice.event for notice in loaded.notices] == ["protection_missing"] * is_bypassed
+
+
+@pytest.mark.parametrize(
+    ("hcl", "flag", "message"),
+    [
+        (BOTH, "--http-port=8501", "--tls-port: 8501 is also the HTTP port"),
+        (BOTH, "--peer-port=8501", "--tls-port: 8501 is also the peer port"),
+        (BOTH, "--tls-cert-file=", "--tls-port: requires --tls-cert-file"),
+        (BOTH + 'addresses { https = "10.0.0.1" }', "--tls-client=::", "addresses.https in"),
+    ],
+)
+def test_unusable_tls_port_stops_the_node(hcl: str, flag: str, message: str) -> None:
+    with pytest.raises(SettingError, match=message):
+        configured(hcl, flag)
