@@ -60,6 +60,14 @@ def _has_other_items(consul: Iterable[str], kvnode: Iterable[str]) -> bool:
     return set(consul) != set(kvnode)
 
 
+def _breaks_protocol(consul: list[str], kvnode: list[str]) -> bool:
+    """Whether kvnode adds plain HTTP, or serves none of Consul's protocols.
+
+    One of two is enough, because a host's clients may have moved to it.
+    """
+    return "http" in set(kvnode) - set(consul) or set(consul).isdisjoint(kvnode)
+
+
 def _lacks_header(consul: list[str], kvnode: list[str]) -> bool:
     masked = [f"{header.partition(':')[0]}:{HIDDEN}" for header in kvnode]
     return _lacks_any(consul, kvnode + masked)
@@ -133,6 +141,9 @@ RULES: Final[Mapping[str, SettingRule]] = {
     "client": SettingRule(
         "", _never, blocks_on_host=_always, label="HTTP beyond loopback (client)"
     ),
+    "tls_client": SettingRule(
+        "", _never, blocks_on_host=_always, label="HTTPS beyond loopback (tls_client)"
+    ),
     "http_port": SettingRule("", _never, blocks_on_host=gt, label="the HTTP API (http_port)"),
     "dns_client": SettingRule(
         "", _never, blocks_on_host=_always, label="DNS beyond loopback (dns_client)"
@@ -157,7 +168,7 @@ RULES: Final[Mapping[str, SettingRule]] = {
     "tls_cert_file": SettingRule(
         "",
         lambda consul, _: consul == ["https"],
-        blocks_on_host=lambda consul, kvnode: _lacks_any(kvnode, consul),
+        blocks_on_host=_breaks_protocol,
         label="the protocol (tls_cert_file)",
     ),
     "tls_min_version": SettingRule(

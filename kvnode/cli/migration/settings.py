@@ -23,6 +23,7 @@ _NEEDS: Final = {
 """Settings that matter only if another one is on in both clusters."""
 _CONSUL_LIMITS: Final = {"txn_ops_max": 64, "event_bytes_max": 512}
 """Limits that every version of Consul allows, and that only kvnode can lower."""
+_BOTH_PROTOCOLS: Final = ["http", "https"]
 _DNS_TOKEN: Final = "ACLTokens.ACLDNSToken"
 
 
@@ -58,6 +59,8 @@ def _differences(
     theirs: Record, member: Member, consul: ConsulInventory
 ) -> Iterator[MigrationFinding]:
     ours = _kvnode_values(member.settings)
+    if ours["tls_cert_file"] == _BOTH_PROTOCOLS:
+        theirs = {**theirs, **_consul_exposure_by_port(consul)}
     is_successor = _is_successor(member, consul)
     replaces_another = (
         not (is_successor or member.is_server) and member.name in consul.client_agents
@@ -92,7 +95,10 @@ def _describe(name: str, theirs: Any, ours: Any) -> str:
         return f"{name} differs in {', '.join(sorted(headers))}"
     only = "only " if SETTINGS[name].unit == "bytes" and ours < theirs else ""
     label = RULES[name].label or name
-    return f"{label} is {_shown(theirs)} in Consul, but {only}{_shown(ours)} in kvnode"
+    advice = ""
+    if name == "tls_cert_file" and theirs == _BOTH_PROTOCOLS:
+        advice = "; if clients use both, set tls_port and tls_http = false"
+    return f"{label} is {_shown(theirs)} in Consul, but {only}{_shown(ours)} in kvnode{advice}"
 
 
 def _shown(value: object) -> str:
@@ -146,6 +152,14 @@ def _consul_listeners(consul: ConsulInventory) -> Record:
     }
 
 
+def _consul_exposure_by_port(consul: ConsulInventory) -> Record:
+    """Return the values to compare with a member that has an address for each protocol."""
+    return {
+        "client": _is_exposed(consul.config["HTTPAddrs"]),
+        "tls_client": _is_exposed(consul.config["HTTPSAddrs"]),
+    }
+
+
 def _is_exposed(urls: list[str]) -> bool:
     return not all(is_loopback(urlsplit(url).hostname or "") for url in urls)
 
@@ -153,11 +167,9 @@ def _is_exposed(urls: list[str]) -> bool:
 def _kvnode_values(settings: Record) -> Record:
     values = {
         **settings,
-        "client": not is_loopback(settings["client"]),
-        "http_port": settings["http_port"] >= 0,
+        **_kvnode_listeners(settings),
         "dns_client": not is_loopback(settings["dns_client"] or settings["client"]),
         "dns_port": settings["dns_port"] >= 0,
-        "tls_cert_file": ["https" if settings["tls_http"] else "http"],
         "peer_secret": settings["authenticates_peers"],
     }
     if not settings["acl_enabled"]:
@@ -165,6 +177,24 @@ def _kvnode_values(settings: Record) -> Record:
     if not settings["acl_dns_token"]:
         del values["acl_dns_token"]  # the default token applies
     return _normalized(values)
+
+
+def _kvnode_listeners(settings: Record) -> Record:
+    has_http_port = settings["http_port"] >= 0
+    has_tls_port = settings.get("tls_port", -1) >= 0  # earlier versions lack the setting
+    exposure: dict[str, bool] = {}
+    if has_http_port or not has_tls_port:
+        exposure["https" if settings["tls_http"] else "http"] = not is_loopback(settings["client"])
+    if has_tls_port:
+        is_exposed = not is_loopback(settings["tls_client"] or settings["client"])
+        exposure["https"] = is_exposed or exposure.get("https", False)
+    return {
+        "client": exposure["http"] if "http" in exposure else exposure["https"],
+        "tls_client": exposure.get("https", False),
+        "http_port": has_http_port or has_tls_port,
+        "tls_cert_file": list(exposure),
+        "tls_http": "https" in exposure,
+    }
 
 
 def _normalized(values: Record) -> Record:

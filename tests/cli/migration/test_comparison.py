@@ -183,6 +183,41 @@ def test_listener_must_match_only_on_a_host(change: dict, is_server: bool) -> No
     assert failed(consul, kvnode) == ([] if is_server else ["settings"])
 
 
+LOCAL, EXPOSED = ["tcp://127.0.0.1:1"], ["tcp://0.0.0.0:1"]
+BOTH_PORTS = {"tls_cert_file": "tls.crt", "tls_http": False, "tls_port": 8511}
+
+
+@pytest.mark.parametrize(
+    ("http", "https", "settings", "problem"),
+    [
+        (LOCAL, LOCAL, BOTH_PORTS, ""),
+        (LOCAL, EXPOSED, BOTH_PORTS | {"tls_client": "0.0.0.0"}, ""),
+        (LOCAL, EXPOSED, BOTH_PORTS, "HTTPS beyond loopback"),
+        (LOCAL, EXPOSED, BOTH_PORTS | {"client": "0.0.0.0"}, "HTTP beyond loopback"),
+        (LOCAL, [], BOTH_PORTS, ""),
+        ([], LOCAL, BOTH_PORTS, "the protocol"),
+        ([], EXPOSED, BOTH_PORTS | {"http_port": -1, "tls_client": "0.0.0.0"}, ""),
+        (LOCAL, [], BOTH_PORTS | {"http_port": -1}, "the protocol"),
+        (LOCAL, LOCAL, {}, ""),
+        (LOCAL, LOCAL, {"tls_cert_file": "tls.crt"}, ""),
+    ],
+)
+def test_each_port_of_a_host_is_compared(
+    http: list[str], https: list[str], settings: dict, problem: str
+) -> None:
+    listeners = {"HTTPAddrs": http, "HTTPSAddrs": https, "TLS.HTTPS.VerifyIncoming": False}
+    consul = replace(CONSUL, config=NEWER_CONSUL | listeners | {"ServerMode": False})
+    findings = compare_clusters(consul, replace(KVNODE, members=members("web1", **settings)))
+    problems = messages(findings, Level.PROBLEM)["settings"]
+    assert [line[: len(problem)] for line in problems] == ([problem] if problem else [])
+
+
+def test_member_of_an_earlier_version_is_compared_without_a_tls_port() -> None:
+    (member,) = members()
+    del member.settings["tls_port"], member.settings["tls_client"]
+    assert failed(CONSUL, replace(KVNODE, members=[member])) == []
+
+
 @pytest.mark.parametrize(
     ("theirs", "ours", "node", "blocks"),
     [
