@@ -6,6 +6,7 @@ It repeats one operation forever, and prints the time and result of each attempt
 from __future__ import annotations
 
 import json
+import socket
 import ssl
 import sys
 import time
@@ -43,6 +44,15 @@ class Client:
     def watch(self, url: str) -> int:
         """Return the number of passing instances, from a blocking query."""
         return len(self._send(f"{url}/v1/health/service/web?passing&wait=1s&index={self._index}"))
+
+    def watch_with_certificate(self, url: str) -> int:
+        """Like ``watch``, but present a client certificate."""
+        self._tls.load_cert_chain("dc1-client-consul-0.pem", "dc1-client-consul-0-key.pem")
+        return self.watch(url)
+
+    def resolve(self, name: str) -> int:
+        """Return the number of addresses that the host's own resolver finds."""
+        return len(socket.gethostbyname_ex(name)[2])
 
     def store_secret(self, *vaults: str) -> str | list[str] | None:
         """Write a secret to the active Vault, and return its name. If several are active, return them."""

@@ -28,7 +28,7 @@ READ_RULES: Final = 'service_prefix "" { policy = "read" } node_prefix "" { poli
 _CERTIFICATES: Final = """
 consul tls ca create
 consul tls cert create -server -additional-dnsname=consul{,1,2,3}.example
-consul tls cert create -client
+consul tls cert create -client -additional-dnsname=web1.example
 mkdir ca
 cp consul-agent-ca.pem ca/ca.crt
 cp consul-agent-ca-key.pem ca/ca.key
@@ -86,6 +86,7 @@ class Clusters:
         # The timeouts allow for a machine that pauses.
         timeouts = "election_timeout_ms = 5000\nnode_unreachable_s = 30"
         added = f'acl_initial_management = "{MANAGEMENT}"\n{timeouts}'
+        configure = configure.edited("--host kv.example", "--host kv.example --host web1.example")
         self._terminal.follow(configure.edited("acl_enabled", f"{added}\nacl_enabled"))
         unit = (ROOT / "systemd/kvnode.service").read_text()
         for host in (*KVNODE_SERVERS, *WEB_HOSTS):
@@ -103,10 +104,13 @@ class Clusters:
         self._hosts.run(host, "cat dc1-server-consul-0{,-key}.pem > /etc/haproxy/proxy.pem")
         self._hosts.add_service(host, "haproxy -db -n 500 -f /etc/haproxy/haproxy.cfg")
 
-    def start_consul_agents(self) -> None:
-        """Start an agent with ``auto_encrypt`` and HTTP, and another with its own certificate and HTTPS."""
+    def start_consul_agents(self, web1: dict[str, object] | None = None) -> None:
+        """Start an agent with ``auto_encrypt`` and HTTP, and another with its own certificate and HTTPS.
+
+        ``web1`` replaces the settings of the first.
+        """
         settings: dict[str, dict[str, object]] = {
-            "web1": {"auto_encrypt": {"tls": True}, "verify_incoming": True},
+            "web1": web1 or {"auto_encrypt": {"tls": True}, "verify_incoming": True},
             "web2": {
                 "ports": {"http": -1, "https": 8501},
                 "cert_file": "dc1-client-consul-0.pem",

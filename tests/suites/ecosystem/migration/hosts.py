@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -89,6 +90,16 @@ class Hosts:
         """Run a script on several hosts in parallel."""
         for job in [self.start(host, script) for host in hosts]:
             assert job.wait() == 0, f"{script}\n{job.output.read_text()}"
+
+    @contextmanager
+    def tunnel(self, host: str, local_port: str, target: str) -> Iterator[None]:
+        """Forward a port of the workstation to an address on a host, as ``ssh -L`` does."""
+        self.terminal.write("tunnel.sh", "exec " + self.command(host, f"exec socat - TCP:{target}"))
+        listen = f"TCP-LISTEN:{local_port},fork,reuseaddr,bind=127.0.0.1"
+        job = self.terminal.start(f"socat -d -d {listen} 'EXEC:bash tunnel.sh'")
+        job.expect("listening on")
+        yield
+        job.stop("TERM")
 
     def write(self, host: str, path: str, text: str) -> None:
         self.terminal.write(host + path, text)

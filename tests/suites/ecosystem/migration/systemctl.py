@@ -1,6 +1,7 @@
 """Stands in for ``systemctl`` on a test host, where systemd cannot run because it has no cgroup.
 
-It honors ``ExecStart``, ``Environment`` and ``Type=notify`` in a unit and its drop-ins.
+It honors ``ExecStart``, ``Environment`` and ``Type=notify`` in a unit and its drop-ins. The namespace maps
+only root, so a unit with a ``User`` keeps that ID, but has only the capabilities that such a user would have.
 """
 
 from __future__ import annotations
@@ -18,6 +19,20 @@ from typing import Final
 UNITS: Final = Path("/etc/systemd/system")
 
 
+def without_privileges(settings: dict[str, str]) -> list[str]:
+    """Return the command prefix that applies the unit's capabilities."""
+
+    def only(name: str) -> str:
+        added = [f"+{each.removeprefix('CAP_').lower()}" for each in settings.get(name, "").split()]
+        return ",".join(["-all", *added])
+
+    ambient = only("AmbientCapabilities")
+    return [
+        "setpriv", "--securebits=+noroot,+noroot_locked", f"--bounding-set={only('CapabilityBoundingSet')}",
+        f"--inh-caps={ambient}", f"--ambient-caps={ambient}",
+    ]  # fmt: skip
+
+
 def start(unit: str) -> None:
     settings: dict[str, str] = {}
     environment = {"PATH": os.environ["PATH"], "HOME": "/var/lib"}
@@ -27,6 +42,8 @@ def start(unit: str) -> None:
             if name == "Environment":
                 environment.update(each.split("=", 1) for each in settings[name].split())
     command = shlex.split(settings["ExecStart"].removeprefix("/opt/kvnode/bin/"))
+    if "User" in settings:
+        command = [*without_privileges(settings), *command]
     with (
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices,
         Path(f"/run/{unit}.log").open("ab") as log,

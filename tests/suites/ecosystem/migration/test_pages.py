@@ -37,17 +37,20 @@ __all__ = ["terminal"]
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
 PREPARATION: Final = Page("docs/migrating/consul.md")
+AGENTS_PAGE: Final = "docs/migrating/consul-agents.md"
 PROXY_URL: Final = "https://consul.example:8501"
+WEB_NODES: Final = '["web1","web2"]'
+WEB_ADDRESSES: Final = " ".join(ADDRESSES[host] for host in WEB_HOSTS)
 
 
 class Site:
     """Both clusters, and applications that use Consul through its agents or through the proxy."""
 
-    def __init__(self, terminal: Terminal) -> None:
+    def __init__(self, terminal: Terminal, keys: int = 20_000) -> None:
         self.terminal = terminal
         self.hosts = Hosts(terminal)
         self.clusters = Clusters(self.hosts)
-        self.clusters.fill(20_000)
+        self.clusters.fill(keys)
         terminal.follow(PREPARATION.find("export CONSUL_HTTP_ADDR"))
 
     def start_applications(self, addresses: dict[str, str]) -> None:
@@ -131,9 +134,32 @@ def for_host(host: str, block: Block) -> str:
     if AGENTS[host].startswith("http:"):
         return block.text
     text = block.text.replace("tls_http = false", "tls_http = true\nhttp_port = 8501")
-    return "export CURL_CA_BUNDLE=ca/ca.crt\n" + text.replace("http:", "https:").replace(
-        "8500", "8501"
-    )
+    text = text.replace("http:", "https:").replace(":8500", ":8501").replace("in 8500", "in 8501")
+    return f"export CURL_CA_BUNDLE=ca/ca.crt\n{text}"
+
+
+@contextmanager
+def tunnel_to_agent(hosts: Hosts, host: str) -> Iterator[None]:
+    """Open the tunnel that the page's ``ssh`` command describes."""
+    command = for_host(host, Block("sh", Page(AGENTS_PAGE).inline("ssh ")))
+    ((local_port, target),) = re.findall(r"-L (\d+):(\S+)", command)
+    with hosts.tunnel(host, local_port, target):
+        yield
+
+
+def close_consul(hosts: Hosts, page: Page) -> None:
+    """Follow step 4. Its test must notice each server whose firewall is open."""
+    load, test = page.next("nft").text, page.next("open=")
+    output = hosts.terminal.fail(hosts.command("web1", test.text))
+    assert re.search("open: agent.*consul1.*consul2.*consul3", output)
+    hosts.run_on_each(CONSUL_SERVERS[:2], load)
+    output = hosts.terminal.fail(hosts.command("web1", test.text))
+    assert re.findall(r"consul\d\S+", output) == ["consul3.example/8300", "consul3.example/8501"]
+    hosts.run(CONSUL_SERVERS[2], load)
+    for host in WEB_HOSTS:
+        assert hosts.run(host, for_host(host, test)) == "open: nothing\n"
+    hosts.run_on_each(WEB_HOSTS, page.next("--now consul").text)
+    hosts.terminal.follow(page.next("consul members"))
 
 
 @contextmanager
@@ -172,27 +198,32 @@ def switch_agents(site: Site) -> None:
     """Follow the page, and check what readers without a token see meanwhile."""
     hosts, terminal = site.hosts, site.terminal
     readers = [Client(hosts, host, "watch", "", url) for host, url in AGENTS.items()]
-    addresses = " ".join(ADDRESSES[host] for host in WEB_HOSTS)
-    with Page("docs/migrating/consul-agents.md") as page:
+    with Page(AGENTS_PAGE) as page:
         start, look_up, compare = page.before("session list")
         for host in WEB_HOSTS:
             hosts.run(host, for_host(host, start))
         site.clusters.await_passing(KVNODE, "web")
         for host in WEB_HOSTS:
             lines = hosts.run(host, for_host(host, look_up)).splitlines()
-            assert lines == ['["web1","web2"]'] * 2 + [addresses] * 2
-            assert "vault" in terminal.fail(hosts.command(host, for_host(host, compare)))
+            assert lines == [WEB_NODES] * 2 + [WEB_ADDRESSES] * 2
+            with tunnel_to_agent(hosts, host):
+                assert "vault" in terminal.fail(f"({for_host(host, compare)})")
         site.vaults.stop()
         for host in WEB_HOSTS:
-            hosts.run(host, for_host(host, compare))
+            with tunnel_to_agent(hosts, host):
+                terminal.run(f"({for_host(host, compare)})")
         assert "app/job" in terminal.follow(page.next("session list")), "a forgotten holder"
 
-        hosts.run_on_each(CONSUL_SERVERS, page.next("nft").text)
-        hosts.run_on_each(WEB_HOSTS, page.next("--now consul").text)
-        terminal.follow(page.next("consul members"))
+        close_consul(hosts, page)
         copy = page.next("--phase data")
         terminal.run(f"({copy.text})")
         hosts.run_on_each(WEB_HOSTS, page.next("restart kvnode").text)
+        query = page.next("dig")
+        for host in WEB_HOSTS:
+            assert hosts.run(host, for_host(host, query)).splitlines()[-2:] == [
+                WEB_NODES,
+                WEB_ADDRESSES,
+            ]
 
     site.vaults.start()
     site.clients.at_consul.assert_blocked()
@@ -202,14 +233,12 @@ def switch_agents(site: Site) -> None:
         reader.await_success()
         assert set(reader.results()) == {2, None}, "readers get all instances or an error"
         print(f"reads on {host} paused for {reader.longest_pause_s():.1f} s")
-        records = hosts.run(host, "dig @127.0.0.1 -p 8600 +short web.service.consul")
-        assert sorted(records.split()) == addresses.split()
 
 
 def switch_agents_carelessly(site: Site) -> None:
     """Follow the page, but leave both Vault servers running, and overlook one of Consul's agents."""
     hosts, terminal = site.hosts, site.terminal
-    page = Page("docs/migrating/consul-agents.md")
+    page = Page(AGENTS_PAGE)
     disable, copy = page.find("--now consul").text, page.find("--phase data").text
     for host in WEB_HOSTS:
         hosts.run(host, for_host(host, page.find("--now kvnode")))
@@ -252,6 +281,56 @@ def test_switch_with_agents_way_back_and_second_switch(terminal: Terminal) -> No
     site.prepare()
     switch_agents_carelessly(site)
     assert_reload_validates_consuls_files(site.hosts)
+
+
+def test_agent_with_both_ports_and_dns_on_port_53_keeps_its_clients(terminal: Terminal) -> None:
+    site = Site(terminal, keys=50)
+    hosts, clusters = site.hosts, site.clusters
+    clusters.start_consul_agents(
+        web1={
+            "ports": {"https": 8501, "dns": 53},
+            "addresses": {"https": "0.0.0.0"},
+            "cert_file": "dc1-client-consul-0.pem",
+            "key_file": "dc1-client-consul-0-key.pem",
+            "verify_incoming": True,
+        }
+    )
+    hosts.write("web1", "/etc/resolv.conf", "nameserver 127.0.0.1\n")
+    clients = [
+        Client(hosts, "web1", "watch", "", "http://127.0.0.1:8500"),
+        Client(hosts, "web2", "watch_with_certificate", "", "https://web1.example:8501"),
+        Client(hosts, "web1", "resolve", "", "web.service.consul"),
+    ]
+    for client in clients:
+        client.await_success()
+    site.prepare()
+
+    with Page(AGENTS_PAGE) as page:
+        start, look_up, compare = page.before("session list")
+        both = start.edited("tls_http = false", f"tls_http = false\n{page.inline('tls_port =')}")
+        both = both.edited("KVNODE_DNS_PORT", f"{page.inline('KVNODE_TLS_PORT')} KVNODE_DNS_PORT")
+        hosts.run("web1", both.text)
+        hosts.run("web2", for_host("web2", start))
+        clusters.await_passing(KVNODE, "web")
+        lines = hosts.run("web1", look_up.edited("8600", "53").text).splitlines()
+        assert lines == [WEB_NODES] * 2 + [WEB_ADDRESSES] * 2
+        with tunnel_to_agent(hosts, "web1"):
+            assert "protocol" not in terminal.follow(compare)
+        terminal.follow(page.next("session list"))
+        close_consul(hosts, page)
+        terminal.run(f"({page.next('--phase data').text})")
+        hosts.run_on_each(WEB_HOSTS, page.next("restart kvnode").text)
+        lines = hosts.run("web1", page.next("dig").edited("8600", "53").text).splitlines()
+        assert lines[-2:] == [WEB_NODES, WEB_ADDRESSES]
+
+    for client in clients:
+        client.await_success()
+        assert set(client.results()) == {2, None}
+    status = hosts.run("web1", "cat /proc/$(cat /run/kvnode.pid)/status")
+    assert re.search(r"CapEff:\s+0+400\n", status), "only CAP_NET_BIND_SERVICE"
+    without_certificate = f"{CURL} https://web1.example:8501/v1/status/leader"
+    assert "client certificate is required" in terminal.fail(without_certificate)
+    assert "connect" in terminal.fail(f"{CURL} http://web1.example:8500/v1/status/leader")
 
 
 def test_switch_behind_a_proxy_and_way_back(terminal: Terminal) -> None:
