@@ -426,7 +426,7 @@ async def test_stalled_handshakes_delay_others_by_one_grace_period(files, monkey
     monkeypatch.setattr("kvnode.http.server.server._HANDSHAKE_GRACE_S", 0.1)
     monkeypatch.setattr("kvnode.http.server.server._HANDSHAKE_S", 600.0)
     async with Secure(files, handshakes_max=4) as secure, asyncio.timeout(30):
-        listener = secure.server._server
+        (listener,) = secure.server._listeners
         stalled = []
 
         async def stall(count):
