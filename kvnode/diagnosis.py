@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from itertools import combinations
 from typing import Final, NamedTuple
 
 from kvnode.conditions import READ_THE_LOG, Severity, declare
@@ -19,6 +21,20 @@ from kvnode.net.error_texts import (
 _YIELDED: Final = "cluster_yielded"
 _SECOND_CLUSTER: Final = "second_cluster"
 _SPACE_SHORT: Final = "space_short"
+_REPORT_MISSING: Final = "report_missing"
+UNRELIABLE_VOTER_CODES: Final = frozenset(
+    {
+        "copying_data",
+        "history_forked",
+        "lagging",
+        "out_of_service",
+        _REPORT_MISSING,
+        _SPACE_SHORT,
+        _YIELDED,
+    }
+)
+"""The conditions under which a voter may not acknowledge a write."""
+_NAMES_MAX: Final = 7
 _POD_ADDRESS: Final = re.compile(r"\.svc[.:]")
 _LAG_MAX: Final = 1000
 _FREE_FRACTION_MIN: Final = 0.1
@@ -48,6 +64,43 @@ class Diagnosis:
     def warnings(self) -> list[str]:
         """The nodes' warnings, as sentences. Unlike problems, they leave the cluster healthy."""
         return [warning for node in self.nodes for warning in _warnings_of(node)]
+
+    @property
+    def tolerance(self) -> int:
+        """How many more voters can fail without an outage; negative if too few are known to be up.
+
+        It counts only voters that are known to acknowledge writes and to be connected to each other.
+        """
+        if not self.nodes:
+            return -1
+        quorum = voter_count(self.nodes) // 2 + 1
+        up = [node for node in self.nodes if is_voter(node) and is_up(node)]
+        if len(up) < quorum:
+            return len(up) - quorum
+        if any(problem.is_outage for problem in self.problems):
+            return 0
+        return max(0, len(_fully_connected(list(filter(_acknowledges_writes, up)))) - quorum)
+
+    @property
+    def last_backup(self) -> float | None:
+        """The Unix time of the last backup, 0 if there was none, or None if no member reports it."""
+        times = [node.get("last_backup") for node in self.nodes if node.get("membership")]
+        return max((each for each in times if each is not None), default=None)
+
+    def notes(self, now: float) -> list[str]:
+        """Return sentences that affect neither the verdict nor the exit code. ``now`` is the Unix time."""
+        notes = []
+        if self.last_backup is not None:
+            age = _age(now - self.last_backup) if self.last_backup else "never"
+            notes.append(f"Last backup: {age}.")
+        if names := [node["name"] for node in self.nodes if _is_too_old_to_check(node)]:
+            more = f" and {len(names) - _NAMES_MAX} more" if len(names) > _NAMES_MAX else ""
+            notes.append(
+                "Note: Connections between voters, failed reloads and differing settings are not checked "
+                f"on {', '.join(names[:_NAMES_MAX])}{more}. That needs kvnode 0.9.0 there and on the "
+                "queried node."
+            )
+        return notes
 
 
 class _ProbeCause(NamedTuple):
@@ -122,6 +175,7 @@ def analyze(pods: Sequence[PodJson]) -> Diagnosis:
     problems = [
         *_quorum_problems(total, nodes, voters, leader),
         *(p for node in nodes for p in _node_problems(node, bool(total), has_quorum=has_quorum)),
+        *_link_problems([node for node in voters if node["reachable"] and is_up(node)]),
         *_differences([node for node in members if node["reachable"]]),
     ]
     return Diagnosis(nodes, problems, leader)
@@ -143,12 +197,6 @@ def is_up(node: PodJson) -> bool:
     return bool(node["contact"] != "silent" if node.get("contact") else node["reachable"])
 
 
-def tolerance(nodes: Sequence[PodJson]) -> int:
-    """Return how many more voters can fail without an outage; negative if too few are known to be up."""
-    up = sum(is_voter(node) and is_up(node) for node in nodes)
-    return up - voter_count(nodes) // 2 - 1
-
-
 def is_space_low(free: int | None, size: int, *, is_short: bool) -> bool:
     """Whether ``SPACE_LOW`` holds.
 
@@ -160,6 +208,61 @@ def is_space_low(free: int | None, size: int, *, is_short: bool) -> bool:
     if free is None or is_short:
         return False
     return free < min(size * _FREE_FRACTION_MIN, _FREE_BYTES_ENOUGH)
+
+
+def _codes_of(node: PodJson) -> set[str]:
+    return {each["code"] for each in (*node.get("conditions", ()), *_problems_of(node))}
+
+
+def _acknowledges_writes(voter: PodJson) -> bool:
+    """Whether a voter is known to store new entries. One that cannot be queried may have any fault."""
+    is_current = voter["reachable"] and voter["lag"] <= _LAG_MAX
+    return is_current and not _codes_of(voter) & UNRELIABLE_VOTER_CODES
+
+
+def _lacks_connection(source: PodJson, target: PodJson) -> bool:
+    return target["node_id"] in (source.get("disconnected") or ())
+
+
+def _broken_links(voters: list[PodJson]) -> list[tuple[PodJson, PodJson]]:
+    """Return the pairs that cannot exchange Raft messages, which takes a connection in each direction."""
+    pairs = combinations(voters, 2)
+    return [(a, b) for a, b in pairs if _lacks_connection(a, b) or _lacks_connection(b, a)]
+
+
+def _fully_connected(voters: list[PodJson]) -> list[PodJson]:
+    """Drop the voter with the most broken links until none is left. This may drop more than necessary.
+
+    One voter that reaches all others is not enough, because they do not elect it if its log is behind.
+    """
+    while links := _broken_links(voters):
+        [(worst, _)] = Counter(node["node_id"] for link in links for node in link).most_common(1)
+        voters = [node for node in voters if node["node_id"] != worst]
+    return voters
+
+
+def _link_problems(voters: list[PodJson]) -> Iterator[Problem]:
+    for a, b in _broken_links(voters):
+        source, target = (a, b) if _lacks_connection(a, b) else (b, a)
+        yield Problem(
+            f"{source['name']} has no connection to {target['name']}, so only one counts toward a quorum.",
+            f"One may be starting. If this persists, check the firewall between them; {source['name']} logs "
+            "the error as peer_unreachable.",
+        )
+
+
+def _is_too_old_to_check(node: PodJson) -> bool:
+    """Whether a member has responded without the fields of 0.9.0, or the queried node has dropped them."""
+    has_responded = node["reachable"] and _REPORT_MISSING not in _codes_of(node)
+    is_member = bool(node.get("membership", "voter"))
+    return is_member and has_responded and node.get("disconnected") is None
+
+
+def _age(seconds: float) -> str:
+    for unit, unit_s in (("days", 86_400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * unit_s:
+            return f"{seconds // unit_s:.0f} {unit} ago"
+    return "less than 2 minutes ago"
 
 
 def _warnings_of(node: PodJson) -> Iterator[str]:

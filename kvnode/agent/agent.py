@@ -439,7 +439,7 @@ class Agent:
             component.report_to(replica.conditions)
         replica.storage.disk_space.report_low_space(volume_size)
         replica.node.report_with(
-            partial(report, space, volume_size, http.recorder, ownership.findings)
+            partial(report, config, space, volume_size, http.recorder, ownership.findings)
         )
         return http
 

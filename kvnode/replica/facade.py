@@ -234,6 +234,14 @@ class PodStatus(NamedTuple):
     """The conditions that hold on the pod. Before 0.7.0, a pod reports only ``problem`` and ``warning``."""
     build: str = ""
     """The ID of the pod's image build. Empty outside an image, and before 0.7.0."""
+    disconnected: tuple[str, ...] | None = None
+    """The IDs of the voters to which the pod has no open connection. None if unknown, as before 0.9.0."""
+    last_backup: float | None = None
+    """The Unix time of the cluster's last backup, or 0 if there was none. None if unknown."""
+    acl_mode: str = ""
+    """See ``Hello.acl_mode``. Clients do not receive this field or ``settings``."""
+    settings: tuple[tuple[str, str], ...] = ()
+    """The names and values of the settings on which all servers must agree. Empty before 0.9.0."""
 
 
 class PodValue(NamedTuple):

@@ -9,6 +9,7 @@ Also fetches the value of one key from every pod, which ``/`` displays.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -35,6 +36,7 @@ from kvnode.replica.methods import POD, Audience, PeerMethod, PodSummary, Reques
 from kvnode.replica.node import NodeContext
 from kvnode.replica.peer_client import call_address
 from kvnode.replica.state.digest_check import DIGEST
+from kvnode.store.commands.cluster import read_backup_time
 from kvnode.wire_limits import ADDRESSES_MAX
 
 QUERY_TIMEOUT_S = 1.0
@@ -199,7 +201,14 @@ def _membership(membership: Membership, node_id: NodeId) -> str:
 
 
 def _own_report(node: NodeContext) -> dict[str, object]:
-    return _report_of(node.conditions.active()) | node.report()
+    connected = node.transport.connected()
+    others = node.raft.membership.voters - {node.raft.id}
+    report = _report_of(node.conditions.active())
+    report["disconnected"] = sorted(voter for voter in others if not connected.get(voter))
+    if node.life.has_data:
+        with suppress(KvnodeError):  # a node with a corrupt file must still report its conditions
+            report["last_backup"] = read_backup_time(node.store.engine.get) / 1000
+    return report | node.report()
 
 
 def _report_of(conditions: list[ActiveCondition]) -> dict[str, object]:
@@ -226,7 +235,12 @@ def _with_report(row: PodStatus, report: Any) -> PodStatus:
         latency = tuple([(float(bound), int(count)) for bound, count in report["latency"]])
         problem, warning = str(report["problem"]), str(report.get("warning", ""))
         findings = tuple(map(_counted_finding, report.get("findings", ())))
+        disconnected, last_backup = report.get("disconnected"), report.get("last_backup")
+        settings = tuple([(str(name), str(value)) for name, value in report.get("settings", ())])
         return row._replace(
+            disconnected=None if disconnected is None else tuple(map(str, disconnected)),
+            last_backup=None if last_backup is None else float(last_backup),
+            settings=settings,
             build=str(report.get("build", "")),
             conditions=conditions,
             findings=findings,
@@ -257,7 +271,7 @@ def _row(address: str, value: _Response[PodSummary | None], error: KvnodeError |
         address=address, reachable=True, error="", name=hello.name, node_id=hello.node_id,
         cluster_id=hello.cluster_id, role=summary.role, term=summary.term,
         applied_index=summary.applied_index, lag=0, keys=summary.keys, digest_index=0, digest="",
-        version=version_of(hello.version), level=hello.level,
+        version=version_of(hello.version), level=hello.level, acl_mode=hello.acl_mode,
     )  # fmt: skip
 
 

@@ -11,10 +11,10 @@ const LEVELS = { leader: "accent", follower: "passing", "read-replica": "passing
 export const roleBadge = ({ role }) => badge(LEVELS[role] ?? "warning", role);
 export const numberColumn = (heading, field) => [heading, (member) => (member.reachable ? member[field].toLocaleString() : ""), "number"];
 
-export function clusterTiles({ members, reachable, up, leader, quorum, tolerance }, href) {
+export function clusterTiles({ members, problems, reachable, up, leader, quorum, tolerance }, href) {
   const margin = tolerance < 0 ? `${counted(quorum, "voter")} needed for a quorum`
     : tolerance ? `tolerates ${counted(tolerance, "failure")}` : "tolerates no failure";
-  const level = tolerance < 0 ? "critical" : reachable.length < members.length ? "warning" : "passing";
+  const level = tolerance < 0 ? "critical" : problems.length || reachable.length < members.length ? "warning" : "passing";
   return [
     tile("Leader", leader?.name ?? "none", leader ? `term ${leader.term.toLocaleString()}` : "writes fail", { href, level: leader ? "" : "critical" }),
     tile("Members", `${up.length} of ${members.length}`, margin, { href, level }),

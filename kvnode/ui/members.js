@@ -5,11 +5,11 @@ import { getJson } from "./api.js";
 const ROLES = { pre_candidate: "candidate" };
 
 // Returns the `members` as the serving node reaches them, the `leader`, the number of further voter failures that
-// the cluster survives (`tolerance`), whether the members' data `differs`, and the `problems` and `warnings` of
-// `kvnode status`. A member that is not `reachable` by a new connection may still be `up` in Raft's view.
+// the cluster survives (`tolerance`), whether the members' data `differs`, and the `problems`, `warnings` and
+// `notes` of `kvnode status`. A member that is not `reachable` by a new connection may still be `up` in Raft's view.
 export async function readCluster() {
   // Unlike the Raft configuration, this route is served however long the cluster has been without a leader.
-  const { members, problems, warnings = [], leader: leaderName } = await getJson("api/cluster");
+  const { members, problems, warnings = [], notes = [], tolerance, leader: leaderName } = await getJson("api/cluster");
   for (const member of members) {
     member.membership ??= member.role === "read-replica" ? "" : "voter"; // older versions omit it
     member.isVoter = member.membership === "voter";
@@ -28,11 +28,12 @@ export async function readCluster() {
     members,
     problems,
     warnings,
+    notes,
     reachable,
     up,
     leader,
     quorum,
-    tolerance: members.filter((member) => member.isVoter && member.up).length - quorum,
+    tolerance: tolerance ?? members.filter((member) => member.isVoter && member.up).length - quorum, // older versions omit it
     differs: new Set(reachable.map(({ digest }) => digest).filter(Boolean)).size > 1,
   };
 }

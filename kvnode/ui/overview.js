@@ -11,8 +11,9 @@ import { may } from "./permissions.js";
 const PROBLEMS_MAX = 5;
 const SERVICES_MAX = 6;
 
+const row = (level, content) => make("li", { className: level }, make("span", { className: `dot ${level}` }), content);
+
 function problemList({ problems, isComplete }) {
-  const row = (level, content) => make("li", { className: level }, make("span", { className: `dot ${level}` }), content);
   if (!problems.length) {
     return [isComplete ? row("passing", "All members, services and nodes are healthy.") : row("", "No problems among what your token can see.")];
   }
@@ -49,7 +50,7 @@ function draw(health) {
   const { cluster, services } = health;
   const unknown = (label) => tile(label, "–", may.readCluster ? "unavailable" : "needs operator:read");
   const newest = cluster?.leader?.reachable ? cluster.leader : cluster?.reachable[0];
-  redraw($("problems"), ...problemList(health));
+  redraw($("problems"), ...problemList(health), ...(cluster?.notes ?? []).map((note) => row("", note)));
   redraw($("tiles"),
     ...cluster ? clusterTiles(cluster, "#cluster") : [unknown("Leader"), unknown("Members")],
     ...catalogTiles(health),

@@ -8,6 +8,6 @@ from kvnode.replica.pods import UNREACHABLE
 
 def test_pod_has_exactly_the_declared_fields() -> None:
     condition = ActiveCondition("hot", "warning", "rack 7 is hot")
-    pod = as_document(UNREACHABLE._replace(conditions=(condition,)))
+    pod = as_document(UNREACHABLE._replace(conditions=(condition,), disconnected=(), last_backup=0))
     assert list(pod) == list(PodJson.__annotations__)
     assert list(pod["conditions"][0]) == list(ConditionJson.__annotations__)

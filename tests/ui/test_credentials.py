@@ -57,7 +57,7 @@ async def test_failed_handshakes_are_not_reported_as_a_lost_quorum(
         await cluster.ready()
         leader = await cluster.leader()
         follower = cluster.others(leader)[0]
-        degraded = f"DEGRADED: {leader.name} is the leader, and 1 voter can fail"
+        degraded = f"DEGRADED: {leader.name} is the leader, and no voter can fail"
 
         reissue(55 / 86400)
         code, _ = await status_with(
@@ -73,7 +73,7 @@ async def test_failed_handshakes_are_not_reported_as_a_lost_quorum(
         await cluster.write(follower, "a", "1")
         await tab.open(f"{follower.url}/ui/#overview")
         await tab.wait_for_text("Renew the certificates")
-        await tab.wait_for_text("tolerates 1 failure")
+        await tab.wait_for_text("tolerates no failure")
         assert not HARMFUL.search(await tab.run("document.body.innerText"))
 
         reissue(30)

@@ -212,6 +212,7 @@ async def test_leadership_transfer_member_failure_and_quorum_loss(
         cluster.nodes[2].kill()
         await tab.click(".views a[href='#overview']")
         await tab.wait_for_text("kvnode-2 is unreachable")
+        await tab.wait_for_text("Last backup: never.")
         await tab.until(
             "document.getElementById('health').textContent === '2 of 3 members reachable'"
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvnode.catalog.findings import Findings
+from kvnode.config import Config
 from kvnode.http.request_counters import RequestCounters
 from kvnode.process.build_info import build_id
 from kvnode.process.histogram import Histogram
@@ -10,6 +11,7 @@ from kvnode.space.monitor import DiskSpaceMonitor
 
 
 def report(
+    config: Config,
     space: DiskSpaceMonitor,
     volume_bytes: int,
     requests: RequestCounters,
@@ -26,6 +28,7 @@ def report(
         # Earlier releases ignore this key. They would show a warning without applying the ACLs to it.
         "findings": findings.report(),
         "build": build_id(),
+        "settings": _shared_settings(config),
         "free_bytes": space.free or 0,
         "volume_bytes": 0 if space.free is None else max(volume_bytes, space.free),
         "reads": traffic.requests["read"],
@@ -33,3 +36,14 @@ def report(
         "errors": traffic.errors,
         "latency": [list(bucket) for bucket in zip(latency.bounds_s, counts, strict=True)],
     }
+
+
+def _shared_settings(config: Config) -> list[list[str]]:
+    """Return the settings with which one server would reject a request that the others accept."""
+    settings = [
+        ["value_bytes_max", str(config.value_bytes_max)],
+        ["session_ttl_min_s", str(float(config.session_ttl_min_s))],
+    ]
+    if config.dns_port >= 0:
+        settings.append(["dns_domain", config.dns_domain.strip(".").lower()])
+    return settings

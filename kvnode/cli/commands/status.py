@@ -16,7 +16,7 @@ from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.durations import duration_option
 from kvnode.cli.formatting import table
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, emit_line, emit_text
-from kvnode.diagnosis import Diagnosis, is_up, is_voter, tolerance
+from kvnode.diagnosis import Diagnosis, is_up, is_voter
 from kvnode.net.documents.pods import PodJson
 from kvnode.net.documents.usage import LimitJson
 from kvnode.process.histogram import quantile
@@ -45,6 +45,7 @@ def status(
 
     This works without a leader. Lag is counted in log entries. With ACLs, the token needs operator:read.
     Exits with 1 if there is a problem. A warning, such as a certificate that expires soon, is not a problem.
+    The number of voters that can fail counts only those that store writes and reach each other.
 
     Examples: kvnode status · kvnode status --watch
     """
@@ -103,11 +104,14 @@ def as_json(found: Diagnosis) -> dict[str, object]:
         "problems": [problem._asdict() for problem in found.problems],
         "warnings": found.warnings,
         "limits": found.limits,
+        "failure_tolerance": max(0, found.tolerance),
+        "last_backup": found.last_backup,
+        "notes": found.notes(time.time()),
     }
 
 
 def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
-    """Return a headline, a table of the nodes, the problems, the warnings and the client limits."""
+    """Return a headline, a table of the nodes, the problems, warnings, client limits and notes."""
     parts = [_headline(found) + "\n"]
     if found.nodes:
         columns: dict[str, Callable[[PodJson], object]] = {
@@ -136,6 +140,8 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
         parts.append("".join(f"Warning: {warning}\n" for warning in found.warnings))
     if found.limits:
         parts.append("".join(map(_limit_line, found.limits)))
+    if notes := found.notes(time.time()):
+        parts.append("".join(f"{note}\n" for note in notes))
     return "\n".join(parts)
 
 
@@ -153,7 +159,7 @@ def _headline(found: Diagnosis) -> str:
         )
     if not found.nodes:
         return "UNKNOWN: the node is ready, but the state of the others is not available."
-    state, spare = "DEGRADED" if found.problems else "Healthy", tolerance(found.nodes)
+    state, spare = "DEGRADED" if found.problems else "Healthy", found.tolerance
     if spare < 0:
         return f"{state}: {found.leader} is the leader, but the queried node reaches no majority."
     margin = f"{spare} voter{'s' * (spare > 1)} can fail" if spare else "no voter can fail"

@@ -44,3 +44,5 @@ class PodJson(TypedDict):
     contact: NotRequired[str]
     conditions: NotRequired[list[ConditionJson]]
     build: NotRequired[str]
+    disconnected: NotRequired[Sequence[str]]
+    last_backup: NotRequired[float]

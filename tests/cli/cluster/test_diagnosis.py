@@ -11,9 +11,11 @@ import pytest
 from kvnode.cli.cluster.diagnosis import problems_from_probe, widest_view
 from kvnode.cli.commands.status import as_json, as_text, traffic
 from kvnode.client.failures import not_connected
-from kvnode.diagnosis import Diagnosis, analyze
+from kvnode.conditions import DECLARED
+from kvnode.diagnosis import UNRELIABLE_VOTER_CODES, Diagnosis, analyze
 from kvnode.errors import PermissionDenied, Timeout
 from kvnode.replica.pods import UNREACHABLE
+from scripts import condition_docs
 
 DOWN = {"reachable": False, "error": "refused", "role": "", "version": "", "digest": ""}
 EXPIRED = "10.0.0.1:8300: its certificate was rejected: certificate has expired"
@@ -30,7 +32,7 @@ def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
     """Return three healthy voters, of which n0 leads, with one set of changes each."""
     healthy = UNREACHABLE._replace(
         reachable=True, membership="voter", voters=3, version="1", digest="a", free_bytes=2**30,
-        volume_bytes=2**31,
+        volume_bytes=2**31, disconnected=(),
     )._asdict()  # fmt: skip
     return [
         healthy
@@ -70,7 +72,7 @@ def test_failed_probes_do_not_hide_a_working_quorum(error: str, advice: str) -> 
     active = DOWN | {"error": error, "contact": "active"}
     found = pods(active | {"role": "leader"}, {"contact": "active"}, active | {"role": "follower"})
     text = as_text(analyze(found))
-    assert text.startswith("DEGRADED: n0 is the leader, and 1 voter can fail")
+    assert text.startswith("DEGRADED: n0 is the leader, and no voter can fail")
     assert text.count(advice) == text.count("Restart no node") == 2
     assert not re.search("recover|remove-peer|Start ", text)
 
@@ -119,6 +121,35 @@ def test_voter_that_the_leader_does_not_hear_gives_no_tolerance() -> None:
     )
     assert text.startswith("DEGRADED: n0 is the leader, and no voter can fail")
     assert "n2 is running, but the leader does not hear from it" in text
+
+
+@pytest.mark.parametrize(
+    ("change", "tolerance"),
+    [
+        ({"disconnected": ["2"]}, 0),
+        ({"disconnected": ["a removed voter"]}, 1),
+        ({"lag": 5000}, 0),
+        ({"lag": 500}, 1),
+        ({"problem": "the volume is full"}, 0),
+        ({"free_bytes": 2**20}, 1),
+    ],
+)
+def test_only_connected_voters_that_store_entries_count(change, tolerance: int) -> None:
+    assert as_json(analyze(pods({}, change)))["failure_tolerance"] == tolerance
+
+
+def test_conditions_that_exclude_a_voter_are_declared() -> None:
+    condition_docs.page()  # imports every declaration
+    assert DECLARED.keys() >= UNRELIABLE_VOTER_CODES
+
+
+def test_members_before_0_9_0_add_one_note_and_change_no_verdict() -> None:
+    old = {"disconnected": None}
+    diagnosis = analyze(pods({}, old, old))
+    assert as_text(diagnosis).startswith("Healthy: n0 is the leader, and 1 voter can fail")
+    (note,) = as_json(diagnosis)["notes"]
+    assert "are not checked on n1, n2." in note
+    assert diagnosis.problems == diagnosis.warnings == []
 
 
 def test_warning_leaves_the_cluster_healthy() -> None:

@@ -18,6 +18,7 @@ from kvnode.http.operations import Request
 from kvnode.http.parameters import Parameter
 from kvnode.http.route_permissions import OPERATOR_READ
 from kvnode.http.router import Route, every_request, operator_route
+from kvnode.http.routes.operations.pod_comparison import with_differences
 from kvnode.net.documents.pods import PodJson
 from kvnode.replica.facade import PodStatus
 from kvnode.replica.futures import wait_for
@@ -54,7 +55,7 @@ def pods_json(pods: list[PodStatus], request: Request) -> list[PodJson]:
     for pod in pods:
         counts.update(dict(pod.findings))
     documents = []
-    for pod in pods:
+    for pod in with_differences(pods):
         lines = pod.warning.splitlines()
         for finding, _ in pod.findings:
             if counts.pop(finding, 0) >= finding.threshold:
@@ -64,9 +65,9 @@ def pods_json(pods: list[PodStatus], request: Request) -> list[PodJson]:
 
 
 def as_document(pod: PodStatus) -> PodJson:
-    """Describe one pod, without its findings."""
-    document = pod._asdict()
-    del document["findings"]
+    """Describe one pod, without its findings, its settings and the fields that it has not reported."""
+    document = {name: value for name, value in pod._asdict().items() if value is not None}
+    del document["findings"], document["acl_mode"], document["settings"]
     document["conditions"] = [each._asdict() | {"remedy": each.remedy} for each in pod.conditions]
     return cast(PodJson, document)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from functools import partial
 
 from kvnode.acl.rules import Access
@@ -35,6 +36,8 @@ async def _cluster(context: HttpContext, request: Request) -> Response:
         "leader": diagnosis.leader,
         "problems": [problem._asdict() for problem in diagnosis.problems],
         "warnings": diagnosis.warnings,
+        "tolerance": diagnosis.tolerance,
+        "notes": diagnosis.notes(time.time()),
     }
     return Response(200, JSON_TYPE, dump_json(body))
 
