@@ -34,12 +34,12 @@ _PROBE_TIMEOUT = aiohttp.ClientTimeout(total=PROBE_S)
 """Keeps a paused or partitioned node from using up the deadline of a wait."""
 LONG_TIMEOUTS = ["--request-timeout-s=60", "--leader-wait-s=60", "--election-timeout-ms=5000"]
 """Flags for a cluster that suffers no faults, so that a busy machine causes no timeout or election."""
-_ACL_FLAGS = [
+ACL_FLAGS = [
     "--acl-enabled",
     "--acl-default-policy=deny",
     f"--acl-initial-management={MANAGEMENT}",
 ]
-_ENVIRONMENT = {
+ENVIRONMENT = {
     **{name: os.environ[name] for name in os.environ if not name.startswith("KVNODE_")},
     "PYTHONFAULTHANDLER": "1",  # after a crash in C code the log shows where each thread was
 }
@@ -227,7 +227,7 @@ class Node(NodeProcess):
             "--log-format", "json",
             *self.flags,
         ]  # fmt: skip
-        environment = {**_ENVIRONMENT, **self.environment}
+        environment = {**ENVIRONMENT, **self.environment}
         with self.log.open("ab") as log:
             if self.module == ("kvnode",) and not self.wrapper:
                 self.process = launch(words, log.fileno(), environment, self.machine_pid)
@@ -451,7 +451,7 @@ def cluster_nodes(
     With ``tls``, they use these files for HTTPS and for their peers. With ``acls``, they deny by default,
     and requests have the management token.
     """
-    security = [*(tls.flags if tls else []), *(_ACL_FLAGS if acls else [])]
+    security = [*(tls.flags if tls else []), *(ACL_FLAGS if acls else [])]
     ports = free_ports(2 * count)
     joins = [f"--retry-join=127.0.0.1:{port}" for port in ports[count:]]
     return [
