@@ -192,7 +192,7 @@ class PodStatus(NamedTuple):
     term: int
     applied_index: int
     lag: int
-    """The number of entries by which this pod trails the most advanced pod."""
+    """The number of entries by which this pod trails the most advanced pod, as of its report."""
     keys: int
     digest_index: int
     """The newest index that every reachable pod has applied, or 0 if ``digest`` is empty."""

@@ -204,6 +204,7 @@ def _own_report(node: NodeContext) -> dict[str, object]:
     connected = node.transport.connected()
     others = node.raft.membership.voters - {node.raft.id}
     report = _report_of(node.conditions.active())
+    report["applied_index"] = node.store.applied_index
     report["disconnected"] = sorted(voter for voter in others if not connected.get(voter))
     if node.life.has_data:
         with suppress(KvnodeError):  # a node with a corrupt file must still report its conditions
@@ -237,7 +238,10 @@ def _with_report(row: PodStatus, report: Any) -> PodStatus:
         findings = tuple(map(_counted_finding, report.get("findings", ())))
         disconnected, last_backup = report.get("disconnected"), report.get("last_backup")
         settings = tuple([(str(name), str(value)) for name, value in report.get("settings", ())])
+        # The pods respond at different times, so on a busy cluster the first one seems to trail the last.
+        progress = max(0, int(report.get("applied_index", 0)) - row.applied_index)
         return row._replace(
+            lag=max(0, row.lag - progress),
             disconnected=None if disconnected is None else tuple(map(str, disconnected)),
             last_backup=None if last_backup is None else float(last_backup),
             settings=settings,
@@ -304,8 +308,8 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
 
     def finish_if_complete() -> None:
         if len(digests) == len(ours) and len(reports) == expected:
-            complete = [_with_report(row, reports.get(row.address)) for row in unique]
-            done([_finish(row, digests, common, newest) for row in complete], None)
+            compared = [_finish(row, digests, common, newest) for row in unique]
+            done([_with_report(row, reports.get(row.address)) for row in compared], None)
 
     def on_report(address: str, value: _Response[object], _error: KvnodeError | None) -> None:
         missing = _REPORT_MISSING.with_message("its report did not arrive, so its state is unknown")

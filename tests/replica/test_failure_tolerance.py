@@ -84,6 +84,22 @@ def test_voter_whose_disk_hangs_does_not_count() -> None:
     assert tolerances(cluster) == {0}
 
 
+def test_entries_that_commit_during_the_query_are_not_lag() -> None:
+    cluster = formed()
+    leader = cluster.machines[0]
+    handlers, held = cluster.machines[2].replica.node.handlers, []
+    respond, handlers["pod"] = handlers["pod"], lambda *request: held.append(request)
+    leader.replica.pods((), pods := Completion())
+    cluster.until(lambda: held)
+    writes = [leader.write(b"k") for _ in range(1500)]
+    cluster.until(lambda: writes[-1].calls)
+    cluster.run(0.3)
+    respond(*held[0])
+    cluster.until(lambda: pods.calls)
+    diagnosis = analyze([as_document(pod) for pod in pods.value])
+    assert (diagnosis.problems, diagnosis.tolerance) == ([], 1)
+
+
 def test_voter_with_a_wrong_clock_still_counts() -> None:
     cluster = formed()
     cluster.machines[2].clock_error_s = 100
