@@ -59,7 +59,8 @@ class Release:
         try:
             if (left_s := min(give_up_at, deadline) - time.monotonic()) > 0:
                 await best_effort(self._attempt("is released" if is_lost else ""), left_s)
-            # A retry would find the effect of this attempt, and a late attempt an expired session.
+            # Only this attempt is evidence of a loss, and only while the session is valid. A retry may
+            # find the lock free because this attempt has released it.
             if self._held is not None and time.monotonic() < self._lease.valid_until:
                 self.missed_loss = self._held.missed_loss
         finally:

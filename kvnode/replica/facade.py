@@ -322,7 +322,7 @@ class ReplicaFacade(Protocol):
         ...
 
     def is_applying(self) -> bool:
-        """Return whether applying the committed entries takes more than one event-loop iteration."""
+        """Return whether committed entries, or a restore, remain to be applied in later iterations."""
         ...
 
     def write(self, command: Command, done: Done[Result]) -> None:

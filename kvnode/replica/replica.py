@@ -359,7 +359,7 @@ class Replica:
         return self.is_new or self.consensus.fitness.should_shed_clients
 
     def is_applying(self) -> bool:
-        """Return whether applying the committed entries takes more than one event-loop iteration."""
+        """Return whether committed entries, or a restore, remain to be applied in later iterations."""
         return self.storage.applier.is_busy
 
     @property

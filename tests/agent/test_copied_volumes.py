@@ -292,7 +292,7 @@ async def test_old_volume_without_a_running_original_is_marked_and_rebuilt(
         assert await node.exited() == 1
         first, second = node.events("node_must_stop", "node_cannot_start")
         assert "--heal-corruption, or with an empty data directory" in first["error"]
-        assert "if this node is a copy" in second["advice"]
+        assert "If this node is a copy" in second["advice"]
         assert (first["reason"], second["reason"]) == ("VolumeRolledBack", "CorruptLog")
         assert (node.data / "DAMAGED").exists()
         assert not (node.data / "COPY").exists()
@@ -397,6 +397,21 @@ async def test_copy_waits_for_its_original_to_stop_only_once_and_only_if_it_is_c
             patch(copy, "endless_takeover_wait")
             assert "is running at" in await rejection(copy)
         await check_unharmed(cluster, originals)
+
+
+@pytest.mark.integration
+async def test_copy_does_not_wait_for_an_original_that_has_restarted_since(tmp_path: Path) -> None:
+    """The copy has all entries, but the original's process has not started on its directory."""
+    async with running(cluster_nodes(tmp_path)) as cluster:
+        await cluster.ready()
+        original = cluster.others(await cluster.leader())[0]
+        original.kill()
+        identity = (original.data / "identity.json").read_text()
+        await restart(cluster, original)
+        (copy,) = copy_nodes(cluster, original)
+        (copy.data / "identity.json").write_text(identity)
+        patch(copy, "endless_takeover_wait")
+        assert "is running at" in await rejection(copy)
 
 
 @pytest.mark.integration

@@ -23,11 +23,11 @@ from kvnode.errors import (
 )
 
 _IDENTITY_PAGE: Final = "docs/operations/identity.md"
-_UNLESS_COPY: Final = (
-    "if this node is a copy of another one, stop it for good, because a rebuilt copy takes its original's "
-    f"seat; see {_IDENTITY_PAGE}. Otherwise:"
+_NOT_FOR_COPIES: Final = (
+    "If this node is a copy of another one, stop it for good instead, because a rebuilt copy takes its "
+    f"original's seat; see {_IDENTITY_PAGE}"
 )
-"""Precedes every advice to heal, because a later start cannot tell why the directory was marked."""
+"""Follows every advice to heal, because a later start cannot tell why the directory was marked."""
 
 
 def _is_forbidden(error: MustStop) -> bool:
@@ -57,23 +57,24 @@ def advice(error: MustStop, config: Config) -> str:
             )
         case CorruptLog() if config.heal_corruption:
             return (
-                f"{_UNLESS_COPY} the node quarantines its data inside {config.data_dir} and joins as a new "
+                f"the node quarantines its data inside {config.data_dir} and joins as a new "
                 "member if the other nodes have a leader. If not, it logs healing_refused with the reason; "
-                "keep the files then, because they may be the only copy"
+                f"keep the files then, because they may be the only copy. {_NOT_FOR_COPIES}"
             )
         case CorruptLog():
             return (
-                f"{_UNLESS_COPY} if the other nodes have a leader, start this node with --heal-corruption. "
+                "if the other nodes have a leader, start this node with --heal-corruption. "
                 f"It quarantines its data inside {config.data_dir}, joins as a new member and copies the "
-                "data again. If they have none, keep the files, because they may be the only copy"
+                "data again. If they have none, keep the files, because they may be the only copy. "
+                f"{_NOT_FOR_COPIES}"
             )
         case DirectoryInUse():
             return f"stop the other process, or give this one a --data-dir other than {config.data_dir}"
         case CopiedDirectory():
             return (
                 "if this node is the copy, stop it for good, and see Make a staging copy in "
-                "docs/operations/backup.md. If it is the original, a copy has taken its seat: stop that "
-                f"process for good, delete the file COPY in {config.data_dir}, and start this node with "
+                "docs/operations/backup.md. If it is the original, a copy has taken its seat: stop the "
+                f"copy for good, delete the file COPY in {config.data_dir}, and start this node with "
                 f"--heal-corruption. For a node that has moved, see {_IDENTITY_PAGE}"
             )
         case DirectoryTooNew() | VersionTooOld():

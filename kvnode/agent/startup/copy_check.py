@@ -18,8 +18,8 @@ rejection therefore leaves a ``copy_marker``.
 
 If the locks of a shared volume are local to each host, the other process may be this one's predecessor in
 the same directory. It then stops within ``TAKEOVER_WAIT_S`` (``disk.lock``), whereas the original of a copy
-keeps running. An original that happens to stop during that wait is replaced, but only by a copy that has all
-of its entries and has not been rejected before.
+keeps running. An original that happens to stop during that wait is replaced, as if it had been down from the
+start. Only a copy that had all of its entries at the first search, and was not rejected before, waits at all.
 """
 
 from __future__ import annotations
@@ -217,9 +217,9 @@ class CopyCheck:
     def _reject_copy(self, findings: _Findings) -> None:
         """The messages do not call this volume the copy, because a copy may have displaced its original."""
         directory, name, marker = self._config.data_dir, self._record.name, self._marker
-        with suppress(DiskFailed):
-            self._data_dir.watch_epoch()  # a later process in this directory is not an original
         if originals := findings.current_originals:
+            with suppress(DiskFailed):
+                self._data_dir.watch_epoch()  # a later process in this directory is not an original
             addresses = {*marker.addresses, *(each.reported_at for each in originals)}
             applied_index = max(each.applied_index for each in originals)
             address = originals[0].address

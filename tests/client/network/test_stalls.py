@@ -55,6 +55,27 @@ async def test_blocking_query_moves_other_requests_only_from_a_frozen_node(is_fr
     assert hosts[-2:] == ["second", "second" if is_frozen else "first"]
 
 
+async def test_watches_follow_the_other_requests_when_those_fail_over() -> None:
+    hosts = []
+
+    async def send(request: Outgoing, timeout_s: float) -> Reply:
+        hosts.append(request.url.host)
+        if request.url.host == "first" and "index" in request.url.query:
+            await asyncio.sleep(timeout_s)
+            raise Timeout("no response in time", took_effect="unknown")
+        if request.url.host == "first" and request.url.name == "a":
+            raise PeerUnreachable("the connection was refused")
+        return Reply(404, {"X-Kvnode-Node": "node", "X-Consul-Index": "2"}, b"")
+
+    async with KvnodeClient("first,second", timeout_s=1) as kv:
+        kv.requester._once = send
+        with pytest.raises(Timeout):
+            await kv.read("a", index=1, wait_s=1)
+        await kv.get("a")
+        await kv.read("a", index=1, wait_s=1)
+    assert hosts[-3:] == ["first", "second", "second"]
+
+
 async def test_release_fails_over_from_a_frozen_node(address: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         addresses = [address, f"127.0.0.1:{frozen.getsockname()[1]}"]

@@ -36,9 +36,9 @@ KNOWN_MAX: Final = 1024
 """When this many nodes are tracked, those that are not members are dropped."""
 ROLLED_BACK: Final = (
     "the other members have seen newer data of this node than its volume holds: an old copy of the volume "
-    "was brought back, or two processes live on copies of it. Unless this node is a clone, rebuild it while "
-    "the others have a leader: start it with --heal-corruption, or with an empty data directory. They may "
-    "now reject its newer volume too"
+    "was brought back, or two processes live on copies of it. Unless this node is a copy, rebuild it while "
+    "the others have a leader: start it with --heal-corruption, or with an empty data directory. Bringing "
+    "the newer volume back may not help"
 )
 
 PROBE_TIMEOUT_S: Final = 1.0
