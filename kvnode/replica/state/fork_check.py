@@ -261,7 +261,8 @@ class ForkCheck:
         node = self._node
         text = (
             f"{evidence}. The other servers were probably started on old copies of their volumes, so this "
-            "node may hold the only copy of some writes: see docs/operations/disaster-recovery.md"
+            "node may hold the only copy of some writes. A rebuild does not bring them back, so first see "
+            "docs/operations/identity.md"
         )
         if node.is_read_replica:
             node.rejoin(text)
