@@ -34,6 +34,8 @@ def start_errors(running: Config, loaded: LoadedConfig) -> list[str]:
     errors = value_problems(loaded._replace(definitions=()))
     if _files_of(loaded.config) != _files_of(running):
         errors += file_problems(loaded.config)
+    if path := loaded.config.peer_secret_file:  # it may be the secret itself
+        errors = [error.replace(f"cannot read {path}:", "cannot read it:") for error in errors]
     return errors
 
 

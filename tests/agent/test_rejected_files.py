@@ -45,7 +45,7 @@ def test_message_names_the_file_but_no_misplaced_secret(
     ("change", "error"),
     [
         ("--retry-join=a:0", "retry-join"),
-        ("--peer-secret-file=/missing/new", "/missing/new"),
+        ("--peer-secret-file=/missing/new", "--peer-secret-file: cannot read it: No such file"),
         ("--value-bytes-max=1MiB", ""),
         ("--hcl=service { port = 1 }", ""),  # a node starts despite an invalid service
     ],

@@ -154,5 +154,6 @@ def test_pages_secure_three_hosts_and_replace_one(tmp_path: Path) -> None:
         await_output(check.strip(), r"(?m)^n4 .* true ")
         assert run_example(leave.strip(), admin, tmp_path).code == 0
         assert retired.process.wait(HANG_S) == 0
-        await_output(check_gone.strip(), r"^Healthy.*\n\nname.*\nn2 .*\nn3 .*\nn4 .*\n$")
+        members = r"^Healthy.*\n\nname.*\nn2 .*\nn3 .*\nn4 .*\n\nLast backup: never\.\n$"
+        await_output(check_gone.strip(), members)
         check_load_balancer(tmp_path, http, admin)

@@ -36,6 +36,16 @@ def test_every_voter_of_a_sound_cluster_counts(count: int, tolerance: int) -> No
     assert tolerances(formed(count)) == {tolerance}
 
 
+@pytest.mark.parametrize(("source", "target"), [(1, 2), (2, 1)])
+def test_missing_connection_counts_in_either_direction(source: int, target: int) -> None:
+    cluster = formed()
+    pods = sorted(diagnose(cluster, cluster.machines[0]).nodes, key=lambda pod: pod["name"])
+    pods[source]["disconnected"] = [pods[target]["node_id"]]
+    diagnosis = analyze(pods)
+    assert diagnosis.tolerance == 0
+    assert diagnosis.problems[0].summary.startswith(f"n{source} has no connection to n{target}")
+
+
 def test_followers_that_cannot_reach_each_other_are_a_problem_until_they_can() -> None:
     cluster = formed()
     cluster.network.cut("n1", "n2")
