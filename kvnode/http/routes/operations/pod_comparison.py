@@ -27,7 +27,7 @@ _SETTING_DIFFERS: Final = declare(
     Severity.WARNING,
     meaning="The server's `value_bytes_max`, `session_ttl_min_s` or `dns_domain` is not that of most "
     "servers, so a request may succeed at one and fail at another. The gauge omits this code.",
-    remedy="Give all servers the same value; GET /settings lists them.",
+    remedy="Give all servers the same value. The route /settings lists their values.",
 )
 
 
