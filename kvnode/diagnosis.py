@@ -246,8 +246,8 @@ def _link_problems(voters: list[PodJson]) -> Iterator[Problem]:
         source, target = (a, b) if _lacks_connection(a, b) else (b, a)
         yield Problem(
             f"{source['name']} has no connection to {target['name']}, so only one counts toward a quorum.",
-            f"One may be starting. If this persists, check the firewall between them; {source['name']} logs "
-            "the error as peer_unreachable.",
+            "One may be starting. If this persists, check the firewall between them, and their certificates "
+            f"and secrets; {source['name']} logs the error as peer_unreachable.",
         )
 
 

@@ -677,7 +677,7 @@ class Agent:
             _LOG.error("reload_refused", error=str(error))
             self._config_errors = [str(error)]
             return [f"the configuration was not reloaded: {error}"]
-        self._config_errors = start_errors(self._config, loaded)
+        self._config_errors = start_errors(self._config, loaded, self._security.advertised_host())
         problem = self._logs.reopen()
         self._logs.set_level(loaded.config.log_level)
         if self._access is not None:

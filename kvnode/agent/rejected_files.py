@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvnode.agent.startup.preflight import file_problems, value_problems
-from kvnode.agent.tasks.security import tls_files
+from kvnode.agent.tasks.security import peer_name_error, tls_files
 from kvnode.conditions import Severity, declare
-from kvnode.config import Config, LoadedConfig
+from kvnode.config import Config, LoadedConfig, SettingError
+from kvnode.tls.contexts import build
 
 RELOAD_REFUSED: Final = declare(
     "reload_refused",
@@ -25,22 +26,34 @@ _QUOTED: Final = re.compile(r"""(?<!\w)(['"])(?:\\.|(?!\1).)*\1|(?<=or \{ after 
 _CHARACTERS_MAX: Final = 1000
 
 
-def start_errors(running: Config, loaded: LoadedConfig) -> list[str]:
+def start_errors(running: Config, loaded: LoadedConfig, host_for_peers: str = "") -> list[str]:
     """Return why a node would not start with settings that a reload has read but not applied.
 
     Invalid services and checks prevent no start. The files in use are left to ``Security``, which notices
-    their repair without another reload.
+    their repair without another reload. Without ``host_for_peers``, no peer verifies the certificate.
     """
+    config = loaded.config
     errors = value_problems(loaded._replace(definitions=()))
-    if _files_of(loaded.config) != _files_of(running):
-        errors += file_problems(loaded.config)
-    if path := loaded.config.peer_secret_file:  # it may be the secret itself
+    if _security_of(config) != _security_of(running):
+        errors += file_problems(config) or _name_problems(config, host_for_peers)
+    if path := config.peer_secret_file:  # it may be the secret itself
         errors = [error.replace(f"cannot read {path}:", "cannot read it:") for error in errors]
     return errors
 
 
-def _files_of(config: Config) -> object:
-    return tls_files(config), config.peer_secret_file
+def _security_of(config: Config) -> object:
+    return tls_files(config), config.tls_server_name, config.peer_secret_file
+
+
+def _name_problems(config: Config, host_for_peers: str) -> list[str]:
+    if not (config.tls_cert_file and host_for_peers):
+        return []
+    try:
+        leaf = build(tls_files(config)).leaf
+    except SettingError as error:  # the files have changed since ``file_problems``
+        return [str(error)]
+    name_error = peer_name_error(config, leaf, config.tls_server_name or host_for_peers)
+    return [name_error] if name_error else []
 
 
 def describe_rejections(config_errors: Iterable[str], file_errors: Iterable[str]) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,27 @@ def test_settings_that_a_reload_does_not_apply_are_checked(change: str, error: s
     flags = ["--data-dir=d", "--peer-secret-file=/missing/in-use"]
     errors = start_errors(load(flags, {}).config, load([*flags, change], {}))
     assert [error in each for each in errors] == [True] * bool(error)
+
+
+@pytest.mark.parametrize(
+    ("change", "host", "is_reported"),
+    [
+        ("--tls-cert-file={renewed}", "n1", True),
+        ("--tls-server-name=other", "n1", True),
+        ("--tls-server-name=other", "", False),  # the node is its cluster's only member
+        ("--tls-server-name=old", "n1", False),
+    ],
+)
+def test_new_path_or_name_must_satisfy_the_peers(
+    tmp_path: Path, files: Files, change: str, host: str, is_reported: bool
+) -> None:
+    files.issue(hosts=("old",))
+    renewed = shutil.copy(files.cert, tmp_path / "renewed.crt")
+    flags = ["--data-dir=d", f"--tls-cert-file={files.cert}", f"--tls-key-file={files.key}"]
+    flags += [f"--tls-ca-file={files.ca}", "--tls-server-name=server.kvnode"]
+    loaded = load([*flags, change.format(renewed=renewed)], {})
+    errors = start_errors(load(flags, {}).config, loaded, host)
+    assert ["which the other nodes verify" in each for each in errors] == [True] * is_reported
 
 
 async def reload(*nodes: Node) -> set[int]:
