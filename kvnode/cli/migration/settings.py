@@ -24,6 +24,8 @@ _NEEDS: Final = {
 _CONSUL_LIMITS: Final = {"txn_ops_max": 64, "event_bytes_max": 512}
 """Limits that every version of Consul allows, and that only kvnode can lower."""
 _BOTH_PROTOCOLS: Final = ["http", "https"]
+_PROTOCOLS: Final = {"client": "http", "tls_client": "https"}
+"""The protocol whose exposure is compared under the name of each address setting."""
 _DNS_TOKEN: Final = "ACLTokens.ACLDNSToken"
 
 
@@ -59,8 +61,6 @@ def _differences(
     theirs: Record, member: Member, consul: ConsulInventory
 ) -> Iterator[MigrationFinding]:
     ours = _kvnode_values(member.settings)
-    if ours["tls_cert_file"] == _BOTH_PROTOCOLS:
-        theirs = {**theirs, **_consul_exposure_by_port(consul)}
     is_successor = _is_successor(member, consul)
     replaces_another = (
         not (is_successor or member.is_server) and member.name in consul.client_agents
@@ -72,6 +72,12 @@ def _differences(
             continue
         if is_successor and rule.is_cluster_wide and _is_default(name, theirs[name]):
             continue  # Consul's agent leaves it to the servers
+        if name == "client" and ours[name] and theirs["tls_verify_clients"]:
+            yield problem(
+                "only kvnode serves plain HTTP beyond loopback, which bypasses the client certificates "
+                "that Consul requires; set client to 127.0.0.1, and tls_client to the address for HTTPS"
+            )
+            continue
         blocks = rule.blocks_on_host if is_successor and rule.blocks_on_host else rule.blocks
         yield difference(
             _describe(name, theirs[name], ours[name]), blocks=blocks(theirs[name], ours[name])
@@ -141,7 +147,8 @@ def _consul_listeners(consul: ConsulInventory) -> Record:
         verifies_clients = config["VerifyIncoming"] or config["VerifyIncomingHTTPS"]
         verifies_peers = config["VerifyIncoming"] or config["VerifyIncomingRPC"]
     return {
-        "client": _is_exposed(addresses["http"] + addresses["https"]),
+        "client": _is_exposed(addresses["http"]),
+        "tls_client": _is_exposed(addresses["https"]),
         "http_port": True,
         "dns_client": _is_exposed(config["DNSAddrs"]),
         "dns_port": bool(config["DNSAddrs"]),
@@ -152,21 +159,13 @@ def _consul_listeners(consul: ConsulInventory) -> Record:
     }
 
 
-def _consul_exposure_by_port(consul: ConsulInventory) -> Record:
-    """Return the values to compare with a member that has an address for each protocol."""
-    return {
-        "client": _is_exposed(consul.config["HTTPAddrs"]),
-        "tls_client": _is_exposed(consul.config["HTTPSAddrs"]),
-    }
-
-
 def _is_exposed(urls: list[str]) -> bool:
     return not all(is_loopback(urlsplit(url).hostname or "") for url in urls)
 
 
 def _kvnode_values(settings: Record) -> Record:
     values = {
-        **settings,
+        **{name: value for name, value in settings.items() if name not in _PROTOCOLS},
         **_kvnode_listeners(settings),
         "dns_client": not is_loopback(settings["dns_client"] or settings["client"]),
         "dns_port": settings["dns_port"] >= 0,
@@ -188,9 +187,14 @@ def _kvnode_listeners(settings: Record) -> Record:
     if has_tls_port:
         is_exposed = not is_loopback(settings["tls_client"] or settings["client"])
         exposure["https"] = is_exposed or exposure.get("https", False)
+    # Remote clients of a protocol that kvnode lacks may have moved to the other, if they can reach it.
+    compared = exposure if any(exposure.values()) else dict.fromkeys(_BOTH_PROTOCOLS, False)
     return {
-        "client": exposure["http"] if "http" in exposure else exposure["https"],
-        "tls_client": exposure.get("https", False),
+        **{
+            name: compared[protocol]
+            for name, protocol in _PROTOCOLS.items()
+            if protocol in compared
+        },
         "http_port": has_http_port or has_tls_port,
         "tls_cert_file": list(exposure),
         "tls_http": "https" in exposure,

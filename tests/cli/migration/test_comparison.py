@@ -200,6 +200,13 @@ BOTH_PORTS = {"tls_cert_file": "tls.crt", "tls_http": False, "tls_port": 8511}
         ([], EXPOSED, BOTH_PORTS | {"http_port": -1, "tls_client": "0.0.0.0"}, ""),
         (LOCAL, [], BOTH_PORTS | {"http_port": -1}, "the protocol"),
         (LOCAL, LOCAL, {}, ""),
+        (LOCAL, EXPOSED, {}, "HTTPS beyond loopback (tls_client) is enabled in Consul"),
+        (LOCAL, EXPOSED, {"client": "0.0.0.0"}, "HTTP beyond loopback (client) is disabled in"),
+        (LOCAL, EXPOSED, {"client": "0.0.0.0", "tls_cert_file": "tls.crt"}, ""),
+        (EXPOSED, EXPOSED, {"client": "0.0.0.0"}, ""),
+        (EXPOSED, EXPOSED, {"client": "0.0.0.0", "tls_cert_file": "tls.crt"}, ""),
+        (EXPOSED, [], BOTH_PORTS | {"client": "0.0.0.0"}, "HTTPS beyond loopback"),
+        ([], LOCAL, BOTH_PORTS | {"tls_http": True, "client": "::", "tls_client": "::1"}, "HTTPS"),
         (LOCAL, LOCAL, {"tls_cert_file": "tls.crt"}, ""),
     ],
 )
@@ -211,6 +218,21 @@ def test_each_port_of_a_host_is_compared(
     findings = compare_clusters(consul, replace(KVNODE, members=members("web1", **settings)))
     problems = messages(findings, Level.PROBLEM)["settings"]
     assert [line[: len(problem)] for line in problems] == ([problem] if problem else [])
+
+
+@pytest.mark.parametrize("is_server", [True, False])
+@pytest.mark.parametrize(
+    ("http", "client", "is_bypassed"),
+    [(LOCAL, "0.0.0.0", True), (LOCAL, "127.0.0.1", False), (EXPOSED, "0.0.0.0", False)],
+)
+def test_plain_port_must_not_bypass_consuls_client_certificates(
+    http: list[str], client: str, is_bypassed: bool, is_server: bool
+) -> None:
+    listeners = {"HTTPAddrs": http, "HTTPSAddrs": EXPOSED, "ServerMode": is_server}
+    consul = replace(CONSUL, config=NEWER_CONSUL | listeners)
+    ours = members("web1", **BOTH_PORTS, client=client, tls_client="::", tls_verify_clients=True)
+    problems = messages(compare_clusters(consul, replace(KVNODE, members=ours)), Level.PROBLEM)
+    assert ["bypasses" in line for line in problems["settings"]] == [True] * is_bypassed
 
 
 def test_member_of_an_earlier_version_is_compared_without_a_tls_port() -> None:
