@@ -55,10 +55,9 @@ IGNORED_VALUES = frozenset(
 """Flags with a value that are reported as having no effect."""
 
 REPLACEMENTS: Final = {
-    "https-port": "; use --tls-port",
     "watches": "; run each handler with consul watch or kvnode kv watch",
 }
-"""Advice that is appended to the notice about an ignored key or flag."""
+"""Advice that is appended to the notice about an ignored key."""
 
 _ANY: Final = object()
 

@@ -21,6 +21,7 @@ _BY_KEY: dict[str, tuple[Setting, int]] = {
     for rank, path in enumerate(dict.fromkeys((*setting.consul_json, setting.name)))
 }
 """The setting and rank of each key. If several keys set the same setting, the highest rank wins."""
+_GENERAL_ADDRESS = ("client", "client_addr")
 _LEVELS_MAX = 4
 
 
@@ -32,6 +33,7 @@ def read_file_keys(
     ranks: dict[str, int] = {}
     for key, raw in _flattened(document, "", where, findings):
         place = f"{key} in {where}"
+        findings.keys.pop(key, None)  # keeps the keys in the order of their last occurrence
         findings.keys[key] = FileValue(raw, place)
         if key == "acl_datacenter":
             raw = True  # naming an ACL datacenter enables ACLs, regardless of acl.enabled
@@ -59,22 +61,27 @@ def read_file_keys(
 
 
 def apply_listeners(
-    found: dict[str, Value], findings: ConfigNotices, *, has_tls_port: bool
+    found: dict[str, Value], findings: ConfigNotices, overrides: Mapping[str, Value]
 ) -> None:
     """Apply Consul's rules for ``ports.https`` and ``addresses`` to the merged settings of all files.
 
-    If the node has a ``tls_port``, that port takes the place of ``ports.https``.
+    If the node has a ``tls_port``, that port takes the place of ``ports.https``. ``overrides`` are the
+    settings from flags and variables.
     """
     keys = findings.keys
+    has_tls_port = overrides.get("tls_port", found.get("tls_port", -1)) != -1
     https, http = keys.get("ports.https"), keys.get("addresses.http")
     general = keys.get("client_addr", FileValue(SETTINGS["client"].default, "client_addr"))
     if https is not None and not has_tls_port:
-        _apply_https_port(found, https, findings.notices)
+        _apply_https_port(found, https, findings)
     if has_tls_port:
         if (own := keys.get("addresses.https")) and own.value:
             found.setdefault("tls_client", convert(SETTINGS["tls_client"], *own))
-        elif http and http.value:  # Consul's HTTPS port stays on client_addr
-            found.setdefault("tls_client", convert(SETTINGS["tls_client"], *general))
+        elif http and http.value:  # Consul's HTTPS port stays on -client or client_addr
+            # found["client"] may already be addresses.http.
+            last = next((keys[key] for key in reversed(keys) if key in _GENERAL_ADDRESS), general)
+            address = overrides.get("client") or convert(SETTINGS["tls_client"], *last)
+            found.setdefault("tls_client", address)
     elif https is None or found.get("http_port") != convert(SETTINGS["http_port"], *https):
         keys.pop("addresses.https", None)  # there is no such listener
     elif "addresses.https" in keys:
@@ -104,7 +111,7 @@ def merge_files(found: dict[str, Value], more: Mapping[str, Value]) -> None:
         found[name] = concatenate_unique(found.get(name, ()), value) if adds else value
 
 
-def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[Notice]) -> None:
+def _apply_https_port(found: dict[str, Value], https: FileValue, findings: ConfigNotices) -> None:
     """Apply ``ports.https``, which opens no second port. It is the HTTP port if ``ports.http`` is -1."""
     port = convert(SETTINGS["http_port"], *https)
     if not isinstance(port, int) or port <= 0:
@@ -112,11 +119,8 @@ def _apply_https_port(found: dict[str, Value], https: FileValue, notices: list[N
     if found.get("http_port") == -1:
         found["http_port"] = port
     elif found.get("http_port", SETTINGS["http_port"].default) != port:
-        detail = (
-            f"{https.place}: this port is not opened, and --http-port serves HTTPS if a certificate is "
-            f"configured; to serve both as Consul does, set --tls-port={port} and --tls-http=false"
-        )
-        notices.append(Notice("member_ignored", detail))
+        notice = Notice("member_ignored", f"{https.place}: this port is not opened")
+        findings.ignored_https_ports.append((str(port), notice))
 
 
 def _valid_headers(

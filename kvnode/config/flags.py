@@ -96,10 +96,10 @@ def _skip_consul_flag(
         raise SettingError(f"--{name}: no such flag{hint}")
     if name in consul.IGNORED_VALUES and value is None:
         value = _next(f"-{name}", rest)
+    notice = Notice("flag_ignored", f"-{name} is a Consul flag that has no effect here")
     if has_requirement(key := name.replace("-", "_")):
         findings.keys[key] = FileValue(value, f"-{name}")
+    elif name == "https-port" and value and value.isdecimal():
+        findings.ignored_https_ports.append((value, notice))
     else:
-        detail = (
-            f"-{name} is a Consul flag that has no effect here{consul.REPLACEMENTS.get(name, '')}"
-        )
-        findings.notices.append(Notice("flag_ignored", detail))
+        findings.notices.append(notice)

@@ -106,8 +106,7 @@ def load_with_errors(
         with findings.collecting():
             mounted = image_files(environ, notices)
     early = variables | flags
-    early_config = Config(**early, given=tuple(early))  # type: ignore[arg-type]
-    files, definitions = _read_files(early_config, mounted, environ, findings)
+    files, definitions = _read_files(early, mounted, environ, findings)
     given = files | variables | flags
     _drop_cloud_joins(given, notices)
     _apply_domain(given)
@@ -122,6 +121,8 @@ def load_with_errors(
     with findings.collecting():
         _check_https_port(config, keys)
         _report_implied_tls(config, given, findings)
+    _report_dns_off(config, findings)
+    _report_unused_https_settings(config, findings)
     check_protections(config, findings)
     _report_unverified_port(config, notices)
     _report_down_policy(config, findings)
@@ -188,13 +189,18 @@ def _skip_variable(name: str, value: str, reason: str, findings: ConfigNotices) 
 
 
 def _read_files(
-    where: Config, mounted: list[Path], environ: Mapping[str, str], findings: ConfigNotices
+    early: Mapping[str, Any],
+    mounted: list[Path],
+    environ: Mapping[str, str],
+    findings: ConfigNotices,
 ) -> tuple[dict[str, Value], list[Definition]]:
     """Read the configuration files, then ``CONSUL_LOCAL_CONFIG`` (of Consul's image), then ``--hcl``.
 
     A later source wins. The files in the image's directory, ``mounted``, come first, unless a setting
-    names them too. The result is the settings, and the definitions of services and checks.
+    names them too. ``early`` has the settings from flags and variables. The result is the files' settings,
+    and the definitions of services and checks.
     """
+    where = Config(**early, given=tuple(early))
     found: dict[str, Value] = {}
     definitions: list[Definition] = []
 
@@ -215,9 +221,8 @@ def _read_files(
     for name, text in texts:
         with findings.collecting():
             read(parse_document(text.encode(), name, "hcl"), name)
-    tls_port = where.tls_port if "tls_port" in where.given else found.get("tls_port", -1)
     with findings.collecting():
-        apply_listeners(found, findings, has_tls_port=tls_port != -1)
+        apply_listeners(found, findings, early)
     return found, definitions
 
 
@@ -319,7 +324,7 @@ def _report_unverified_port(config: Config, notices: list[Notice]) -> None:
 def _report_unknown(config: Config, findings: ConfigNotices) -> None:
     """Turn each unknown name into a warning, or into an error if ignoring it widens access."""
     for name, value, place, notice in findings.unknown:
-        setting = intended_setting(name)
+        setting = intended_setting(name, config)
         hint = ""
         if setting and setting != name.lower():
             is_variable = notice.event == "variable_ignored"
@@ -380,7 +385,7 @@ def _report_implied_tls(
 ) -> None:
     """Report where the TLS keys of a Consul file close more than they do in Consul."""
     keys, notices = findings.keys, findings.notices
-    certificate = next(filter(None, map(keys.get, SETTINGS["tls_cert_file"].consul_json)), None)
+    certificate = _consul_certificate(keys)
     if certificate is None or not config.tls_cert_file:
         return
     https = keys.get("ports.https")
@@ -395,9 +400,35 @@ def _report_implied_tls(
             f"HTTP {where}; set --tls-http to confirm this, or --tls-http=false{clients}"
         )
         notices.append(Notice("https_implied", detail))
-    if config.tls_verify_clients and "dns_port" not in given:
-        detail = "DNS is off, because HTTP clients need a certificate; set --dns-port to serve it"
-        notices.append(Notice("dns_not_served", detail))
+
+
+def _consul_certificate(keys: Mapping[str, FileValue]) -> FileValue | None:
+    return next(filter(None, map(keys.get, SETTINGS["tls_cert_file"].consul_json)), None)
+
+
+def _report_dns_off(config: Config, findings: ConfigNotices) -> None:
+    """Report that client certificates turn DNS off, if the node replaces Consul or has a ``tls_port``."""
+    is_unexpected = config.tls_port >= 0 or _consul_certificate(findings.keys) is not None
+    if is_unexpected and config.tls_verify_clients and "dns_port" not in config.given:
+        detail = "DNS is off, because HTTPS clients need a certificate; set --dns-port to serve it"
+        findings.notices.append(Notice("dns_not_served", detail))
+
+
+def _report_unused_https_settings(config: Config, findings: ConfigNotices) -> None:
+    """Report ports and addresses for HTTPS that open no listener, with the settings that are missing."""
+    if config.tls_client and config.tls_port < 0:
+        detail = "--tls-client has no effect without --tls-port; the HTTP port listens on --client"
+        findings.notices.append(Notice("member_ignored", detail))
+    for port, notice in findings.ignored_https_ports:
+        missing = [f"--tls-port={port}"] if config.tls_port < 0 else []
+        if config.tls_http and config.http_port >= 0:
+            missing.append("--tls-http=false")
+        advice = ""
+        if missing and port != str(config.http_port):
+            advice = f"; to serve the same ports as Consul, set {' and '.join(missing)}"
+        if advice and config.tls_cert_file and config.tls_http and config.http_port >= 0:
+            advice += f", because port {config.http_port} now serves only HTTPS"
+        findings.notices.append(notice._replace(detail=notice.detail + advice))
 
 
 def _report_down_policy(config: Config, findings: ConfigNotices) -> None:

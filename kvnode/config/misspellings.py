@@ -78,6 +78,11 @@ _PROTECTIONS: Final[Mapping[str, _Protection]] = {
         lambda config, _: not config.tls_cert_file,
         "tls tls_enabled enable_tls tls_cert tls_certificate tls_cert_path",
     ),
+    "tls_client": _Protection(
+        lambda config, value: (
+            is_loopback(value) and not is_loopback(config.tls_client or config.client)
+        )
+    ),
     "tls_min_version": _Protection(
         lambda config, value: (
             bool(config.tls_cert_file) and value == "tls13" != config.tls_min_version
@@ -110,14 +115,19 @@ _SETTING_BY_SPELLING: Final = {
 } | {"httpsport": "tls_port"}
 
 
-def intended_setting(name: str) -> str:
+def intended_setting(name: str, config: Config) -> str:
     """Return the setting that a dotted key or a variable without its prefix resembles, or an empty string."""
     if consul.is_harmless(name) or name.lower().endswith(("_wan", "_ipv4", "_ipv6")):
         return ""
+    # Without tls_port, tls_client would restrict nothing, so tls.client stands for client.
+    unused = "tls_client" if config.tls_port < 0 else ""
+    spellings = [
+        spelling for spelling, setting in _SETTING_BY_SPELLING.items() if setting != unused
+    ]
     parts = name.split(".")
     for start in range(len(parts)):  # a correct key may be in the wrong section
         letters = _letters("".join(parts[start:]))
-        if matches := get_close_matches(letters, _SETTING_BY_SPELLING, 1, _SIMILARITY_MIN):
+        if matches := get_close_matches(letters, spellings, 1, _SIMILARITY_MIN):
             return _SETTING_BY_SPELLING[matches[0]]
     return ""
 
@@ -132,7 +142,7 @@ def widens_access(setting: str, raw: Any, config: Config) -> bool:
     except SettingError:
         # A switch or a block requests the protection. Any other value belongs to something else.
         is_switch = str(raw).lower() in ("true", "1") or isinstance(raw, list | dict)
-        if not is_switch or setting in ("bind", "client"):
+        if not is_switch or setting in ("bind", "client", "tls_client"):
             return False
         value = SETTINGS[setting].default
     return protection.is_missing(config, value)

@@ -134,7 +134,7 @@ _SEGMENTS: Final = _unsupported(
     "network segments are not supported; separate the nodes with a firewall", _never
 )
 _ONE_CERTIFICATE: Final = (
-    "both ports use the same certificate, key and CA; move them to tls.defaults"
+    "HTTPS and the peer port use the same certificate, key and CA; move them to tls.defaults"
 )
 
 _REQUIREMENTS: Final[Mapping[str, _Requirement]] = {

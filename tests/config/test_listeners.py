@@ -6,6 +6,7 @@ import pytest
 
 from kvnode.config import LoadedConfig, SettingError, load
 from kvnode.config.listeners import http_listeners
+from kvnode.config.loading import load_with_errors
 
 TLS = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
 BOTH = "tls_http = false\ntls_port = 8501\n"
@@ -68,6 +69,80 @@ def test_tls_port_adds_a_listener(hcl: str, expected: list[str]) -> None:
     assert loaded.notices == ()
 
 
+@pytest.mark.parametrize(
+    ("hcl", "flags", "host"),
+    [
+        ('client_addr = "0.0.0.0"', ["-client=127.0.0.1"], "127.0.0.1"),
+        ('client_addr = "0.0.0.0"', ['-hcl=client = "127.0.0.1"'], "127.0.0.1"),
+        ('client_addr = "::1"\nclient = "::"', ['-hcl=client_addr = "::1"'], "::1"),
+        ('addresses { http = "10.0.0.5" }', ["-client=10.0.0.5"], "10.0.0.5"),
+        ('tls_client = "::"', ["-client=127.0.0.1"], "::"),
+    ],
+)
+def test_tls_port_follows_the_general_address_with_the_highest_precedence(
+    hcl: str, flags: list[str], host: str
+) -> None:
+    loaded = configured(BOTH + 'addresses { http = "127.0.0.1" }', f"-hcl={hcl}", *flags)
+    assert urls(loaded)[1] == f"https://{host}:8501"
+
+
+def test_tls_port_from_a_flag_or_variable_decides_how_consuls_keys_apply() -> None:
+    hcl = 'ports { http = -1, https = 8501 }\naddresses { https = "0.0.0.0" }\n'
+    assert urls(configured(hcl, "--tls-port=8502")) == ["https://0.0.0.0:8502"]
+    assert urls(configured(hcl + "tls_port = 8502", KVNODE_TLS_PORT="-1")) == [
+        "https://0.0.0.0:8501"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("flags", "advice"),
+    [
+        (["-https-port=8501"], "--tls-port=8501 and --tls-http=false, because port 8500"),
+        (
+            ["-hcl=ports { https = 8501 }"],
+            "--tls-port=8501 and --tls-http=false, because port 8500",
+        ),
+        (["-https-port=8501", "--no-tls-http"], "--tls-port=8501"),
+        (["-hcl=ports { https = 8501 }", "--no-tls-http"], "--tls-port=8501"),
+        (["-https-port=8501", "--tls-port=8501"], "--tls-http=false, because port 8500"),
+        (["-https-port=8501", "--tls-port=8501", "--no-tls-http"], ""),
+        (["-https-port=8501", "--http-port=8501"], ""),
+        (["-https-port=-1"], ""),
+    ],
+)
+def test_ignored_https_port_names_only_the_missing_settings(flags: list[str], advice: str) -> None:
+    (notice,) = configured("", *flags).notices
+    assert notice.detail.partition(", set ")[2].removesuffix(" now serves only HTTPS") == advice
+
+
+def test_tls_client_without_tls_port_is_reported() -> None:
+    (notice,) = configured('tls_client = "127.0.0.1"').notices
+    assert "no effect without --tls-port" in notice.detail
+
+
+@pytest.mark.parametrize(
+    ("hcl", "stops"),
+    [
+        ('tls { client = "127.0.0.1" }', True),
+        (BOTH + 'tls { client = "127.0.0.1" }', True),
+        (BOTH + 'tls_cient = "127.0.0.1"', True),
+        (BOTH + 'tls_cient = "127.0.0.1"\ntls_client = "127.0.0.1"', False),
+        (BOTH + "tls_clients = true", False),
+        ('tls_cient = "127.0.0.1"', False),
+    ],
+)
+def test_misspelled_tls_client_stops_the_node_if_a_port_is_exposed(hcl: str, stops: bool) -> None:
+    _, errors = load_with_errors([*TLS, "--client=0.0.0.0", f"-hcl={hcl}"], {})
+    assert ["unknown security setting" in error for error in errors] == [True] * stops
+
+
+@pytest.mark.parametrize("flag", ["-hcl=verify_incoming = true", "--tls-verify-clients"])
+def test_client_certificates_turn_dns_off_with_a_notice(flag: str) -> None:
+    loaded = configured(BOTH, flag)
+    assert loaded.config.dns_port == -1
+    assert [notice.event for notice in loaded.notices] == ["dns_not_served"]
+
+
 def test_variable_overrides_the_tls_port_of_a_file() -> None:
     hcl = BOTH + 'ports { https = 8501 }\naddresses { https = "0.0.0.0" }'
     assert urls(configured(hcl, KVNODE_TLS_PORT="8511")) == [LOCAL_HTTP, "https://0.0.0.0:8511"]
@@ -87,7 +162,7 @@ def test_variable_overrides_the_tls_port_of_a_file() -> None:
 def test_client_certificates_apply_and_an_exposed_plain_port_is_reported(
     key: str, flags: list[str], is_bypassed: bool
 ) -> None:
-    loaded = configured(f"{BOTH}{key} = true", *flags)
+    loaded = configured(f"{BOTH}{key} = true", "--dns-port=8600", *flags)
     assert loaded.config.tls_verify_clients
     assert [notice.event for notice in loaded.notices] == ["protection_missing"] * is_bypassed
 

@@ -61,6 +61,7 @@ NEEDS = {
     "tls_cert_file": ("--tls-key-file=k", "--tls-ca-file=a"),
     "tls_key_file": ("--tls-cert-file=c", "--tls-ca-file=a"),
     "tls_port": ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a"),
+    "tls_client": ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a", "--tls-port=8501"),
     "tls_verify_clients": ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a"),
 }
 """The additional flags that a setting requires."""
