@@ -29,7 +29,8 @@ def require_mergeable(entries: Iterable[tuple[str, str, object]]) -> None:
         if contents[key, first] != content:
             raise ValueError(
                 f"the key {key!r} differs between {first} and {scope}, but kvnode has no namespaces or "
-                "partitions; export each separately, and import it with its own --prefix"
+                "partitions; export each from Consul to a file of its own, and import each file with its "
+                "own --prefix"
             )
 
 

@@ -25,20 +25,19 @@ def read_inputs(
 ) -> list[Sequence[Item]]:
     """Return the items of each argument, or exit with 2.
 
-    The keys under ``prefix`` must not conflict between the namespaces and partitions of exports.
+    The keys under ``prefix`` must not conflict between the namespaces and partitions of one export.
+    Separate arguments may conflict, because a later one is meant to override an earlier one.
     """
     inputs = [_read_items(given, form, options) for given in arguments]
-    exports = [items for items in inputs if isinstance(items, Export)]
-    scoped = [
-        each for export in exports for each in export.scoped if each[1].key.startswith(prefix)
-    ]
-    try:
-        require_mergeable((item.key, scope, item) for scope, item in scoped)
-    except ValueError as error:
-        fail(str(error), code=2)
     merged = MergedScopes()
-    for scope, _ in scoped:
-        merged.add(scope)
+    for export in (items for items in inputs if isinstance(items, Export)):
+        scoped = [(scope, item) for scope, item in export.scoped if item.key.startswith(prefix)]
+        try:
+            require_mergeable((item.key, scope, item) for scope, item in scoped)
+        except ValueError as error:
+            fail(str(error), code=2)
+        for scope, _ in scoped:
+            merged.add(scope)
     if warning := merged.warning():
         warn(warning)
     return inputs

@@ -66,12 +66,15 @@ def test_key_that_differs_between_scopes_is_rejected_before_any_write(
     assert json.loads(run("kv", "export", "clash/").stdout) == []
 
 
-def test_scopes_conflict_across_files_but_a_plain_input_overrides(run: Run) -> None:
+def test_later_file_overrides_a_key_of_another_scope(run: Run) -> None:
     blue, green, plain = (
         json.dumps([scoped_entry("layers/url", value, **scope)])
         for value, scope in (("b", {"namespace": "blue"}), ("g", {"namespace": "green"}), ("p", {}))
     )
-    assert run("kv", "import", blue, green).exit_code == 2
+    done = run("kv", "import", blue, green)
+    assert done.exit_code == 0
+    assert "the namespace 'blue', the namespace 'green'" in done.stderr
+    assert run("kv", "get", "layers/url").stdout.strip() == "g"
     assert run("kv", "import", blue, plain).exit_code == 0
     assert run("kv", "get", "layers/url").stdout.strip() == "p"
 
