@@ -150,6 +150,11 @@ class PreparedQuery(NamedTuple):
             raise ValueError(f"Bad Regexp: {error}") from error
         self.rendered(self.name)
 
+    def regexp_matches(self, text: str) -> bool:
+        """Whether the query is a template with a regular expression that matches a name."""
+        regexp = self.definition["Template"]["Regexp"]
+        return bool(self.is_template and regexp and parse_pattern(regexp)(text))
+
     def rendered(self, text: str) -> PreparedQuery:
         """Return the query that a template produces for a name.
 

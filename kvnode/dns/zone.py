@@ -10,7 +10,7 @@ import random
 import re
 import struct
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kvnode.catalog.prepared_queries import PreparedQuery
@@ -272,8 +272,10 @@ class Zone:
 
     def _query(self, text: str, parts: list[str], kind: int) -> DnsReply | _ServiceRecords:
         store = self._unfiltered()
-        query = _prepared_query(store, parts)
-        if query is None or not (found := self._catalog.selected(query.selection)).instances:
+        for query in _prepared_queries(store, parts):
+            if query is not None and (found := self._catalog.selected(query.selection)).instances:
+                break
+        else:
             # _tcp.query.consul is the parent of _db._tcp.query.consul.
             name = ".".join(parts[:-1] if parts[-1].startswith("_") else parts)
             parents = self._catalog.query_parents(store)
@@ -452,13 +454,23 @@ def _has_tag(instance: Instance, tag: str) -> bool:
     return tag in [own_tag.lower() for own_tag in instance.service.tags]
 
 
-def _prepared_query(store: ReadableStore, parts: list[str]) -> PreparedQuery | None:
-    """Resolve ``NAME``, or ``_NAME._PROTOCOL`` (RFC 2782) unless a query's own name begins like that."""
-    query = resolve_query(store.engine.get, ".".join(parts))
+def _prepared_queries(store: ReadableStore, parts: list[str]) -> Iterator[PreparedQuery | None]:
+    """Yield the query for the whole name, and then that for ``NAME`` in ``_NAME._PROTOCOL`` (RFC 2782).
+
+    The second is omitted if the first is written for that format, so its empty result is final.
+    """
+    whole, short = ".".join(parts), ".".join(parts[:-1])[1:]
+    query = resolve_query(store.engine.get, whole)
+    yield query
     is_rfc_2782 = len(parts) > 1 and parts[0].startswith("_") and parts[-1].startswith("_")
-    if not is_rfc_2782 or (query is not None and query.name.startswith("_")):
-        return query
-    return resolve_query(store.engine.get, ".".join(parts[:-1])[1:])
+    if not is_rfc_2782:
+        return
+    is_final = query is not None and (
+        query.name.startswith("_")
+        or (query.regexp_matches(whole) and not query.regexp_matches(short))
+    )
+    if not is_final:
+        yield resolve_query(store.engine.get, short)
 
 
 def _service_and_tag(parts: list[str]) -> tuple[str, str]:

@@ -376,6 +376,14 @@ async def test_prepared_query_has_an_rfc_2782_name() -> None:
         store("", "${name.full}", Template={"Type": "name_prefix_match"})
         expected["_web._tcp.query"] = [4]
         assert {name: await ports(name) for name in expected} == expected
+        for regexp in (r"^_(.+)\._tcp$", "^(.+)$"):
+            store("", "${match(1)}", Template={"Type": "name_prefix_match", "Regexp": regexp})
+            assert await ports("_web._tcp.query") == [4]
+
+        # Without its underscores, the name would not match, and would select every instance.
+        by_tag = {"Type": "name_prefix_match", "Regexp": r"^_(.+)\._tcp$", "RemoveEmptyTags": True}
+        store("", "web", Template=by_tag, Service={"Service": "web", "Tags": ["${match(1)}"]})
+        assert await ports("_primary._tcp.query") is None
 
 
 async def test_prepared_query_sets_the_ttl() -> None:
