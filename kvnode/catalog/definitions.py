@@ -468,7 +468,7 @@ def with_single_port(service: Any) -> Any:
     unchanged, and its ``Ports`` are unsupported.
 
     Raises:
-        ValueError: The entry is malformed.
+        ValueError: The entry is malformed, or differs from ``Port``.
     """
     if not isinstance(service, dict):
         return service
@@ -479,8 +479,10 @@ def with_single_port(service: Any) -> Any:
     port = JsonFields(ports[0], ".Ports", "structs.ServicePort").integer("Port")
     if not port:
         raise ValueError("the entry of Ports has no Port")
-    if members.integer("Port") not in (0, port):
-        return service
+    if (plain := members.integer("Port")) not in (0, port):
+        raise ValueError(
+            f"Port ({plain}) and the entry of Ports ({port}) differ; remove one of them"
+        )
     others = {name: item for name, item in service.items() if name.lower() not in ("port", "ports")}
     return {**others, "Port": port}
 

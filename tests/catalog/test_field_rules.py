@@ -91,7 +91,7 @@ LOOK = {"HTTP": "http://127.0.0.1/", "Interval": "10s"}
     ("make", "given", "named"),
     [
         (service, {"Ports": [{"Name": "a", "Port": 1}, {"Name": "b", "Port": 2}]}, "only one port"),
-        (service, {"Port": 2, "Ports": [{"Name": "a", "Port": 1}]}, "only one port"),
+        (service, {"Port": 2, "Ports": [{"Name": "a", "Port": 1}]}, "Port .2. and .*1. differ"),
         (service, {"Ports": [{"Name": "a", "Prot": 1}]}, "Ports has no Port"),
         (service, {"Ports": [{"Port": "1"}]}, "Ports.Port of type int"),
         (service, {"SocketPath": "/s"}, "SocketPath"),
