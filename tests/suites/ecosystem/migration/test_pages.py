@@ -149,7 +149,7 @@ def tunnel_to_agent(hosts: Hosts, host: str) -> Iterator[None]:
 
 def close_consul(hosts: Hosts, page: Page) -> None:
     """Follow step 4. Its test must notice each server whose firewall is open."""
-    load, test = page.next("nft").text, page.next("open=")
+    test, load = page.next("open="), page.next("nft").text
     output = hosts.terminal.fail(hosts.command("web1", test.text))
     assert re.search("open: agent.*consul1.*consul2.*consul3", output)
     hosts.run_on_each(CONSUL_SERVERS[:2], load)
@@ -158,6 +158,9 @@ def close_consul(hosts: Hosts, page: Page) -> None:
     hosts.run(CONSUL_SERVERS[2], load)
     for host in WEB_HOSTS:
         assert hosts.run(host, for_host(host, test)) == "open: nothing\n"
+    misspelled = test.edited("consul{1,2,3}.example", "consul1.example 192.0.2.12 consul3.invalid")
+    output = hosts.terminal.fail(hosts.command("web1", misspelled.text))
+    assert "open: consul3.invalid(unresolved)\n" in output
     hosts.run_on_each(WEB_HOSTS, page.next("--now consul").text)
     hosts.terminal.follow(page.next("consul members"))
 
