@@ -99,7 +99,7 @@ def _skip_consul_flag(
     notice = Notice("flag_ignored", f"-{name} is a Consul flag that has no effect here")
     if has_requirement(key := name.replace("-", "_")):
         findings.keys[key] = FileValue(value, f"-{name}")
-    elif name == "https-port" and value and value.isdecimal():
+    elif name == "https-port" and value and value.isdecimal() and value.strip("0"):
         findings.ignored_https_ports.append((value, notice))
     else:
         findings.notices.append(notice)

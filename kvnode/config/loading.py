@@ -390,6 +390,7 @@ def _report_implied_tls(
         return
     https = keys.get("ports.https")
     has_https = https is not None and convert(SETTINGS["http_port"], *https) not in (0, -1)
+    has_https = has_https or bool(findings.ignored_https_ports)  # -https-port
     has_tls_port = config.tls_port >= 0
     if config.http_port >= 0 and (has_tls_port or not has_https) and "tls_http" not in given:
         needs_https = config.tls_verify_clients and not has_tls_port

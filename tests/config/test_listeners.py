@@ -115,6 +115,15 @@ def test_ignored_https_port_names_only_the_missing_settings(flags: list[str], ad
     assert notice.detail.partition(", set ")[2].removesuffix(" now serves only HTTPS") == advice
 
 
+@pytest.mark.parametrize(("port", "is_offered"), [("8501", False), ("-1", True), ("0", True)])
+def test_https_port_flag_gets_no_advice_to_drop_client_certificates(
+    port: str, is_offered: bool
+) -> None:
+    loaded = configured('cert_file = "c"\nverify_incoming = true', f"-https-port={port}")
+    details = " ".join(notice.detail for notice in loaded.notices)
+    assert ("--tls-verify-clients=false" in details) == is_offered
+
+
 def test_tls_client_without_tls_port_is_reported() -> None:
     (notice,) = configured('tls_client = "127.0.0.1"').notices
     assert "no effect without --tls-port" in notice.detail

@@ -79,9 +79,10 @@ def _differences(
             )
             continue
         blocks = rule.blocks_on_host if is_successor and rule.blocks_on_host else rule.blocks
-        yield difference(
-            _describe(name, theirs[name], ours[name]), blocks=blocks(theirs[name], ours[name])
-        )
+        message = _describe(name, theirs[name], ours[name])
+        if name == "tls_client" and not ours["tls_http"]:
+            message += "; set tls_port"
+        yield difference(message, blocks=blocks(theirs[name], ours[name]))
 
 
 def _is_comparable(name: str, theirs: Record, ours: Record) -> bool:

@@ -185,6 +185,9 @@ def test_listener_must_match_only_on_a_host(change: dict, is_server: bool) -> No
 
 
 LOCAL, EXPOSED = ["tcp://127.0.0.1:1"], ["tcp://0.0.0.0:1"]
+LACKS_HTTPS = (
+    "HTTPS beyond loopback (tls_client) is enabled in Consul, but disabled in kvnode; set tls_port"
+)
 BOTH_PORTS = {"tls_cert_file": "tls.crt", "tls_http": False, "tls_port": 8511}
 
 
@@ -200,7 +203,7 @@ BOTH_PORTS = {"tls_cert_file": "tls.crt", "tls_http": False, "tls_port": 8511}
         ([], EXPOSED, BOTH_PORTS | {"http_port": -1, "tls_client": "0.0.0.0"}, ""),
         (LOCAL, [], BOTH_PORTS | {"http_port": -1}, "the protocol"),
         (LOCAL, LOCAL, {}, ""),
-        (LOCAL, EXPOSED, {}, "HTTPS beyond loopback (tls_client) is enabled in Consul"),
+        (LOCAL, EXPOSED, {}, LACKS_HTTPS),
         (LOCAL, EXPOSED, {"client": "0.0.0.0"}, "HTTP beyond loopback (client) is disabled in"),
         (LOCAL, EXPOSED, {"client": "0.0.0.0", "tls_cert_file": "tls.crt"}, ""),
         (EXPOSED, EXPOSED, {"client": "0.0.0.0"}, ""),
