@@ -121,7 +121,7 @@ async def test_purge_waits_for_a_backup_and_finishes_after_a_restart(server: Ser
     cluster = server.cluster
     node = server.node
     secrets = [server.random.randbytes(size) for size in (40, 1000, 20_000)]
-    for value in (*secrets, b"current"):
+    for value in secrets:
         await server.store("data/00500-password", value)
         for number in range(50):
             await server.write(number)
@@ -130,6 +130,8 @@ async def test_purge_waits_for_a_backup_and_finishes_after_a_restart(server: Ser
         return "waits for a backup" in await server.warnings()
 
     async with await server.begin_backup():
+        # The backup retains the last secret. The others may have left the small history already.
+        await server.store("data/00500-password", b"current")
         async with cluster.session.delete(f"{node.url}/history/data/?recurse") as response:
             assert response.ok
         assert "a purge is pending" in await server.warnings()
