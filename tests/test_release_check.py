@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import itertools
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from datetime import date
 from pathlib import Path
 from typing import Final
@@ -20,6 +22,7 @@ from scripts.release_check.__main__ import main
 from scripts.release_check.parts import Part, gate_parts, scheduled_parts
 from scripts.release_check.runner import CheckoutError, git
 from tests import soak_files
+from tests.suites.simulation import soak as simulator
 
 ROOT: Final = Path(__file__).parent.parent
 
@@ -88,7 +91,9 @@ class TestRuns:
     ) -> None:
         flaky = [part("a", one="test -e .cache/lucky", two="true")]
         assert main([], flaky) == 1
-        assert (rows(capsys)["a"][:2], ran()) == (["FAILED", "1 of 2"], "one two")
+        shown = rows(capsys)
+        assert (shown["a"][:2], ran()) == (["FAILED", "1 of 2"], "one two")
+        assert "Not fit to release" in shown
         Path(".cache/lucky").touch()
         assert main([], flaky) == 0
         assert (rows(capsys)["a"][0], ran()) == ("passed, earlier failures: 1", "one")
@@ -101,11 +106,14 @@ class TestRuns:
         assert rows(capsys)["a"][:2] == ["incomplete", "1 of 3"]
         assert (main([], three), ran()) == (0, "two three")
 
-    def test_result_of_another_commit_does_not_count(self) -> None:
+    def test_result_of_another_commit_does_not_count(
+        self, capsys: pytest.CaptureFixture[str]
+    ) -> None:
         gate = [part("a", one="true")]
         assert (main([], gate), main([], gate), ran()) == (0, 0, "one")
         commit()
         assert main(["--table"], gate) == 1
+        assert "Not fit to release" in rows(capsys)
         assert (main([], gate), ran()) == (0, "one")
 
     def test_scheduled_part_shows_its_last_run_without_affecting_the_verdict(
@@ -141,7 +149,26 @@ class TestRuns:
         for expected in ("one", ""):
             with pytest.raises(CheckoutError, match="new"):
                 main([], editing)
-            assert (ran(), main(["--table"], editing)) == (expected, 1)
+            assert ran() == expected
+        Path("new").unlink()
+        assert main(["--table"], editing) == 1
+
+    def test_changed_checkout_gets_no_verdict(self, capsys: pytest.CaptureFixture[str]) -> None:
+        gate = [part("a", one="true")]
+        assert (main([], gate), "Fit to release" in rows(capsys)) == (0, True)
+        Path("new").touch()
+        for arguments in ([], ["--table"]):
+            with pytest.raises(CheckoutError, match="new"):
+                main(arguments, gate)
+        assert not capsys.readouterr().out
+
+    def test_result_with_an_unknown_field_is_read(self, capsys: pytest.CaptureFixture[str]) -> None:
+        """The release check of 0.8.0 saved the field ``earlier``."""
+        old = {"part": "b", "commit": "old", "seed": 1, "steps": {"two": True}, "earlier": {}}
+        Path(".cache/release-check/old").mkdir(parents=True)
+        Path(".cache/release-check/old/b.json").write_text(json.dumps(old))
+        assert main([], [part("a", one="true")], [part("b", two="true")]) == 0
+        assert rows(capsys)["b (scheduled)"][0] == "passed"
 
     def test_part_without_steps_is_not_a_pass(self) -> None:
         def unlistable(_seed: int) -> parts.Steps:
@@ -151,9 +178,11 @@ class TestRuns:
         for each in (unprepared, Part("b", unlistable), part("c")):
             assert (main([], [each]), ran()) == (1, "")
 
-    def test_steps_can_neither_skip_nor_deselect_tests(self) -> None:
-        os.environ |= {"CI": "", "PYTEST_ARGS": "-k one"}
-        assert main([], [part("a", one='test "$CI/$PYTEST_ARGS" = true/')]) == 0
+    @pytest.mark.parametrize("name", ["PYTEST_ARGS", "PYTHONPATH", "KVNODE_TEST_SEED"])
+    def test_variables_cannot_change_what_the_steps_test(self, name: str) -> None:
+        os.environ |= {"CI": "", name: "1", "PIP_INDEX_URL": "mirror"}
+        script = f'test "$CI/${name}/$PIP_INDEX_URL" = true//mirror'
+        assert main([], [part("a", one=script)]) == 0
 
 
 def test_every_soak_file_is_in_exactly_one_part(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -177,6 +206,33 @@ def test_every_test_target_is_in_a_part(monkeypatch: pytest.MonkeyPatch) -> None
 def test_gate_begins_with_the_commands_of_ci() -> None:
     commands = [" ".join(command) for command in gate_parts()[0].steps(1).values()]
     assert commands == re.findall(r"(?m)^make .*", (ROOT / ".ci/run").read_text())
+
+
+def test_parts_are_those_of_the_manual() -> None:
+    testing = (ROOT / "docs/internals/testing.md").read_text()
+    for heading, actual in (("Part", gate_parts()), ("Scheduled part", scheduled_parts())):
+        table = testing.split(f"| {heading} | Runs |")[1].partition("\n\n")[0]
+        names = " ".join(re.findall(r"(?m)^\| (.*?) \|", table))
+        assert re.findall(r"`(.+?)`", names) == [each.name for each in actual]
+
+
+def test_gate_covers_the_compiled_image_and_both_installations() -> None:
+    steps = {each.name: each.steps(1) for each in gate_parts()}
+    assert "KVNODE_TEST_KUBERNETES=compiled" in steps["kubernetes"]["cluster"]
+    assert {command[-1] for command in steps["install"].values()} == {"wheel", "git-url"}
+    for name in ("aliases", "applications", "guide", "image", "production"):
+        assert "mark.gate" in (ROOT / f"tests/suites/deployment/live/test_{name}.py").read_text()
+
+
+def test_simulator_step_reaches_every_seed_however_long_that_takes() -> None:
+    def run_many(seeds: Iterable[int], _workers: int | None) -> Iterator[simulator.Report]:
+        for seed in seeds:
+            yield simulator.Report(seed, "bug" if seed == 250 else "", {}, 0.0)
+
+    (step,) = (each.steps(1)["seeds"] for each in gate_parts() if each.name == "simulator")
+    clock = mock.Mock(monotonic=itertools.count(step=3600).__next__)
+    with mock.patch.multiple(simulator, run_many=run_many, time=clock):
+        assert simulator.main([*step[3:]]) == 1
 
 
 EXAMPLE_TESTS: Final = """

@@ -15,11 +15,9 @@ from typing import Final
 from scripts.install import ROOT
 from scripts.release_check.parts import Part, gate_parts, scheduled_parts
 from scripts.release_check.results import Results, table
-from scripts.release_check.runner import CheckoutError, git, run_part
+from scripts.release_check.runner import CheckoutError, git, require_checkout_of, run_part
 
-_NARROWING_VARIABLES: Final = (
-    "MAKEFLAGS", "PYTEST_ARGS", "PYTEST_ADDOPTS", "KVNODE_TEST_TREE", "KVNODE_TEST_SEED",
-)  # fmt: skip
+_NARROWING_PREFIXES: Final = ("MAKEFLAGS", "PYTEST_", "PYTHONPATH", "PYTHONSAFEPATH", "KVNODE_")
 """These could make a step pass although it ran only some tests, or tested other code or other cases."""
 
 
@@ -30,8 +28,8 @@ def main(arguments: Sequence[str], gate: Sequence[Part], scheduled: Sequence[Par
     if options.list:
         sys.stdout.writelines(f"{name}\n" for name in parts)
         return 0
-    for variable in _NARROWING_VARIABLES:
-        os.environ.pop(variable, None)
+    for variable in [name for name in os.environ if name.startswith(_NARROWING_PREFIXES)]:
+        del os.environ[variable]
     os.environ["CI"] = "true"  # a skipped test fails
     results = Results(options.results)
     commit = git("rev-parse", "HEAD")
@@ -43,6 +41,7 @@ def main(arguments: Sequence[str], gate: Sequence[Part], scheduled: Sequence[Par
         sys.stderr.write("interrupted; run the same command to resume\n")
         return 130
     finally:
+        require_checkout_of(commit)  # the verdict would not describe a changed checkout
         of_commit = {part.name: results.latest(part.name, commit) for part in gate}
         last_runs = {part.name: results.latest(part.name) for part in scheduled}
         sys.stdout.write(table(of_commit, last_runs) + "\n")

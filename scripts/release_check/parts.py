@@ -40,7 +40,7 @@ def gate_parts() -> list[Part]:
         Part("not-in-ci", _not_in_ci, _TOOLS),
         Part("kubernetes", _kubernetes),
         Part("install", partial(_installations, ["wheel", "git-url"]), ["make", "install"]),
-        Part("simulator", partial(_simulator, 5), ["make", "install-dev"]),
+        Part("simulator", partial(_simulator, 250), ["make", "install-dev"]),
     ]
 
 
@@ -51,7 +51,7 @@ def scheduled_parts() -> list[Part]:
         Part("all-kubernetes", partial(_targets, ["test-kubernetes"])),
         Part("ecosystem", partial(_targets, ["test-ecosystem"])),
         Part("compiled-wheels", partial(_installations, ["compiled-wheel"]), ["make", "install"]),
-        Part("long-simulator", partial(_simulator, 60), ["make", "install-dev"]),
+        Part("long-simulator", partial(_simulator, 3000), ["make", "install-dev"]),
     ]
 
 
@@ -84,9 +84,10 @@ def _installations(sources: Sequence[str], _seed: int) -> Steps:
     }
 
 
-def _simulator(minutes: int, seed: int) -> Steps:
+def _simulator(count: int, seed: int) -> Steps:
+    """Run a fixed number of seeds. With a time limit, a repeat might not reach the seed that failed."""
     command = [PYTHON, "-m", "tests.suites.simulation.soak"]
-    return {"seeds": [*command, f"--seed={seed}", f"--minutes={minutes}"]}
+    return {"seeds": [*command, f"--seed={seed}", f"--count={count}"]}
 
 
 def _soak(name: str, seed: int) -> Steps:

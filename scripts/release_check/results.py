@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, fields
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -60,9 +60,16 @@ class Results:
 
     def latest(self, part: str, commit: str = "*") -> Result | None:
         """Return a part's result for a commit, or by default its newest result for any commit."""
-        files = self._directory.glob(f"{commit}/{part}.json")
-        found = (Result(**json.loads(file.read_text())) for file in files)
+        found = map(_read, self._directory.glob(f"{commit}/{part}.json"))
         return max(found, key=lambda result: result.saved_at, default=None)
+
+
+def _read(file: Path) -> Result:
+    """Read a result, without the fields that only another commit's release check knows."""
+    known = {each.name for each in fields(Result)}
+    return Result(
+        **{name: value for name, value in json.loads(file.read_text()).items() if name in known}
+    )
 
 
 def table(gate: Mapping[str, Result | None], scheduled: Mapping[str, Result | None]) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import argparse
 import gc
 import json
+import math
 import multiprocessing
 import os
 import random
@@ -114,15 +115,17 @@ def run_many(seeds: Iterable[int], workers: int | None = None) -> Generator[Repo
 def main(arguments: list[str] | None = None) -> int:
     """Run the soak test, and return 0 if all seeds pass."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--minutes", type=float, default=60.0, help="duration of the run")
+    length = parser.add_mutually_exclusive_group()
+    length.add_argument("--minutes", type=float, default=60.0, help="duration of the run")
+    length.add_argument("--count", type=int, help="number of seeds, however long they take")
     parser.add_argument("--seed", type=int, help="the first seed (default: random)")
     parser.add_argument("--workers", type=int, help="processes (default: one per core)")
     options = parser.parse_args(arguments)
     first = random.SystemRandom().randrange(10**9, 10**12) if options.seed is None else options.seed
     print(f"seeds from {first} on", flush=True)
-    deadline = time.monotonic() + 60 * options.minutes
+    deadline = time.monotonic() + 60 * options.minutes if options.count is None else math.inf
     coverage = Coverage()
-    reports = run_many(count(first), options.workers)
+    reports = run_many(islice(count(first), options.count), options.workers)
     for report in reports:
         coverage.add(report)
         if report.failure:
