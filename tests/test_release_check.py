@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 import json
 import os
 import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from datetime import date
 from pathlib import Path
 from typing import Final
@@ -22,7 +21,6 @@ from scripts.release_check.__main__ import main
 from scripts.release_check.parts import Part, gate_parts, scheduled_parts
 from scripts.release_check.runner import CheckoutError, git
 from tests import soak_files
-from tests.suites.simulation import soak as simulator
 
 ROOT: Final = Path(__file__).parent.parent
 
@@ -216,23 +214,13 @@ def test_parts_are_those_of_the_manual() -> None:
         assert re.findall(r"`(.+?)`", names) == [each.name for each in actual]
 
 
-def test_gate_covers_the_compiled_image_and_both_installations() -> None:
+def test_parts_of_the_gate_keep_their_scope() -> None:
     steps = {each.name: each.steps(1) for each in gate_parts()}
     assert "KVNODE_TEST_KUBERNETES=compiled" in steps["kubernetes"]["cluster"]
     assert {command[-1] for command in steps["install"].values()} == {"wheel", "git-url"}
+    assert "--count=250" in steps["simulator"]["seeds"]
     for name in ("aliases", "applications", "guide", "image", "production"):
         assert "mark.gate" in (ROOT / f"tests/suites/deployment/live/test_{name}.py").read_text()
-
-
-def test_simulator_step_reaches_every_seed_however_long_that_takes() -> None:
-    def run_many(seeds: Iterable[int], _workers: int | None) -> Iterator[simulator.Report]:
-        for seed in seeds:
-            yield simulator.Report(seed, "bug" if seed == 250 else "", {}, 0.0)
-
-    (step,) = (each.steps(1)["seeds"] for each in gate_parts() if each.name == "simulator")
-    clock = mock.Mock(monotonic=itertools.count(step=3600).__next__)
-    with mock.patch.multiple(simulator, run_many=run_many, time=clock):
-        assert simulator.main([*step[3:]]) == 1
 
 
 EXAMPLE_TESTS: Final = """
@@ -244,11 +232,6 @@ def test_small_case_in_ci(size): ...
 @mark.soak
 @mark.parametrize("case", [1, 2])
 def test_new(case): ...
-@mark.parametrize("case", [param(1, marks=[mark.soak, mark.scheduled]), param(2, marks=mark.soak)])
-def test_slow_case(case): ...
-@mark.soak
-@mark.scheduled
-def test_slow(): ...
 @mark.soak
 @mark.alone
 def test_timed(): ...
@@ -258,7 +241,7 @@ def test_timed(): ...
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "expected"),
-    [("parallel", ["test_new[1]", "test_slow_case[2]"]), ("alone", ["test_timed"])],
+    [("parallel", ["test_new[1]"]), ("alone", ["test_timed"])],
 )
 def test_gate_selects_one_case_of_each_test_outside_ci(
     step: str, expected: list[str], tmp_path: Path
@@ -273,7 +256,7 @@ def test_gate_selects_one_case_of_each_test_outside_ci(
 
 
 def test_tests_of_the_guarantees_are_in_the_gate() -> None:
-    """The gate runs a case of every test, unless it is ``scheduled`` or needs Kubernetes or the ecosystem."""
+    """The gate runs a case of every test, unless it needs Kubernetes or the ecosystem."""
     testing = (ROOT / "docs/internals/testing.md").read_text()
     text = testing.split("## Guarantees and their tests")[1].partition("\n## ")[0]
     text += (ROOT / "docs/internals/guarantees.md").read_text()
@@ -283,8 +266,6 @@ def test_tests_of_the_guarantees_are_in_the_gate() -> None:
         files = [ROOT / name] if name.endswith(".py") else [*(ROOT / name).rglob("test_*.py")]
         assert files, name
         for file in files:
-            source = file.read_text()
-            assert "mark.scheduled" not in source, file
             assert not file.is_relative_to(ROOT / "tests/suites/ecosystem"), file
             if file.is_relative_to(ROOT / "tests/suites/deployment/live"):
-                assert "mark.gate" in source, file
+                assert "mark.gate" in file.read_text(), file

@@ -16,8 +16,6 @@ Steps = dict[str, Command]
 
 PYTHON: Final = ".venv/bin/python"
 _TOOLS: Final = ("make", "system-packages", "tools")
-_IN_GATE: Final = "gate and not scheduled"
-"""``tests/conftest.py`` adds the marker ``gate`` to one case of each test that CI never runs."""
 _DURATIONS: Final = "--durations=0 --durations-min=5"
 _SOAK_FOLDERS: Final = {"chaos": "tests/suites/chaos/", "suites": "tests/suites/", "packages": ""}
 """A file belongs to the first part whose folder contains it."""
@@ -60,18 +58,19 @@ def _targets(targets: Sequence[str], _seed: int) -> Steps:
 
 
 def _not_in_ci(_seed: int) -> Steps:
+    """``tests/conftest.py`` adds the marker ``gate`` to one case of each test that CI never runs."""
     pytest = [PYTHON, "-m", "pytest", "-v", "--hypothesis-profile=whole", *_DURATIONS.split()]
     # As in `make test-integration`, there is one more worker than cores, and long files start first.
     workers = [f"-n{(os.cpu_count() or 1) + 1}", "--dist=loadfile", "--no-loadscope-reorder"]
     return {
-        "parallel": [*pytest, *workers, "-m", f"{_IN_GATE} and not alone"],
-        "alone": [*pytest, "-m", f"{_IN_GATE} and alone"],
+        "parallel": [*pytest, *workers, "-m", "gate and not alone"],
+        "alone": [*pytest, "-m", "gate and alone"],
     }
 
 
 def _kubernetes(_seed: int) -> Steps:
     """Return one step, because all tests of one pytest run share a cluster."""
-    arguments = f"PYTEST_ARGS=-n 2 -m '{_IN_GATE}' {_DURATIONS}"
+    arguments = f"PYTEST_ARGS=-n 2 -m gate {_DURATIONS}"
     return {"cluster": ["make", "test-kubernetes", "KVNODE_TEST_KUBERNETES=compiled", arguments]}
 
 

@@ -347,7 +347,6 @@ class Server:
 
 @pytest.mark.soak
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
-@pytest.mark.scheduled  # waits for two outages of two minutes
 def test_recipes_survive_a_random_sequence_of_faults(tmp_path: Path) -> None:
     seed = int(os.environ.get("KVNODE_TEST_SEED", "0"))
     faults = random.Random(seed).sample(["outage", "outage", "rolling restart", "new leader"], 4)

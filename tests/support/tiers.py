@@ -29,5 +29,4 @@ def mark_tests_outside_ci(items: list[pytest.Item]) -> None:
         functions.setdefault(item.nodeid.partition("[")[0], []).append(item)
     for cases in functions.values():
         if all(case.get_closest_marker("soak") for case in cases):
-            first = min(cases, key=lambda case: bool(case.get_closest_marker("scheduled")))
-            first.add_marker(pytest.mark.gate)
+            cases[0].add_marker(pytest.mark.gate)

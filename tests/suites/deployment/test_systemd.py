@@ -271,7 +271,6 @@ def change_hosts(terminal: Terminal, n1: Host, install: Block) -> None:
 
 @pytest.mark.soak
 @pytest.mark.timeout(2400)
-@pytest.mark.scheduled  # compiles kvnode several times
 def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -> None:
     release = released.versions()[-1]
     prepare_checkouts(terminal.folder / "opt", release)
