@@ -12,6 +12,10 @@ from pathlib import Path
 
 import pytest
 
+from kvnode.disk.files import OsFileSystem
+from kvnode.disk.identity import read_identity
+from kvnode.feature_levels import LEVEL
+from kvnode.ports import NEVER_CAUGHT_UP
 from tests.support.processes import Cluster, Node
 
 MIB = 64
@@ -54,12 +58,23 @@ def relieve(node: Node) -> None:
     (node.data / "ballast").unlink()
 
 
+def _is_identity_complete(cluster: Cluster, node: Node) -> bool:
+    """Whether a new node has finished rewriting its identity file, which it can do after it is ready."""
+    record = read_identity(OsFileSystem(), str(node.data)).record
+    return (
+        record.level == LEVEL
+        and record.first_catch_up_index != NEVER_CAUGHT_UP
+        and len(record.peers) == len(cluster.others(node))
+    )
+
+
 async def fill_until_noticed(cluster: Cluster, node: Node) -> dict[str, bytes]:
     """Leave little space, and wait until the node stops writing. Return the key that this adds.
 
-    The key makes the write buffer larger than the free space, so the node skips its flush. Otherwise,
-    ``kept_full`` could make that flush fail, and the node would restart.
+    Under ``kept_full``, any write fails and restarts the node, so none may be pending. The key makes the
+    write buffer larger than the free space, so the node skips its flush.
     """
+    await cluster.until(lambda: _is_identity_complete(cluster, node), "the identity is complete")
     value = "x" * (_LAST_BYTES * 3 // 2)
     await cluster.write(node, "buffered", value)
     assert await cluster.get(node, "buffered") == value  # the node has now applied it
