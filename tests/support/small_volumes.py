@@ -71,8 +71,8 @@ def _is_identity_complete(cluster: Cluster, node: Node) -> bool:
 async def fill_until_noticed(cluster: Cluster, node: Node) -> dict[str, bytes]:
     """Leave little space, and wait until the node stops writing. Return the key that this adds.
 
-    Under ``kept_full``, any write fails and restarts the node, so none may be pending. The key makes the
-    write buffer larger than the free space, so the node skips its flush.
+    Under ``kept_full``, a flush or an update of the identity would fail and restart the node. The key makes
+    the write buffer larger than the free space, so the node skips its flush.
     """
     await cluster.until(lambda: _is_identity_complete(cluster, node), "the identity is complete")
     value = "x" * (_LAST_BYTES * 3 // 2)

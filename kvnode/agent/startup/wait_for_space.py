@@ -1,8 +1,8 @@
 """Restarts the node after a write failed on a full volume.
 
-``kvnode.space`` normally stops writes earlier. If the volume fills between two checks, a write fails and
-the process must exit (RC-8). The process that replaces it waits for free space, serves health probes
-meanwhile, and then recovers from the disk.
+``kvnode.space`` normally stops writes earlier. If one fails anyway, the process must exit (RC-8). The
+process that replaces it waits for free space, serves health probes meanwhile, and then recovers from the
+disk.
 """
 
 from __future__ import annotations
