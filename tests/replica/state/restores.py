@@ -35,10 +35,10 @@ def submit(cluster: SimulatedCluster, machine: Machine, commands: list[Command])
 
 
 def tight(
-    free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE
+    free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE, **settings: Any
 ) -> tuple[SimulatedCluster, Machine, Machine]:
     """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
-    cluster = SimulatedCluster(3)
+    cluster = SimulatedCluster(3, **settings)
     follower = cluster.machines[2]
     follower.reserve_bytes = reserve
     leader = cluster.found().led_by(0)
