@@ -18,7 +18,7 @@ import pytest
 from tests.support.archives import archive, key, state
 from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import LONG_TIMEOUTS, Cluster, Node, running_cluster
-from tests.support.small_volumes import fill_until_noticed, free_bytes, kept_full, text_of, volume
+from tests.support.small_volumes import free_bytes, full_and_noticed, text_of, volume
 
 pytestmark = pytest.mark.integration
 VOLUME_MIB = 32
@@ -75,8 +75,8 @@ async def test_backup_of_a_full_volume_restores_into_a_new_cluster(tmp_path: Pat
             await old.ready()
             assert await last_backup(old, source) == recorded, "the time survives a restart"
 
-            expected |= await fill_until_noticed(old, source)
-            with kept_full(source):
+            async with full_and_noticed(old, source) as added:
+                expected |= added
                 saved = await snapshot(source, "save", second)
                 assert saved.returncode == 0, saved.stderr
                 assert await last_backup(old, source) > recorded

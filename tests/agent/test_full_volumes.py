@@ -24,9 +24,8 @@ from tests.support.processes import (
 from tests.support.small_volumes import (
     MIB,
     fill,
-    fill_until_noticed,
     free_bytes,
-    kept_full,
+    full_and_noticed,
     relieve,
     text_of,
     volume,
@@ -54,8 +53,7 @@ async def test_a_follower_whose_volume_fills_up_stays_and_catches_up(tmp_path: P
         async with Writers(cluster, 3, "w", paced=True) as writers:
             await writers.progress()
             await cluster.write(leader, "early", "1")
-            await fill_until_noticed(cluster, victim)
-            with kept_full(victim):
+            async with full_and_noticed(cluster, victim):
                 for number in range(100):
                     await cluster.write(other, f"big/{number}", "x" * 100_000)
                 assert free_bytes(victim) == 0

@@ -6,8 +6,8 @@ import errno
 import os
 import signal
 import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -68,19 +68,17 @@ def _is_identity_complete(cluster: Cluster, node: Node) -> bool:
     )
 
 
-async def fill_until_noticed(cluster: Cluster, node: Node) -> dict[str, bytes]:
-    """Leave little space, and wait until the node stops writing. Return the key that this adds.
+@asynccontextmanager
+async def full_and_noticed(cluster: Cluster, node: Node) -> AsyncIterator[dict[str, bytes]]:
+    """Leave little space until the node stops writing, and then none. Yield the key that this adds.
 
-    Under ``kept_full``, a flush or an update of the identity would fail and restart the node. The key makes
-    the write buffer larger than the free space, so the node skips its flush.
+    Without space, a flush or an update of the identity would fail and restart the node. The key makes the
+    write buffer larger than the free space, so the node skips its flush.
     """
     await cluster.until(lambda: _is_identity_complete(cluster, node), "the identity is complete")
     value = "x" * (_LAST_BYTES * 3 // 2)
     await cluster.write(node, "buffered", value)
     assert await cluster.get(node, "buffered") == value  # the node has now applied it
-    node.signal(signal.SIGSTOP)  # the node must not measure a partly filled volume
-    fill(node, leave=_LAST_BYTES)
-    node.signal(signal.SIGCONT)
 
     async def has_noticed() -> bool:
         if not node.events("volume_full"):  # only then has the log stopped growing
@@ -88,21 +86,29 @@ async def fill_until_noticed(cluster: Cluster, node: Node) -> dict[str, bytes]:
         facts = await cluster.status(node)
         return facts is not None and facts["applied_index"] == facts["last_log_index"]
 
-    await cluster.until(has_noticed, "the node stops accepting entries and has applied its log")
-    return {"buffered": value.encode()}
+    with ExitStack() as files:
+        node.signal(signal.SIGSTOP)  # the node must not measure a partly filled volume
+        _hold_files(node, files)
+        fill(node, leave=_LAST_BYTES)
+        node.signal(signal.SIGCONT)
+        await cluster.until(has_noticed, "the node stops accepting entries and has applied its log")
+        with kept_full(node):
+            yield {"buffered": value.encode()}
+
+
+def _hold_files(node: Node, files: ExitStack) -> None:
+    """Open the node's files, so that their space stays in use if a compaction deletes them."""
+    for path in node.data.rglob("*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            files.enter_context(path.open("rb"))
 
 
 @contextmanager
 def kept_full(node: Node) -> Iterator[None]:
-    """Leave no free byte for the duration of the block, and then delete all ballast.
-
-    A node that lacks space deletes files. They are held open here, so that their space stays in use.
-    """
+    """Leave no free byte for the duration of the block, and then delete all ballast."""
     with ExitStack() as files:
         while True:  # the node may create files until the volume is full
-            for path in node.data.rglob("*"):
-                with suppress(FileNotFoundError, IsADirectoryError):
-                    files.enter_context(path.open("rb"))
+            _hold_files(node, files)
             if not free_bytes(node):
                 break
             fill(node)
