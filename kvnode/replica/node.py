@@ -90,6 +90,8 @@ class NodeContext:
         """The writes that this node has space for (RC-70)."""
         self.short_voters: list[str] = []
         """The names of the voters that are short of space, if this leader has no quorum without them."""
+        self.failed_restore_check = False
+        """Whether the latest check found too little space for the staged restore; set by ``Restorer``."""
         self.is_volume_full = False
         """Whether the volume is too full for any log entry, or replication is paused (RC-70)."""
         self.corruption = ""
@@ -182,6 +184,12 @@ class NodeContext:
     def note_quorum_space(self, short_voters: list[str]) -> None:
         """Publish the conclusion from the followers' reports of a shortage."""
         self.short_voters = short_voters
+
+    @property
+    def restore_lacks_space(self) -> bool:
+        """Whether a staged restore needs this node to free space. It may need more than the reserve."""
+        is_short = self.space_state.is_short or self.failed_restore_check
+        return is_short and self.store.staging() is not None
 
     @property
     def rejects_new_data(self) -> bool:

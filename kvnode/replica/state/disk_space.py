@@ -169,7 +169,7 @@ class DiskSpace:
         node, store = self._node, self._node.store
         if node.stopped or not self._node.life.may_apply:
             return None
-        if not node.space_state.is_short and store.staging() is not None:
+        if store.staging() is not None and not node.restore_lacks_space:
             return None
         return StoreUsage(store.applied_index, store.count(), store.engine.size_bytes())
 

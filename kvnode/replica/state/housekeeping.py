@@ -154,13 +154,13 @@ class Housekeeper:
         memory = log.bytes + ENTRY_OVERHEAD * (log.last_index - log.base.index)
         return memory <= HOLD_FACTOR * node.settings.log_bytes_max and not node.space_state.is_short
 
-    def _oversized_part(self, blocks_restore: bool) -> int:
+    def _oversized_part(self) -> int:
         """Return the last index of the older half of an oversized log, or 0."""
         node = self._node
         log, settings = node.raft.log, node.settings
         count = log.last_index - log.base.index
         bytes_max = settings.log_bytes_max
-        if (blocks_restore or node.space_state.is_short) and node.store.staging() is not None:
+        if node.restore_lacks_space:
             bytes_max //= _SHORT_LOG_DIVISOR
         elif node.space_state.is_short:  # on a small volume, the log alone can keep writes rejected
             bytes_max = min(bytes_max, node.volume.thresholds.short_log)
@@ -168,17 +168,14 @@ class Housekeeper:
             return 0
         return min(node.store.applied_index, log.base.index + max(1, count // 2))
 
-    def compact_log(self, now: float, *, blocks_restore: bool = False) -> None:
-        """Compact a log that is oversized or holds a purge, after flushing the store (RC-10, RC-39).
-
-        ``blocks_restore`` means that a restore waits for this node's space, even if the reserve is free.
-        """
+    def compact_log(self, now: float) -> None:
+        """Compact a log that is oversized or holds a purge, after flushing the store (RC-10, RC-39)."""
         node, log = self._node, self._node.raft.log
         if self._flushing or not self._node.life.may_apply:
             return
         if node.identity.record.level < node.store.level():
             return  # an older version must find either the level's marker or its entry
-        target = Index(max(self.purges.advance(now), self._oversized_part(blocks_restore)))
+        target = Index(max(self.purges.advance(now), self._oversized_part()))
         hold = self._sender.hold_index(now)
         if hold is not None and self._may_hold():
             target = min(target, hold)

@@ -82,15 +82,10 @@ class RestoreReadiness:
     def _await_own(self, done: Done[str]) -> None:
         """Call ``done`` once this node has applied and prepared every acknowledged piece."""
 
-        def prepared(full: str | None, error: KvnodeError | None) -> None:
-            if full is not None:
-                self._housekeeper.compact_log(self._node.scheduler.time(), blocks_restore=True)
-            done(full, error)
-
         def applied(_view: object, _error: object) -> None:
             # Pieces can outgrow the log's limit long before the next round of housekeeping.
             self._housekeeper.compact_log(self._node.scheduler.time())
-            self._restorer.when_prepared(prepared)
+            self._restorer.when_prepared(done)
 
         self._intake.read(Consistency.CONSISTENT, applied)
 

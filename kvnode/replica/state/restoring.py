@@ -113,7 +113,12 @@ class Restorer:
 
         The result is None, or the node's name if it lacks the disk space for the restored state.
         """
-        self._waiting.append(done)
+
+        def checked(full: str | None, error: KvnodeError | None) -> None:
+            self._node.failed_restore_check = full is not None
+            done(full, error)
+
+        self._waiting.append(checked)
         self._notify_waiting()
 
     def _notify_waiting(self) -> None:
@@ -136,6 +141,7 @@ class Restorer:
     def _reset_progress(self) -> None:
         self._discards += 1
         self._prepared, self._ran_out_of_space = 0, False
+        self._node.failed_restore_check = False
 
     def discard(self) -> None:
         """Delete the prepared state, before the worker runs any job that is submitted later."""

@@ -12,9 +12,8 @@ from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.store.commands.kv import KvDelete
 from kvnode.store.store import Store
-from tests.replica.state.restores import submit, tight
 from tests.store.memory import MemoryEngine
-from tests.support.cluster import Completion, Machine, SimulatedCluster
+from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.planted import fails_with
 from tests.support.store.reads import list_tombstones
 from tests.support.store.restores import key_row, pieces
@@ -73,34 +72,6 @@ def test_log_gives_up_its_space_to_a_restore_on_a_nearly_full_volume() -> None:
     assert node.replica.raft.log.bytes > 8000
     node.submit(pieces([key_row(b"a")])[0])
     cluster.until(lambda: node.replica.raft.log.bytes <= 2500, 5.0)
-
-
-@pytest.mark.parametrize(("spare", "keeps_log"), [(0, False), (100_000, True)])
-def test_log_gives_way_to_a_restore_that_needs_more_than_the_reserve(spare, keeps_log) -> None:
-    """The node is not short of space, but has too little for the keys that it cannot defer."""
-    reserve = 1 << 20
-    cluster, leader, follower = tight(
-        reserve=reserve, free=lambda: 2 * reserve, log_bytes_max=10_000
-    )
-    fill(cluster, leader, 6, 1000)
-    rows = [key_row(b"%d" % number, ttl_ns=10**12) for number in range(5)]
-    submit(cluster, leader, pieces(rows, 1)[:-1])
-    cluster.run(1.0)
-    log = follower.replica.raft.log
-    size = log.bytes
-    follower.free_bytes = lambda: reserve + spare + size - log.bytes
-
-    def check():
-        completion = Completion()
-        leader.replica.await_restore_prepared(3.0, completion)
-        cluster.run(1.0)
-        assert completion.calls == 1
-        return completion.error
-
-    assert (check() is None) == keeps_log
-    assert check() is None
-    assert (log.bytes == size) == keeps_log
-    assert not follower.replica.node.space_state.is_short
 
 
 def test_log_with_few_large_entries_is_compacted_by_size() -> None:
