@@ -33,7 +33,10 @@ WINDOW_BYTES: Final = 6 << 20
 _PREPARED_PER_PIECE_S: Final = 0.1
 """The restore does not wait for a voter that takes longer than this to prepare a piece."""
 _PACE_BYTES: Final = 8 << 20
-"""A paced restore runs at most twice this far ahead of the slowest voter. The log retains more by default."""
+"""A paced restore runs at most twice this far ahead of the slowest voter.
+
+By default, the log retains more, unless the restore waits for the leader's disk space.
+"""
 _PACE_WAITS_S: Final = (10.0, 10.0, 5.0, 0.5)
 """How long a paced restore waits for the voters, by consecutive timeouts, since a voter may be stuck."""
 SPACE_WAIT_S: Final = 15.0

@@ -187,7 +187,7 @@ class NodeContext:
 
     @property
     def restore_lacks_space(self) -> bool:
-        """Whether a staged restore needs this node to free space. It may need more than the reserve."""
+        """Whether a staged restore needs this node to free space, which can happen above the reserve."""
         is_short = self.space_state.is_short or self.failed_restore_check
         return is_short and self.store.staging() is not None
 

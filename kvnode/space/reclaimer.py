@@ -47,7 +47,7 @@ class Reclaimer:
             volume: Its ``sweeper`` runs the steps.
             scheduler: Provides the time.
             trace: Logs a failed step.
-            usage: Measures the store. It returns None while a snapshot or a restore needs the free space.
+            usage: Measures the store. It returns None while a sweep could disturb a snapshot or a restore.
             step: Runs ``Engine.reclaim`` from a position.
         """
         self._usage = usage
