@@ -56,6 +56,7 @@ async def test_failed_check_releases_a_gigabyte_of_locks(tmp_path: Path) -> None
         follower.kill()
         follower.start()
         (await failing).close()  # it may time out
+        await cluster.ready(600)
         await cluster.until(is_released, "released locks", 600)
         print("peak MiB after:", peaks := [peak_mib(node) for node in cluster.nodes])
         assert max(peaks) < 700
