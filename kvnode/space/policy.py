@@ -20,8 +20,8 @@ MiB   Level             State   Behavior
 512   restore_copy      NORMAL  A restore builds no second copy of the keys.
 384   ample             NORMAL  After a shortage, a voter declines leadership for a minute.
 320   give_way          NORMAL  Old copies are deleted, and snapshots for non-voters yield to sweeps.
+320   long_read         NORMAL  Costly long reads are cancelled after two seconds.
 288   upload            NORMAL  Uploads that are spooled to disk are rejected.
-288   long_read         NORMAL  Costly long reads are cancelled after two seconds.
 272   take_over         NORMAL  A voter declines leadership.
 256   reserve           SHORT   A leader transfers leadership, or else rejects writes that add data.
 256   rebuild           SHORT   A corrupt node does not rebuild itself.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from kvnode.disk.long_read import LongRead
 from kvnode.replica.long_reads import LongReads
 from kvnode.store.commands.kv import KvDeleteTree
@@ -64,6 +66,16 @@ def test_brief_shortage_neither_cancels_an_unpinned_read_nor_rejects_writes() ->
     reading.machine.leave_free(2 * RESERVE)
     reading.cluster.run(10)
     assert reading.read.is_open
+
+
+@pytest.mark.parametrize(("spare", "stays_open"), [(-RESERVE // 32, False), (RESERVE // 32, True)])
+def test_read_is_cancelled_if_a_compaction_would_cause_rejected_writes(spare, stays_open) -> None:
+    reading = Reading(2 * RESERVE)
+    reading.overwrite(20)
+    levels = reading.machine.replica.node.volume.thresholds
+    reading.machine.leave_free(levels.sweep_floor + levels.compaction + spare)
+    reading.cluster.run(10)
+    assert reading.read.is_open == stays_open
 
 
 def test_nearly_full_node_can_be_backed_up() -> None:
