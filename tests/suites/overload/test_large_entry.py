@@ -32,9 +32,13 @@ async def test_failed_check_releases_a_gigabyte_of_locks(tmp_path: Path) -> None
         leader = await cluster.leader()
 
         async def put(path: str, **body: object) -> object:
-            async with http.put(leader.url + path, **body) as response:
-                assert response.status == 200, await response.text()
-                return await response.json()
+            """Writes without a pause can outrun the disk, and the leader then asks for a retry."""
+            while True:
+                async with http.put(leader.url + path, **body) as response:
+                    if response.headers.get("X-Kvnode-Error") != "overloaded":
+                        assert response.status == 200, await response.text()
+                        return await response.json()
+                await asyncio.sleep(float(response.headers["Retry-After"]))
 
         async def lock(first: int) -> None:
             for number in range(first, LOCKS, 16):
