@@ -15,7 +15,7 @@ from kvnode.client.network.transport import PIECE_BYTES, UnreadResponse
 from kvnode.client.origin import number_in
 from kvnode.client.results import RestoreReport, Skipped
 from kvnode.client.routes import Outgoing, Query, make_query, route_url
-from kvnode.errors import BadRequest, PeerUnreachable, RemoteProtocolError
+from kvnode.errors import BadRequest, NotNow, PeerUnreachable, RemoteProtocolError
 
 _PATH = "/v1/snapshot"
 _INCOMPLETE = (
@@ -45,7 +45,7 @@ class Snapshots:
             stale: Save the state of the contacted node, even without a leader.
             unconfirmed: Do not count the download as a successful backup. Call ``confirm_snapshot`` once
                 the archive is stored.
-            timeout_s: The time limit of the whole download.
+            timeout_s: The time limit of the whole download, for each address.
         """
         query = make_query(stale=stale, unconfirmed=unconfirmed)
         has_begun = False
@@ -137,26 +137,38 @@ class Snapshots:
         upload: Callable[[], AsyncIterable[bytes] | None] = lambda: None,
         size: int | None = None,
     ) -> AsyncIterator[UnreadResponse]:
-        """Send the request once, to the first node that accepts a connection."""
+        """Send the request to the first node that accepts a connection.
+
+        A download has no effect, so it also passes over nodes that respond with a temporary error.
+        """
         limit_s = limit_seconds("timeout_s", timeout_s) or math.inf
         headers = {} if size is None else {"Content-Length": str(size)}
         transport = await self.requester.open()
         failure = PeerUnreachable("no address given", took_effect="no")
+        rejection: NotNow | None = None
         for base in self.requester.bases:
             url = route_url(base, path, query)
             request, is_sent = Outgoing(method, url, None, headers), False
             try:
                 async with transport.stream(request, limit_s, upload=upload()) as response:
-                    is_sent = method != "GET"  # a download can pass over a proxy without backends
-                    await response.require_success(url)
                     is_sent = True
+                    try:
+                        await response.require_success(url)
+                    except NotNow as error:
+                        if method != "GET":
+                            raise
+                        if isinstance(error, PeerUnreachable) and error.took_effect == "no":
+                            failure = error  # the address does not lead to a node
+                        else:
+                            rejection = rejection or error
+                        continue
                     yield response
                     return
             except PeerUnreachable as error:
                 if is_sent or error.took_effect != "no":
                     raise
                 failure = error
-        raise failure
+        raise rejection or failure
 
 
 def _read_report(body: bytes) -> RestoreReport:
