@@ -20,4 +20,4 @@ The modules form six groups, which ``ARCHITECTURE.md`` describes. No group impor
 PYTEST_DONT_REWRITE: otherwise pytest, which loads kvnode's plugin, warns if this package is already imported.
 """
 
-__version__ = "0.9.0-dev"
+__version__ = "0.10.0-dev"

@@ -33,7 +33,9 @@ from typing import Any, Final, NamedTuple, TypeVar, get_args, get_type_hints
 from kvnode.features import RELEASES, Feature
 
 LEVEL: Final = max(RELEASES)
-"""The highest level that this build supports. It also supports all lower levels."""
+"""The highest level that this build supports. It applies the log entries of all lower levels."""
+LEVEL_FLOOR: Final = 7
+"""The lowest level at which this build serves clients and accepts peers: that of the previous release."""
 
 T = TypeVar("T", bound=type)
 

@@ -18,4 +18,4 @@ labels:
 images:
   - name: kvnode
     newName: kvnode
-    newTag: 0.9.0-dev
+    newTag: 0.10.0-dev

@@ -50,4 +50,4 @@ patches:
 images:
   - name: kvnode
     newName: registry.example/kvnode
-    newTag: 0.9.0-dev
+    newTag: 0.10.0-dev
