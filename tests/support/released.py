@@ -15,6 +15,8 @@ from kvnode.features import RELEASES
 
 ROOT: Final = Path(__file__).parents[2]
 FIRST: Final = "0.1.0"
+PREVIOUS: Final = "0.9.0"
+"""The release from which a rolling upgrade works."""
 _ARCHIVES: Final = ROOT / "tests/suites/upgrades/releases"
 _UNPACKED: Final = ROOT / ".cache" / "releases"
 _SITE_CUSTOMIZATION: Final = "import _thread\n\n_thread.interrupt_main = lambda number=0: None\n"
@@ -44,7 +46,7 @@ def extract(archive: Path, target: Path) -> None:
 
 
 @cache
-def tree(version: str = FIRST) -> Path:
+def tree(version: str = PREVIOUS) -> Path:
     """Unpack a release if necessary. Return the directory with its ``kvnode`` and ``helm``."""
     archive = _ARCHIVES / f"kvnode-{version}.tar.xz"
     digest = hashlib.sha256(archive.read_bytes()).hexdigest()
@@ -63,12 +65,12 @@ def tree(version: str = FIRST) -> Path:
     return place
 
 
-def environment(version: str = FIRST) -> dict[str, str]:
+def environment(version: str = PREVIOUS) -> dict[str, str]:
     """Return the variables that make ``python -m kvnode`` run a release from any directory."""
     return {"PYTHONPATH": str(tree(version)), "PYTHONSAFEPATH": "1"}
 
 
-def ambient(version: str = FIRST) -> dict[str, str]:
+def ambient(version: str = PREVIOUS) -> dict[str, str]:
     """Return a complete environment for running a release with ``subprocess``."""
     mine = {name: value for name, value in os.environ.items() if not name.startswith("KVNODE_")}
     return mine | environment(version)
