@@ -46,6 +46,7 @@ AUTHORS = {
     "0.6.0": LevelFiveAuthor,
     "0.7.0": LevelSixAuthor,
     "0.8.0": LevelSevenAuthor,
+    "0.9.0": LevelSevenAuthor,
 }
 _INTERRUPTED_RECOVERY = """
 import os, sys
