@@ -151,11 +151,14 @@ def version_of(version: str) -> str:
 
 
 def version_too_old_message(name: str, version: str, level: int) -> str:
-    """Return the error message for a node that does not support its cluster's level.
+    """Return the error message for a node that does not support ``level``, which is at least the floor.
 
     An empty ``version`` means 0.1.0.
     """
-    return (
-        f"{name} runs kvnode {version_of(version)}, but its cluster uses features that only kvnode "
-        f"{release_of(level)} understands: start that version there"
-    )
+    remedy = "start that version there"
+    if level == LEVEL_FLOOR:
+        remedy = (
+            "stop every node of an older version, then start the new one on the same data (Upgrade from "
+            "an older release in docs/operations/upgrades.md)"
+        )
+    return f"{name} runs kvnode {version_of(version)}, but its peers need {release_of(level)}: {remedy}"

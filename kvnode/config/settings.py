@@ -856,7 +856,8 @@ class Config:
         3_600.0,
         "How long all members must run a newer version before the upgrade is finalized and new "
         "features are enabled. Until then, every node can be rolled back. With 0, only `kvnode "
-        "operator upgrade finalize` finalizes it.",
+        "operator upgrade finalize` finalizes it. The data of a release older than the previous one is "
+        "always upgraded at once, as soon as a quorum runs.",
         bounds=(0, 31_536_000),
     )
     key_ttl_min_s: float = _timing(

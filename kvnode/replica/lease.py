@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.raft.lease import PROMISE_MS_MAX
 from kvnode.replica.node import NodeContext
 
@@ -41,11 +41,11 @@ class LeaderLease:
     def tick(self) -> None:
         """Renew the lease and persist any longer promise duration. Called after each tick of the core."""
         node, raft = self._node, self._node.raft
-        if self._is_wanted and node.is_leader and node.store.level() >= Feature.LEASE_READS.level:
+        if self._is_wanted and node.is_leader and not node.is_below_floor:
             raft.request_lease(self._now_us(), self._promise_ms)
         wanted_ms = raft.promise_wanted_ms
-        # Wait until the stored level locks out older versions, which would ignore the promise.
-        if wanted_ms > self._storing_ms and node.identity.record.level >= Feature.LEASE_READS.level:
+        # Wait until the stored level locks out older versions, which may ignore the promise.
+        if wanted_ms > self._storing_ms and node.identity.record.level >= LEVEL_FLOOR:
             self._storing_ms = wanted_ms
             node.identity.promise(wanted_ms, self._stored)
 

@@ -18,6 +18,7 @@ from kvnode.errors import (
     NoLeader,
     Removed,
 )
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.ports import LogBase
 from kvnode.raft import RaftConfig, RawNode
 from kvnode.raft.types import ZERO, Entry, HardState, Index, Member, Membership, NodeId, Role
@@ -286,6 +287,11 @@ class NodeContext:
     def is_leader(self) -> bool:
         """Whether this node is the leader."""
         return self.raft.role is _LEADER
+
+    @property
+    def is_below_floor(self) -> bool:
+        """Whether the store's feature level is too low to serve clients; see ``level_floor``."""
+        return self.store.level() < LEVEL_FLOOR
 
     @property
     def is_read_replica(self) -> bool:

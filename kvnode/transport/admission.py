@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from kvnode.feature_levels import version_too_old_message
+from kvnode.feature_levels import LEVEL_FLOOR, version_too_old_message
 from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Hello, TransportHandler
@@ -57,10 +57,9 @@ def check_peer(
         )
     if expected and theirs.node_id != expected:
         return RejectReason.IDENTITY, f"found node {theirs.node_id}, expected {expected}"
-    # The ask lane skips the level check, so that an outdated node can learn why it cannot join.
-    if lane is not Lane.ASK and ours.cluster_id and ours.cluster_id == theirs.cluster_id:
-        return _check_levels(ours, theirs)
-    return None
+    # The ask lane skips the level check, so that an outdated node can learn why it cannot join, and so that
+    # this node neither bootstraps beside it nor displaces it.
+    return None if lane is Lane.ASK else _check_levels(ours, theirs)
 
 
 def removal_applies(ours: Hello, theirs: Hello) -> bool:
@@ -85,12 +84,12 @@ def _other_cluster(ours: Hello, theirs: Hello) -> str:
 
 
 def _check_levels(ours: Hello, theirs: Hello) -> tuple[RejectReason, str] | None:
-    """Reject the connection if either node is below the cluster's level, because it would have to stop."""
+    """Reject the connection if either node is below the floor or the cluster's level (RC-88)."""
+    shares_cluster = bool(ours.cluster_id) and ours.cluster_id == theirs.cluster_id
     for older, newer in ((theirs, ours), (ours, theirs)):
-        if older.level < newer.cluster_level:
-            return RejectReason.PROTOCOL, version_too_old_message(
-                older.name, older.version, newer.cluster_level
-            )
+        needed = max(LEVEL_FLOOR, newer.cluster_level if shares_cluster else 0)
+        if older.level < needed:
+            return RejectReason.PROTOCOL, version_too_old_message(older.name, older.version, needed)
     return None
 
 

@@ -1,6 +1,6 @@
-"""The builds that a simulated node can run: the working tree and every release.
+"""The builds that a simulated node can run: the working tree and the previous release.
 
-Each release is imported under its own package name, so that all builds can run in one
+The release is imported under its own package name, so that both builds can run in one
 process. They share only the modules in ``SEAMS``: the ports, the errors and the Raft value types. A
 node on the released build uses that build's Raft core, log, store, formation and codecs. Commands and
 results pass through both builds' codecs as bytes, as they do between real nodes.
@@ -21,8 +21,7 @@ from types import ModuleType
 from typing import Any
 
 from kvnode import __version__
-from kvnode.feature_levels import LEVEL
-from kvnode.features import RELEASES
+from kvnode.feature_levels import LEVEL, LEVEL_FLOOR
 from kvnode.ports import Done
 from kvnode.replica import codec
 from kvnode.replica.replica import Replica
@@ -31,34 +30,12 @@ from kvnode.scheduling.steps import finish
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 from tests.support.network import over_the_wire
-from tests.support.released import tree, versions
+from tests.support.released import PREVIOUS, tree
 
 SEAMS = ("errors", "ports", "raft.types", "raft.messages")
 """Modules that both builds share. Changes to them must be backward compatible."""
 
-import_module("kvnode.raft.messages").LEVELS = {
-    "Lease": 1
-}  # releases import this from the shared module
-
 _IMPORT = re.compile(rb"^(\s*(?:from|import) )kvnode\b", re.MULTILINE)
-
-_RENAMED = {
-    "founding_ruled_out": "no_bootstrap_reason",
-    "expect": "bootstrap_expect",
-    "grave_age_s": "tombstone_age_s",
-    "grave_interval_s": "tombstone_interval_s",
-    "once_age_s": "idempotency_window_s",
-    "prepared_keys_min": "precompute_keys_min",
-    "reads_turn_s": "reads_budget_s",
-    "unprepared_bytes_max": "direct_delete_bytes_max",
-}
-"""Maps replica settings of the releases to their current names."""
-_RENAMED_CALLS = {
-    b".keeping_out(": b".with_ban(",
-    b"engine.preparing(": b"engine.stage_in_steps(",
-    b"def check_mark(": b"def check_corruption_marker(",
-}
-"""Renamed functions that a release calls on shared objects, or that a machine calls."""
 
 
 class Build:
@@ -80,12 +57,11 @@ class Build:
         return Replica if self.is_current else _released_replica(self)
 
     def settings(self, settings: ReplicaSettings) -> Any:
-        """Convert replica settings to this build's class and field names."""
+        """Convert replica settings to this build's class."""
         if self.is_current:
             return settings
         kind = self.module("replica.settings").ReplicaSettings
-        names = {field.name: _RENAMED.get(field.name, field.name) for field in fields(kind)}
-        return kind(**{old: getattr(settings, name) for old, name in names.items()})
+        return kind(**{field.name: getattr(settings, field.name) for field in fields(kind)})
 
 
 class _Loader(SourceFileLoader):
@@ -94,8 +70,6 @@ class _Loader(SourceFileLoader):
     def get_code(self, fullname: str) -> Any:
         path = self.get_filename(fullname)
         source = _IMPORT.sub(rb"\1" + fullname.partition(".")[0].encode(), self.get_data(path))
-        for old, new in _RENAMED_CALLS.items():
-            source = source.replace(old, new)
         return self.source_to_code(source, path)
 
 
@@ -109,7 +83,7 @@ class _Finder(MetaPathFinder):
         if fullname.partition(".")[0] != self._build.package:
             return None
         if path is None:
-            folder = tree(self._build.version) / "kvnode"
+            folder = tree() / "kvnode"
             return spec_from_file_location(
                 fullname,
                 folder / "__init__.py",
@@ -123,18 +97,10 @@ class _Finder(MetaPathFinder):
 
 
 CURRENT = Build("kvnode", __version__, LEVEL)
-
-
-@cache
-def released(version: str) -> Build:
-    """Return the build of a release, installing its import hook on first use."""
-    earlier = versions()[: versions().index(version) + 1]
-    level = max(level for level, first in RELEASES.items() if first in earlier)
-    build = Build("kvnode_" + version.replace(".", "_"), version, level)
-    sys.meta_path.insert(0, _Finder(build))
-    for name in SEAMS:
-        sys.modules[f"{build.package}.{name}"] = import_module(f"kvnode.{name}")
-    return build
+PREVIOUS_BUILD = Build("kvnode_previous", PREVIOUS, LEVEL_FLOOR)
+sys.meta_path.insert(0, _Finder(PREVIOUS_BUILD))
+for _name in SEAMS:
+    sys.modules[f"{PREVIOUS_BUILD.package}.{_name}"] = import_module(f"kvnode.{_name}")
 
 
 @cache
@@ -142,24 +108,10 @@ def _released_replica(build: Build) -> Callable[..., Replica]:
     """Return a constructor of released replicas, adapted to current commands and results."""
     old_codec, old_facade = build.module("replica.codec"), build.module("replica.facade")
     old: type[Any] = build.module("replica.replica").Replica
-    old_store: type[Any] = build.module("store.store").Store
-    # Workloads use these under their current names.
-    if build.level < 4:
-        for subsystem in ("requests", "members", "storage", "timers", "dispatch"):
-            assert not hasattr(old, subsystem)
-            setattr(old, subsystem, property(lambda replica: replica))
-        old.shutdown = property(lambda replica: replica.departure)
-    if build.level < 2:
-        old_store.catalog = old_store.registry
-    if build.level < 1:
-        old_store.idempotency_key_count = old_store.once_count
-        old.pending = property(lambda replica: replica.desk)
-        old.key_timers = property(lambda replica: replica.upkeep.expiry.timers)
 
     def create(**ports: Any) -> Replica:
         replica = old(**ports)
-        old_write, old_read = replica.write, replica.read
-        old_read_now = getattr(replica, "read_now", lambda _mode: None)
+        old_write, old_read, old_read_now = replica.write, replica.read, replica.read_now
 
         def write(command: Command, done: Done[Result]) -> None:
             def on_response(result: Any, error: Any) -> None:

@@ -228,12 +228,9 @@ class Machine:
                 scale=self.scale,
                 on_fatal=self.on_fatal,
                 trace=self.on_event,
-                **({"flusher": self.flusher} if build.level >= 5 else {}),
-                **(
-                    {"wall_clock": self.wall_clock, "volume": self._volume()}
-                    if build.level >= 4
-                    else {}
-                ),
+                flusher=self.flusher,
+                wall_clock=self.wall_clock,
+                volume=self._volume(),
             )
         except BaseException:
             self.transport.stop()
@@ -261,12 +258,8 @@ class Machine:
 
     def freeze(self) -> None:
         """Guarantee that no more code of the process runs."""
-        if self._running_build.level >= 4:
-            lifecycle = self._running_build.module("replica.lifecycle")
-            triggers = lifecycle.Trigger if self._running_build.level >= 7 else lifecycle.Event
-            self.replica.node.life.handle(triggers.STOP)
-        else:
-            self.replica.stopped = True
+        lifecycle = self._running_build.module("replica.lifecycle")
+        self.replica.node.life.handle(lifecycle.Trigger.STOP)
 
     # -- hooks that the simulator overrides -----------------------------------------------------
 

@@ -98,12 +98,12 @@ class LeaderClock:
             timers.run()
 
     def _is_blocked(self) -> bool:
-        """Whether renewals are blocked, because the volume is full or applying entries has stalled."""
+        """Whether renewals are blocked, by a full volume, the level floor or a stall in applying entries."""
         node, time = self._node, self._node.scheduler.time()
         before, self._applied = self._applied, node.store.applied_index
         if before != self._applied or self._applied >= node.raft.log.commit_index:
             self._moved_at = time
-        return node.is_volume_full or time - self._moved_at > STEP_MAX_S
+        return node.is_volume_full or node.is_below_floor or time - self._moved_at > STEP_MAX_S
 
     def advance(self) -> float:
         """Advance the clock to the present, and return ``now``.

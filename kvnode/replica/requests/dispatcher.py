@@ -11,7 +11,6 @@ from typing import Final
 from kvnode.catalog.cluster_node_guard import check_cluster_node
 from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
-from kvnode.features import Feature
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import MAY_BE_NEW, encode, stamp_prefix
@@ -101,12 +100,16 @@ class Dispatcher:
         """The log index and weight of each long write that may still be unapplied."""
 
     def flush(self) -> None:
-        """Propose, confirm or forward the queued requests."""
+        """Propose, confirm or forward the queued requests. Below the level floor, they stay queued."""
         node, pending = self._node, self._pending
         large_commands = self._large_commands
         if not pending.has_queued and not large_commands.count:
             return
         raft, delay = node.raft, self._delay
+        if node.is_below_floor:
+            if not node.is_leader:
+                pending.fail_local_only(lambda: NotLeader(raft.leader_id))
+            return
         delay.count_reads()
         if node.is_leader and not raft.is_transferring:
             if large_commands.count:
@@ -138,7 +141,8 @@ class Dispatcher:
         Otherwise a check could expire while its update is still queued here.
         """
         node = self._node
-        if self._pending.writes and node.is_leader and not node.raft.is_transferring:
+        is_leading = node.is_leader and not node.raft.is_transferring
+        if self._pending.writes and is_leading and not node.is_below_floor:
             if self._large_commands.count:
                 self._propose_large_command()  # its reserved index may be next
             self._propose(self._pending.take_writes())
@@ -164,6 +168,8 @@ class Dispatcher:
     def can_dispatch(self) -> bool:
         """Whether a leader could dispatch any of the queued requests now."""
         pending = self._pending
+        if self._node.is_below_floor:
+            return False
         writes = pending.writes and not self._delay.holds_writes
         return bool(writes) or self._can_read or self._capacity_for_long_writes() > 0
 
@@ -232,9 +238,7 @@ class Dispatcher:
                 listener(inner, index)
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
-        """Prefix encoded commands with the current time, if the feature level allows it."""
-        if self._node.store.level() < Feature.HISTORY_DETAILS.level:
-            return commands
+        """Prefix encoded commands with the current time."""
         prefix = stamp_prefix(self._wall_clock())
         return [prefix + data for data in commands]
 

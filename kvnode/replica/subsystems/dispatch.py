@@ -31,6 +31,7 @@ class Dispatch:
         lock_delays: LockDelays,
     ) -> None:
         pending = requests.pending
+        self._level_floor = requests.level_floor
         level_error = members.upgrade.level_error
         self.precomputer = Precomputer(
             node, lambda: storage.applier.is_busy or not node.life.may_apply
@@ -69,7 +70,8 @@ class Dispatch:
         self._forwarder.follow(leader)
 
     def tick(self) -> None:
-        """Propose the writes that have waited for disk space or for a batch."""
+        """Propose the writes that have waited for the level floor, for disk space or for a batch."""
+        self._level_floor.raise_if_due(self.dispatcher.propose_now)
         self._space_gate.tick()
         self.dispatcher.propose_delayed()
 

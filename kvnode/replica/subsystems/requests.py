@@ -14,6 +14,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.confirmations import Confirmations
 from kvnode.replica.requests.forwarding import WRITE, serve_writes
 from kvnode.replica.requests.intake import Intake
+from kvnode.replica.requests.level_floor import LevelFloor
 from kvnode.replica.subsystems.foundation import Foundation
 
 
@@ -29,6 +30,7 @@ class Requests:
         self.contact = LeaderContact(node.scheduler)
         self.lease = LeaderLease(node, lease_clock)
         self.first_catch_up = FirstCatchUp(node)
+        self.level_floor = LevelFloor(node, foundation.book)
         self.intake = Intake(
             node,
             self.pending,
@@ -57,10 +59,12 @@ class Requests:
 
     def sweep(self, now: float) -> None:
         """Fail the requests whose deadline has passed."""
-        raft = self._node.raft
+        node = self._node
+        has_leader = node.raft.leader_id is not None
+        is_held = has_leader and node.is_below_floor
         self.pending.sweep(
             now,
-            raft.log.commit_index,
-            has_leader=raft.leader_id is not None,
-            no_leader=self._node.no_leader_error,
+            node.raft.log.commit_index,
+            has_leader=has_leader and not is_held,
+            no_leader=self.level_floor.held_error if is_held else node.no_leader_error,
         )

@@ -148,7 +148,8 @@ def _running(status: Status) -> ProbeCheck:
 
 def _caught_up(status: Status) -> ProbeCheck:
     if not status.catch_up_index:
-        return ProbeCheck("applied", False, "no contact with a leader since startup")
+        cause = status.reason if status.leader_id is not None else ""
+        return ProbeCheck("applied", False, cause or "no contact with a leader since startup")
     if status.behind:
         return ProbeCheck("applied", False, status.behind)
     detail = f"at index {status.applied_index}; readiness requires index {status.catch_up_index}"

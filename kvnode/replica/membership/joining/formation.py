@@ -13,6 +13,9 @@ to each:
   that invites it, or bootstraps if the whole graph responds and is empty (RC-85).
 - Otherwise it waits and retries. Discovery only supplies addresses; it decides nothing.
 
+A node that finds a release below the level floor waits, unless a member reports that its cluster has reached
+the floor (RC-88). The old node may hold the cluster's data.
+
 A pledge is released only when the bootstrapper's response shows that the cluster was never created.
 """
 
@@ -24,6 +27,7 @@ from typing import Final
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, MembershipRefused
+from kvnode.feature_levels import LEVEL_FLOOR, version_too_old_message
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Entry, Member, NodeId
 from kvnode.replica.lifecycle import Trigger
@@ -201,12 +205,16 @@ class Formation:
         if self._is_finished:
             return
         own, settings = self._node.own_member(), self._node.settings
+        if obstacle := _outdated_node(responses):
+            self._wait(obstacle)
+            return
         pledge = own_pledge(self._node)
         for hello, *_ in responses:
             their_cluster, node_id = hello.cluster_id, hello.node_id
             if (
                 their_cluster
                 and node_id != own.node_id
+                and hello.level >= LEVEL_FLOOR
                 and (pledge is None or pledge.allows(their_cluster, node_id))
             ):
                 self._join(hello)
@@ -232,7 +240,12 @@ class Formation:
         if self._is_outdated:
             self._wait()
             return
-        if (inviter := graph.inviter(responses)) is not None:
+        if obstacle := _outdated_node(responses):
+            graph.has_settled(None)
+            self._wait(obstacle)
+            return
+        current = [each for each in responses if each.hello.level >= LEVEL_FLOOR]
+        if (inviter := graph.inviter(current)) is not None:
             if graph.has_settled(inviter.cluster_id):
                 self._join(inviter)
             else:
@@ -322,6 +335,7 @@ class Formation:
             or self._joining
             or not self._node.is_empty
             or sender.node_id != pledge.bootstrapper
+            or sender.level < LEVEL_FLOOR
             or not (
                 may_collect(sender.expect, expect) if expect else settings.pledges_without_expect
             )
@@ -405,6 +419,15 @@ class Formation:
             then()
 
         self._node.identity.save(cluster_id, pledge, self._node.if_durable(saved))
+
+
+def _outdated_node(responses: list[WhoResponse]) -> str:
+    """Return a message if a node is below the level floor, and no cluster is known to have left it behind."""
+    hellos = [each.hello for each in responses]
+    outdated = next((hello for hello in hellos if hello.level < LEVEL_FLOOR), None)
+    if outdated is None or any(hello.cluster_level >= LEVEL_FLOOR for hello in hellos):
+        return ""
+    return version_too_old_message(outdated.name, outdated.version, LEVEL_FLOOR)
 
 
 def _role_mismatch(node: NodeContext) -> str:

@@ -4,7 +4,7 @@ Each member reports the level that it supports in its ``Hello``. The leader rais
 through the log once all members, including learners and read replicas, have supported a higher level
 for ``finalize_after_s``, counted in its own ticks. An unreachable member counts as the oldest version.
 Until then, any node can be rolled back to the previous version. Afterwards an older version is rejected
-by its peers and by a marker in its data directory.
+by its peers and by a marker in its data directory. Levels up to the floor wait for nothing (``level_floor``).
 
 A new cluster has no version to roll back to, so it starts at the highest level that all its initial
 members support (``formation``).
@@ -16,8 +16,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.errors import KvnodeError, LevelTooLow
-from kvnode.feature_levels import LEVEL, level_of, release_of, version_of
-from kvnode.features import Feature
+from kvnode.feature_levels import LEVEL, LEVEL_FLOOR, level_of, release_of, version_of
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
@@ -29,9 +28,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.results import Result
 
-UPGRADE: Final = PeerMethod(
-    "upgrade", Audience.MEMBERS_OF_LEADER, None, UpgradeStatus, feature=Feature.UPGRADES
-)
+UPGRADE: Final = PeerMethod("upgrade", Audience.MEMBERS_OF_LEADER, None, UpgradeStatus)
 
 
 class Upgrade:
@@ -72,7 +69,8 @@ class Upgrade:
             common = min(self._supported_level(member) for member in raft.membership.members)
         if common != self._common:
             self._common, self._since = common, raft.ticks
-        if common > node.store.level() and self._remaining_s() == 0 and not self._proposed:
+        is_newer = common > max(LEVEL_FLOOR, node.store.level())
+        if is_newer and self._remaining_s() == 0 and not self._proposed:
             self._proposed = True
             self._write(RaiseLevel(common), self._raised)
 
@@ -122,7 +120,8 @@ class Upgrade:
         node = self._node
         level, since = self._raising
         elapsed_s = (node.raft.ticks - since) * node.settings.tick_s
-        return max(node.store.level(), level if elapsed_s < node.settings.request_timeout_s else 0)
+        raising = level if elapsed_s < node.settings.request_timeout_s else 0
+        return max(LEVEL_FLOOR, node.store.level(), raising)
 
     # -- levels of the members ------------------------------------------------------------------------
 
@@ -164,9 +163,8 @@ class Upgrade:
                 this node is the leader.
         """
         if type(command) is RaiseLevel:
-            needed, rejected = command.level, bool(self._too_old(command.level))
-            if reader is not None:
-                rejected = self._level_of(reader) < level_of(command)
+            needed = command.level
+            rejected = reader is None and needed > LEVEL_FLOOR and bool(self._too_old(needed))
         else:
             known = self._node.store.level() if reader is None else self._level_of(reader)
             needed = level_of(command) if known < LEVEL else 0  # slow: inspects each operation
@@ -214,13 +212,12 @@ class Upgrade:
             node.scheduler.call_soon(done, level, None)
 
     def query(self, done: Done[UpgradeStatus]) -> None:
-        """Get the upgrade status from the leader, or locally if there is no leader or it is too old.
+        """Get the upgrade status from the leader, or locally if there is no leader.
 
         Errors are those of any request to the leader.
         """
         node = self._node
-        leader = node.raft.leader_id
-        if node.is_leader or leader is None or self._level_of(leader) < UPGRADE.level:
+        if node.is_leader or node.raft.leader_id is None:
             node.scheduler.call_soon(done, self.describe(), None)
         else:
             self._leadership.request(UPGRADE, None, done)
