@@ -229,7 +229,6 @@ docs: install-dev ## regenerate the reference pages, the chart's README and sche
 	$(BIN)/python -m scripts.route_docs > docs/reference/routes.md
 	$(BIN)/python -m scripts.condition_docs > docs/reference/conditions.md
 	$(BIN)/python -m scripts.cli_docs > docs/reference/cli.md
-	$(BIN)/python -m kvnode.features docs/reference/versions.md
 	$(BIN)/python scripts/chart_docs.py
 	$(BIN)/python -m tests.suites.upgrades.interface
 	$(BIN)/python scripts/metrics_docs.py

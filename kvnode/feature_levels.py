@@ -6,6 +6,10 @@ announces the highest level that it supports (``LEVEL``). Once all members have 
 for some time, the leader writes that level to the log (``kvnode.replica.membership.operation.upgrade``), and
 it is in effect from that entry on. Level 0 is version 0.1.0, which predates feature levels.
 
+A node serves only at the level of the previous release (``LEVEL_FLOOR``) or above, and refuses peers that do
+not support it (``kvnode.replica.requests.level_floor``). Code that creates entries or talks to peers may
+therefore assume the floor. Code that applies entries or reads stored data must handle every level.
+
 To add a feature:
 
 1. Add it to ``kvnode.features`` with ``LEVEL``. If that level is released, first add the next release to
@@ -16,10 +20,9 @@ To add a feature:
    write ``@since(mode={Mode.MOVE: Feature.X})``. For a peer method, pass the feature to ``PeerMethod``.
 3. Before you use a new frame type, Raft message, table or record format, compare the level of the peer or the
    store with ``Feature.X.level``. Rows normally result from commands, but ``RestorePiece`` carries encoded
-   rows, so ``kvnode.backup.archive.load`` must check their level.
+   rows, so ``kvnode.backup.restore`` must check their level.
 4. To change the effect of an existing entry, check ``read_level(batch.get)`` in its handler.
-5. Run ``make docs`` and ``pytest tests/suites/wire_formats``, which prints the lines to add to its
-   ``formats.txt``.
+5. Run ``pytest tests/suites/wire_formats``, which prints the lines to add to its ``formats.txt``.
 
 Nothing else is needed. Until the level is in effect, every node rejects the request with
 ``LevelTooLow``, which names the outdated members.

@@ -338,19 +338,17 @@ class Hello(NamedTuple):
     version: str = ""
     """The kvnode version. Empty means 0.1.0."""
     stopping: bool = False
-    """Whether the node is shutting down. Always False from versions without this field."""
+    """Whether the node is shutting down."""
     acl_mode: str = ""
-    """The node's ACL settings (``kvnode.auth.restrictions``). Empty before 0.3.0; older nodes skip the
-    field.
-    """
+    """The node's ACL settings (``kvnode.auth.restrictions``)."""
     may_be_copy: bool = False
     """Whether no member has confirmed yet that this node runs nowhere else. Such a process does not displace
     one that is still connected (RC-52).
     """
     acl_closes_bootstrap: bool = False
-    """Whether the node rejects an ACL bootstrap because of ``acl_initial_management``. False before 0.8.0."""
+    """Whether the node rejects an ACL bootstrap because of ``acl_initial_management``."""
     is_unfit: bool = False
-    """Whether the node is cut off or lags (``kvnode.replica.fitness``). Always False before 0.8.0."""
+    """Whether the node is cut off or lags (``kvnode.replica.fitness``)."""
 
 
 class TransportHandler(Protocol):

@@ -1,8 +1,8 @@
 """Size limits of the peer protocol. Senders stay within them, and receivers reject anything larger.
 
 The limits for sending are derived from those for receiving, because a rejected message would be resent
-forever and its receiver would never catch up. Version 0.1.0 has the same limits. A receive limit may be
-raised at any time, but a send limit only once no node with the old limit can be in the cluster.
+forever and its receiver would never catch up. A receive limit may be raised at any time, but a send limit
+only once no node with the old limit can be in the cluster.
 """
 
 from __future__ import annotations
@@ -30,8 +30,6 @@ APPEND_BYTES_MAX: Final = 1 << 20
 """Maximum size of the entries in one message, including overhead. A single entry may exceed it."""
 APPEND_ENTRIES_MAX: Final = ARRAY_LEN_MAX
 """Maximum number of entries sent in one message."""
-APPEND_ENTRIES_TAKEN_MAX: Final = APPEND_BYTES_MAX // ENTRY_OVERHEAD
-"""Maximum number of entries accepted in one message. A 0.1.0 leader limits only their total size."""
 
 MEMBERSHIP_BYTES_MAX: Final = 1024 * 1024
 """Maximum size of an encoded membership, in an entry or a snapshot."""

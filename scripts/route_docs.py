@@ -52,7 +52,7 @@ _ERROR_REASONS = f"""
 ## Error reasons
 
 Some error responses also name their specific cause in `{REASON_HEADER}`. Later versions may add
-reasons, and versions before 0.6.0 send none. Only the code tells whether a write may have taken effect.
+reasons. Only the code tells whether a write may have taken effect.
 
 | Reason | Meaning |
 |---|---|

@@ -35,10 +35,8 @@ from kvnode.acl.rules import (
 )
 from kvnode.acl.templates import TEMPLATES, expand, is_built_in, is_identity_name
 from kvnode.errors import PermissionDenied
-from kvnode.features import Feature
 from kvnode.gocompat.go_text import quote
 from kvnode.store.commands.acl import AclRow, read_acl_row, read_acl_rows
-from kvnode.store.commands.cluster import read_level
 from kvnode.store.engine import RowSource
 
 D = TypeVar("D", Token, Policy, Template, Role, AuthMethod, BindingRule)
@@ -215,9 +213,7 @@ def find(source: RowSource, kind: type[D], row_id: str) -> D | None:
 def built_in_policies(source: RowSource) -> list[Policy]:
     """Return the policies that exist without a row. A restore from Consul stores its read-only policy."""
     is_stored = read_acl_row(source.get, KINDS[Policy], READ_ONLY_ID) is not None
-    if is_stored or read_level(source.get) < Feature.READ_ONLY_POLICY.level:
-        return [MANAGEMENT]
-    return [MANAGEMENT, READ_ONLY]
+    return [MANAGEMENT] if is_stored else [MANAGEMENT, READ_ONLY]
 
 
 def find_policy(source: RowSource, policy_id: str) -> Policy | None:

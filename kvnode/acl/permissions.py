@@ -130,8 +130,7 @@ def with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
 def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
     """Remove the results of a transaction that may not be read.
 
-    A stored result may be older than the rules, and a cluster without ``Feature.HIDDEN_KEYS`` returns whole
-    trees.
+    A stored result may be older than the rules.
     """
     is_visible = authorizer.are_readable([pair.key for pair in outcome.pairs])
     records = [

@@ -399,7 +399,6 @@ class Agent:
                 config,
                 lambda: self._security.secrets,
                 lambda: replica.status().members,
-                lambda: replica.store.level(),
                 self._access,
             ),
             CheckRunner(replica, config.node_name, files.probes),

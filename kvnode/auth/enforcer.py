@@ -37,7 +37,6 @@ from kvnode.auth.revocation import any_changed, row_versions
 from kvnode.auth.scope import idempotency_scope
 from kvnode.config import Config
 from kvnode.errors import BadRequest, NoLeader, PermissionDenied, Reason, cannot_serve
-from kvnode.features import Feature
 from kvnode.limits import HIDDEN_RANGES, LimitError
 from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
@@ -360,17 +359,11 @@ class AccessControl:
             raise PermissionDenied
         fresh = declared.needs_fresh_rows
         store = self._replica.store
-        is_scoped = idempotent is not None and store.level() >= Feature.SCOPED_IDEMPOTENCY.level
-        # A node that has not yet applied the new level would not find a first attempt that has a scope.
-        if not is_caught_up and (
-            (fresh(inner, store.engine) if callable(fresh) else fresh)
-            or (idempotent is not None and not is_scoped)
-        ):
+        if not is_caught_up and (fresh(inner, store.engine) if callable(fresh) else fresh):
             raise PermissionDenied
         if isinstance(inner, Txn):
             used = authorize_operations(found.authorizer, inner, store)
-            if store.level() >= Feature.HIDDEN_KEYS.level:
-                inner = _with_hidden_ranges(found.authorizer, inner)
+            inner = _with_hidden_ranges(found.authorizer, inner)
         else:
             used = list(declared.permissions(inner, store.engine))
             for permission in used:
@@ -381,40 +374,22 @@ class AccessControl:
                 # The route cannot do this, because a node may learn of a new token only by catching up.
                 inner = inner._replace(accessor=found.public_id)
         owners: tuple[tuple[str, bytes], ...] = ()
-        if declared.registrations and store.level() >= Feature.ID_CONFLICTS.level:
+        if declared.registrations:
             owners = writable_owners(used)
         write_bounds: tuple[bytes, ...] = ()
         protects_sessions = self.restrictions.acl_protect_sessions
         if protects_sessions and declared.uses_sessions and declared.uses_sessions(inner):
-            write_bounds = self._authorize_sessions(
-                found.authorizer, inner, is_caught_up=is_caught_up
-            )
+            write_bounds = authorize_sessions(found.authorizer, inner, store.engine)
         if self.audit.logs_all_writes or declared.audit:
             granted = [found.authorizer.as_granted(permission) for permission in used]
             self.audit.granted(caller, found.public_id, granted)
         if idempotent is not None:
-            inner = idempotent._replace(command=inner, scope=found.scope if is_scoped else b"")
-        author = found.author if store.level() >= Feature.HISTORY_DETAILS.level else b""
-        # Without ACL rows nothing can have changed, and a cluster at level 0 does not know ``Permitted``.
+            inner = idempotent._replace(command=inner, scope=found.scope)
+        author, name = found.author, found.author_name
+        # Without ACL rows, nothing can have changed.
         if self._as_of or author or write_bounds:
-            name = found.author_name
-            if name and store.level() < Feature.OIDC.level:  # a restore brought the token
-                name = b""
             inner = named(Permitted, (self._as_of, inner, author, name, write_bounds, owners))
         return inner, found.authorizer
-
-    def _authorize_sessions(
-        self, authorizer: Authorizer, command: Command, *, is_caught_up: bool
-    ) -> tuple[bytes, ...]:
-        """Enforce ``acl_protect_sessions``, and return ``Permitted.write_bounds``."""
-        store = self._replica.store
-        write_bounds = authorize_sessions(authorizer, command, store.engine)
-        if store.level() >= Feature.SESSION_PROTECTION.level:
-            return write_bounds
-        # The entry cannot repeat the check, so this node must know every lock that was acknowledged.
-        if write_bounds and not is_caught_up:
-            raise PermissionDenied
-        return ()
 
     def result_if_absent(self, secret: str, command: Command) -> Result | None:
         """Return the result of a denied command whose target does not exist; see ``acl.permissions``."""

@@ -51,8 +51,6 @@ _FIELDS: Final = {
     ),
 }
 METHOD_TYPES: Final = tuple(_FIELDS)
-PROVIDER_OPTIONS: Final = ("UseProxy", "OIDCSkipUserInfo")
-"""The fields that need ``Feature.PROVIDER_OPTIONS``."""
 
 
 class OidcClient(NamedTuple):

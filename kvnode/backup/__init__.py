@@ -4,8 +4,7 @@
 entries. This package connects the two on the node that received the archive. It does not depend on
 HTTP.
 
-- ``restore`` runs a restore. At feature level 2, every record takes effect at one index.
-- ``legacy`` restores into a cluster at a lower level, with weaker guarantees that its report states.
+- ``restore`` runs a restore. Every record takes effect at one index.
 - ``catalog_selection`` selects the nodes, services and checks to restore.
 - ``migration`` adapts an archive of Consul whose clients are still running.
 - ``staging`` proposes the pieces and the final entry.

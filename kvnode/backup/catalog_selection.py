@@ -17,8 +17,6 @@ from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.catalog import ArchivedCatalog, ArchivedNode, omit_records
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.scratch import Table
-from kvnode.features import Feature
-from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.restore_catalog import is_member
 from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
@@ -61,13 +59,11 @@ def select_catalog(view: View, nodes: ArchivedCatalog, omissions: Omissions) -> 
         if not archived.is_member and member is None and archived.node.node_id not in member_ids:
             continue
         exceptions[name] = None
-        if read_level(view.get) < Feature.SHARED_IDS.level:
-            _drop_sources(archived)
         if not archived.is_member:
             reason = "a member of this cluster has the name or the ID of the node"
             omissions.add("node", reason, archived.node.name)
         elif member is None:
-            if name == fold(CLUSTER_NODE) and read_level(view.get) >= Feature.CLUSTER_NODE.level:
+            if name == fold(CLUSTER_NODE):
                 exceptions[name] = archived._replace(is_member=False)
                 continue
             reason = "its agent is not a member of this cluster"
@@ -81,16 +77,6 @@ def select_catalog(view: View, nodes: ArchivedCatalog, omissions: Omissions) -> 
             continue
         omit_records(omissions, archived, reason)
     return SelectedCatalog(nodes, exceptions)
-
-
-def _drop_sources(archived: ArchivedNode) -> None:
-    """Clear the fields of ``Feature.SHARED_IDS``, which an older member could not decode."""
-    for service in archived.services:
-        if service.source or service.displaced:
-            archived.services[fold(service.service_id)] = service._replace(source="", displaced=())
-    for check in archived.checks:
-        if check.shared_id or check.source:
-            archived.checks[fold(check.check_id)] = check._replace(shared_id="", source="")
 
 
 def _has_new_services(view: View, member: Node, archived: ArchivedNode) -> bool:
@@ -113,26 +99,20 @@ def _missing_part(view: View, archived: ArchivedNode) -> ArchivedNode:
 
 
 def report_ended_sessions(
-    loaded: LoadedArchive,
-    selected: SelectedCatalog | None,
-    omissions: Omissions,
-    view: View,
-    *,
-    is_complete: bool,
+    loaded: LoadedArchive, selected: SelectedCatalog, omissions: Omissions, view: View
 ) -> None:
     """Report the sessions that the store will leave out, because one of their checks is critical or gone.
 
-    The store decides at the final entry (``CatalogMerge.ends``); this is the same decision on ``view``. Only
-    a complete restore treats a check that a member no longer has as a failed one.
+    The store decides at the final entry (``CatalogMerge.ends``); this is the same decision on ``view``.
     """
     catalog = view.catalog()
 
     def has_failed(node: str, check_id: str) -> bool:
         is_on_member = is_member(view.get, node)
-        check = catalog.check(node, check_id) if is_on_member or not is_complete else None
-        if check is None and selected is not None:
+        check = catalog.check(node, check_id) if is_on_member else None
+        if check is None:
             check = selected.check(node, check_id)
-        return is_on_member and is_complete if check is None else check.status == CRITICAL
+        return is_on_member if check is None else check.status == CRITICAL
 
     for session in loaded.all_sessions:
         if any(has_failed(session.node, check_id) for check_id in checks_of(session)):

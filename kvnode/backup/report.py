@@ -12,10 +12,10 @@ from kvnode.store.view import View
 RESTORED_KEY: Final = b"kvnode/restored"
 """Written by a restore with ``once``, at the same index as the restored keys."""
 
-AclOutcome = Literal["none", "kept", "restored", "replaced", "left out"]
+AclOutcome = Literal["none", "kept", "restored", "replaced"]
 """``none``: the archive has no ACLs. ``kept``: the cluster has its own, and the archive's were not used.
 ``restored``: they were added to a cluster that had only management tokens. ``replaced``: they replaced the
-cluster's. ``left out``: the cluster's feature level does not support ACLs."""
+cluster's."""
 
 
 class RestoreOptions(NamedTuple):
@@ -53,24 +53,18 @@ class RestoreReport(NamedTuple):
     """The result of a restore that took effect."""
 
     index: int  # type: ignore[assignment]  # a field, not tuple.index
-    is_atomic: bool
-    """False below feature level 2, where only keys and sessions take effect at ``index``."""
     acls: AclOutcome
     skipped: tuple[Omission, ...]
     warnings: tuple[str, ...]
 
 
 class RestoreFailed(KvnodeError):
-    """A restore was abandoned. The message states whether anything has changed."""
-
-    is_partial = False
-    """Whether a part of the archive may have been restored."""
+    """A restore was abandoned, and has changed nothing."""
 
 
 class ClusterHasKeys(RestoreFailed):
     """A restore that requires an empty cluster found keys."""
 
-    def __init__(self, count: int, outcome: str = "nothing was restored") -> None:
+    def __init__(self, count: int) -> None:
         """Report ``count`` keys."""
-        super().__init__(f"the cluster holds {count} keys already; {outcome}")
-        self.count = count
+        super().__init__(f"the cluster holds {count} keys already; nothing was restored")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import heapq
 from collections.abc import Iterable, Iterator
 from contextlib import closing
@@ -20,13 +19,11 @@ from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.scratch import Table
 from kvnode.backup.catalog_selection import SelectedCatalog, report_ended_sessions, select_catalog
 from kvnode.backup.index_skip import indexes_to_skip
-from kvnode.backup.legacy import restore_in_steps
 from kvnode.backup.migration import prepare_migration
 from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, RestoreReport
 from kvnode.backup.staging import Staging
 from kvnode.catalog.prepared_queries import rows_to_write
-from kvnode.errors import BadRequest, LevelTooLow, Overloaded
-from kvnode.features import Feature
+from kvnode.errors import BadRequest, Overloaded
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import (
     RULES_CHANGED,
@@ -59,63 +56,31 @@ async def restore(
 ) -> RestoreReport:
     """Restore an archive into the cluster of ``replica``.
 
-    At feature level 2 an error means that nothing has changed, unless its ``took_effect`` is ``"unknown"``:
-    then either nothing has changed or everything has. The same holds if the task is cancelled.
+    An error means that nothing has changed, unless its ``took_effect`` is ``"unknown"``: then either
+    nothing has changed or everything has. The same holds if the task is cancelled.
 
     Raises:
         ClusterHasKeys: ``options.requires_no_keys`` is true, and the cluster has keys.
         RestoreFailed: Another restore began, or the archive contradicts itself.
-        BadRequest: An option cannot be used with this archive or at the cluster's feature level.
+        BadRequest: An option cannot be used with this archive.
         NotNow: The cluster is unavailable, or a node has no disk space.
     """
     with closing(Staging(replica)) as staging:
         await staging.catch_up()
         warnings: tuple[str, ...] = ()
         if options.is_migration:
-            if replica.store.level() < Feature.MIGRATION.level:
-                raise LevelTooLow(
-                    f"a migration requires feature level {Feature.MIGRATION.level}; finish the upgrade "
-                    "first (kvnode operator upgrade status)"
-                )
             if not migration_index(replica.store):  # the keys are not those of a rehearsal
                 options = options._replace(if_no_keys=True)
             loaded, options, warnings = await staging.read(
                 partial(prepare_migration, loaded, options)
             )
-        if replica.store.level() < Feature.QUOTAS.level:
-            loaded = _without_quotas(loaded)
-        if replica.store.level() < Feature.CLIENT_LIMITS.level:
-            loaded = _without_client_limits(loaded)
-        if replica.store.level() < Feature.SESSION_CREATORS.level:
-            await asyncio.to_thread(_drop_creators, loaded)
-        for is_used, feature, subject in (
-            (loaded.acls.has_patterns, Feature.PROVIDER_OPTIONS, "binding rules with patterns"),
-            (loaded.acls.has_templates, Feature.POLICY_TEMPLATES, "policy templates"),
-        ):
-            if (
-                is_used
-                and replica.store.level() < feature.level
-                and (options.replace_acls or not await staging.read(has_rules))
-            ):
-                raise LevelTooLow(
-                    f"the archive has {subject}, which require feature level {feature.level}; finish "
-                    "the upgrade first (kvnode operator upgrade status)"
-                )
-        if replica.store.level() >= Feature.ATOMIC_RESTORE.level:
-            if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
-                members = {member.node_id for member in replica.status().members}
-                skipped = indexes_to_skip(
-                    meta, members, replica.store.data_index, replica.wall_clock.time()
-                )
-                options = options._replace(bump_index=skipped)
-            report = await _restore_atomically(staging, loaded, options)
-        elif options.replace_acls or options.bump_index:
-            raise LevelTooLow(
-                "replacing the ACLs and bumping the index require feature level 2; finish the upgrade first "
-                "(kvnode operator upgrade status)"
+        if loaded.catalog.has_members and not options.bump_index:  # Consul has no feeds
+            members = {member.node_id for member in replica.status().members}
+            skipped = indexes_to_skip(
+                meta, members, replica.store.data_index, replica.wall_clock.time()
             )
-        else:
-            report = await restore_in_steps(staging, loaded, options)
+            options = options._replace(bump_index=skipped)
+        report = await _stage_and_finish(staging, loaded, options)
     if report.acls in ("restored", "replaced"):
         report = report._replace(
             skipped=report.skipped + loaded.acls.omissions,
@@ -126,30 +91,6 @@ async def restore(
     return report
 
 
-def _drop_creators(loaded: LoadedArchive) -> None:
-    """Remove the creators from the archive's sessions, because older members cannot read such records."""
-    for session in loaded.all_sessions:
-        if session.via:
-            anonymous = session._replace(via="", address="", accessor="")
-            loaded.all_sessions[session.session_id.encode()] = anonymous
-
-
-def _without_quotas(loaded: LoadedArchive) -> LoadedArchive:
-    omissions = Omissions(loaded.omissions)
-    for quota in loaded.quotas:
-        omissions.add(
-            "quota", "the upgrade is not finalized", quota.prefix.decode(errors="replace")
-        )
-    return loaded._replace(quotas=(), omissions=omissions.all())
-
-
-def _without_client_limits(loaded: LoadedArchive) -> LoadedArchive:
-    omissions = Omissions(loaded.omissions)
-    for limit in loaded.client_limits:
-        omissions.add("client limit", "the upgrade is not finalized", limit.name)
-    return loaded._replace(client_limits=(), omissions=omissions.all())
-
-
 class _Plan(NamedTuple):
     """The rows to stage besides sessions and keys."""
 
@@ -158,21 +99,19 @@ class _Plan(NamedTuple):
     catalog: SelectedCatalog
 
 
-async def _restore_atomically(
+async def _stage_and_finish(
     staging: Staging, loaded: LoadedArchive, options: RestoreOptions
 ) -> RestoreReport:
     omissions = Omissions(loaded.omissions)
     plan = await staging.read(partial(_plan, loaded, options, omissions))
     highest = loaded.highest_index + options.bump_index
     rows = _rows(highest, plan, loaded)
-    await staging.stage(loaded.pieces(highest, *options.marker, before=rows), is_paced=True)
+    await staging.stage(loaded.pieces(highest, *options.marker, before=rows))
     await staging.await_staged()
-    await staging.read(
-        partial(report_ended_sessions, loaded, plan.catalog, omissions, is_complete=True)
-    )
+    await staging.read(partial(report_ended_sessions, loaded, plan.catalog, omissions))
     index, acl_mode = await _finish(staging, plan.acl_mode, if_no_keys=options.requires_no_keys)
     acls = _ACL_OUTCOMES[acl_mode] if loaded.acls.records or loaded.acls.omissions else "none"
-    return RestoreReport(index, True, acls, omissions.all(), ())
+    return RestoreReport(index, acls, omissions.all(), ())
 
 
 def _plan(
@@ -245,7 +184,6 @@ def _log(report: RestoreReport, loaded: LoadedArchive) -> None:
     _LOG.info(
         "snapshot_restored",
         index=report.index,
-        atomic=report.is_atomic,
         keys=loaded.keys,
         sessions=loaded.sessions,
         skipped=sum(one.count for one in report.skipped),

@@ -33,14 +33,14 @@ WINDOW_BYTES: Final = 6 << 20
 _PREPARED_PER_PIECE_S: Final = 0.1
 """The restore does not wait for a voter that takes longer than this to prepare a piece."""
 _PACE_BYTES: Final = 8 << 20
-"""A paced restore runs at most twice this far ahead of the slowest voter.
+"""A restore runs at most twice this far ahead of the slowest voter.
 
 By default, the log retains more, unless the restore waits for the leader's disk space.
 """
 _PACE_WAITS_S: Final = (10.0, 10.0, 5.0, 0.5)
-"""How long a paced restore waits for the voters, by consecutive timeouts, since a voter may be stuck."""
+"""How long a restore waits for the voters, by consecutive timeouts, since a voter may be stuck."""
 SPACE_WAIT_S: Final = 15.0
-"""How long a paced restore waits for compactions to free disk space."""
+"""How long a restore waits for compactions to free disk space."""
 
 
 class Staging:
@@ -52,22 +52,20 @@ class Staging:
         self._id = str(uuid.uuid4())
         self._pieces = 0
         self._has_begun = False
-        self._is_paced = False
         self._timeouts = 0
 
-    async def stage(self, pieces: Iterator[bytes], *, is_paced: bool = False) -> int:
-        """Stage ``pieces`` after those of earlier calls, and return the index of the last one.
+    async def stage(self, pieces: Iterator[bytes]) -> None:
+        """Stage ``pieces``, and wait regularly for all voters and check their free space.
 
-        With ``is_paced``, wait regularly for all voters and check their free space. A voter that falls behind
-        the log needs a snapshot, which takes the space of the pieces twice more.
+        A voter that falls behind the log needs a snapshot, which takes the space of the pieces twice more.
 
         Raises:
             RestoreFailed: Another restore began.
             KvnodeError: A piece could not be committed.
         """
-        self._has_begun, self._is_paced = True, is_paced
+        self._has_begun = True
         window: deque[tuple[RestorePiece, asyncio.Future[Result | KvnodeError]]] = deque()
-        index = unchecked_bytes = 0
+        unchecked_bytes = 0
         check: asyncio.Future[Any] | None = None
         share = Thresholds(self._replica.reserve_bytes).restore_window
         window_bytes, pace_bytes = min(WINDOW_BYTES, share), min(_PACE_BYTES, share)
@@ -76,16 +74,15 @@ class Staging:
             self._pieces += 1
             window.append((piece, _call(partial(self._replica.write, piece))))
             while sum(len(sent.data) for sent, _ in window) > window_bytes:
-                index = await self._confirm(*window.popleft())
+                await self._confirm(*window.popleft())
             unchecked_bytes += len(data)
-            if is_paced and unchecked_bytes >= pace_bytes:
+            if unchecked_bytes >= pace_bytes:
                 if check is not None and await check is not None:
                     await self._await_voters(_PACE_WAITS_S[self._timeouts])
                 check = self._check_voters()
                 unchecked_bytes = 0
         while window:
-            index = await self._confirm(*window.popleft())
-        return index
+            await self._confirm(*window.popleft())
 
     def _check_voters(self) -> asyncio.Future[Any]:
         """Start to wait for the voters. The future's result is None, or an error if one lacks space."""
@@ -102,11 +99,10 @@ class Staging:
 
     async def _confirm(
         self, piece: RestorePiece, sent: asyncio.Future[Result | KvnodeError]
-    ) -> int:
-        """Wait until a piece is staged, and return its index. All earlier pieces must be staged already."""
+    ) -> None:
+        """Wait until a piece is staged. All earlier pieces must be staged already."""
         result = await sent
-        may_wait = isinstance(result, DiskNearlyFull) and self._is_paced
-        if isinstance(result, KvnodeError) and not _is_temporary(result) and not may_wait:
+        if isinstance(result, KvnodeError) and not isinstance(result, NotNow):
             raise result
         if isinstance(result, KvnodeError) or not result.value:
             # The piece may have overtaken its predecessor. That one is staged now, so a retry can succeed.
@@ -118,7 +114,6 @@ class Staging:
                 ) from error
         if not result.value:
             raise RestoreFailed(_SUPERSEDED)
-        return result.index
 
     async def await_staged(self) -> None:
         """Wait until the voters have built most of the new state, because the final entry blocks writes.
@@ -135,7 +130,7 @@ class Staging:
     async def _retry_while_disk_full(self, step: Callable[[], Awaitable[T]]) -> T:
         """Repeat a step for a while if a node lacks disk space, because compactions use some briefly."""
         time = asyncio.get_running_loop().time
-        deadline = time() + (SPACE_WAIT_S if self._is_paced else 0.0)
+        deadline = time() + SPACE_WAIT_S
         while True:
             try:
                 return await step()

@@ -62,15 +62,6 @@ def unlisted_host(host: str, entry: str) -> Finding:
     return Finding("unlisted host", text, threshold=_MISSES_MIN)
 
 
-def inactive_hosts() -> Finding:
-    """Describe misses through the cluster's address before the feature level allows it."""
-    text = (
-        "requests miss IDs that another server holds, because cluster_hosts has no effect until the "
-        "upgrade is finalized; run kvnode operator upgrade finalize"
-    )
-    return Finding("unlisted host", text, threshold=_MISSES_MIN)
-
-
 def held_by_one_server(record: Service | Check, reason: str) -> Finding:
     """Describe misses through the cluster's address. ``reason`` is the result of ``reason_to_stay``."""
     name = record.service_name if isinstance(record, Check) else record.name

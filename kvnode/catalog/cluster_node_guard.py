@@ -1,7 +1,7 @@
 """Rejects writes that would remove, rename or fail the cluster's node as a whole (decision 0018).
 
 That node holds the services and locks of every team. The leader checks each requested command, so the rule
-covers all routes, and the requests that members of earlier releases forward. The leader's own writes to the
+covers all routes, and the requests that followers forward. The leader's own writes to the
 node (``registrar``) do not pass through here.
 """
 
@@ -12,7 +12,6 @@ from typing import Final
 
 from kvnode.catalog.validation import NODE_MAINTENANCE
 from kvnode.errors import BadRequest
-from kvnode.features import Feature
 from kvnode.gocompat.go_text import quote
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.catalog import Deregister, Register, as_deregister
@@ -20,7 +19,6 @@ from kvnode.store.commands.txn import Txn, Verb
 from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     MEMBER_CHECK,
-    PASSING,
     Check,
     fold,
     is_membership_check,
@@ -37,7 +35,7 @@ def check_cluster_node(command: Command, store: Store) -> BadRequest | None:
     if DECLARATIONS[type(command)].registrations is None and type(command) is not Deregister:
         return None  # with ACLs, every put passes through here
     problem = next(_problems(command, store), "")
-    if not problem or store.level() < Feature.CLUSTER_NODE.level:
+    if not problem:
         return None
     return BadRequest(
         f"The node {quote(CLUSTER_NODE)} holds the services and sessions of the whole cluster, so {problem}"
@@ -57,7 +55,7 @@ def _problems(command: Command, store: Store) -> Iterator[str]:
         yield from _record_problems(registration, store)
         if registration.node == CLUSTER_NODE:
             for check in registration.checks:
-                yield from _check_problems(check, store)
+                yield from _check_problems(check)
         elif fold(registration.node) == _KEY:
             yield "its name must be written in lower case"
 
@@ -86,10 +84,6 @@ def _record_problems(registration: Register, store: Store) -> Iterator[str]:
             yield "another node cannot take its ID; omit the ID or choose a new one"
 
 
-def _check_problems(check: Check, store: Store) -> Iterator[str]:
+def _check_problems(check: Check) -> Iterator[str]:
     if is_membership_check(check.check_id) or fold(check.check_id) == fold(NODE_MAINTENANCE):
         yield f"its check {quote(check.check_id)} cannot be set; use a check of a single service instead"
-    # A passing external check can fail only through another write.
-    may_fail = check.is_local or check.status != PASSING
-    if may_fail and not check.service_id and store.level() < Feature.SHARED_IDS.level:
-        yield "a check without a service would fail all of them; set ServiceID, or finalize the upgrade"

@@ -201,7 +201,7 @@ def _check(members: JsonFields, definition: CheckDefinition, node: str, default_
             deregister_ns=definition.deregister_ns, ttl_ns=definition.ttl_ns
         )
     else:
-        # A threshold of 1 is the default. Storing it as 0 keeps the record readable by version 0.1.0.
+        # A threshold of 1 is the default, so it is stored like an absent one.
         definition = definition._replace(
             success_before_passing=passing if passing > 1 else 0,
             failures_before_warning=warning if warning < critical else 0,
@@ -234,8 +234,7 @@ def _kind(definition: CheckDefinition) -> str:
 def _kind_fields(members: JsonFields, is_local: bool) -> dict[str, Any]:
     """Return the targets that are set and their flags, as fields of ``CheckDefinition``.
 
-    A flag without its target is dropped, so that the check needs no higher feature level. The exception is
-    ``TCPUseTLS``, which released versions store and return.
+    A flag without its target is dropped, except ``TCPUseTLS``.
     """
     fields: dict[str, Any] = {"tcp_use_tls": members.boolean("TCPUseTLS")}
     for kind in KINDS:

@@ -3,7 +3,7 @@
 A field is *implemented* (``implemented``), *ignored* for a stated reason, or *rejected* (``rejected``)
 because ignoring it would change the meaning of the request. An unknown field is ignored, unless its name
 is close to that of an implemented field: then it is taken for a typo and rejected with Consul's message.
-Consul rejects all unknown fields, but version 0.1.0 accepted them and clients rely on that. A field with
+Consul rejects all unknown fields, but the clients of a newer Consul would then fail here. A field with
 a zero value is never rejected, because clients send every field of their types. Names match regardless of
 case and underscores, since clients send both ``EnableTagOverride`` and ``enable_tag_override``.
 

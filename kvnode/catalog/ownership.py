@@ -9,8 +9,7 @@ the receiving server and on ``_cluster``.
 Invariant: in one request, an ID names at most one record. If two have the ID, the one that was registered
 through the request's ``Host`` takes precedence. ``_CASES`` lists the resulting order for each ``Addressee``:
 
-1. ``HOST``: ``cluster_hosts`` is empty, or the feature level is too low. An ID names only the node's own
-   record, as in Consul.
+1. ``HOST``: ``cluster_hosts`` is empty. An ID names only the node's own record, as in Consul.
 2. ``NODE``: the client chose this server, so the server's own record comes first. Next is a record that this
    server handed over, because its client never learned of the move. The cluster's other records are not in
    scope, because a client such as Nomad deregisters the unknown services on its agent.
@@ -43,12 +42,10 @@ from kvnode.catalog.check_kinds import (
 from kvnode.catalog.findings import Finding, Findings
 from kvnode.config import Config
 from kvnode.config.listeners import http_listeners
-from kvnode.features import Feature
 from kvnode.net.cluster_hosts import ClusterHosts
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold, is_membership_check
-from kvnode.store.store import Store
 
 _LOCAL_HOSTS: Final = frozenset({"", "localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
 _KEPT_MAX: Final = 10_000
@@ -171,20 +168,14 @@ class Ownership:
         self.findings = Findings()
         self._http_ports = [listener.port for listener in http_listeners(config)]
 
-    def is_active(self, store: Store) -> bool:
-        """Whether this node serves the cluster's address, and the feature level allows that."""
-        return bool(self.hosts) and store.level() >= Feature.CLUSTER_NODE.level
-
-    def scope(self, store: Store, host: str) -> Scope:
+    def scope(self, host: str) -> Scope:
         """Return the scope of a request with this ``Host`` header."""
-        if not self.is_active(store):
+        if not self.hosts:
             return Scope(self._node)
         return Scope(self._node, Addressee.CLUSTER if self.hosts.includes(host) else Addressee.NODE)
 
     def finding_for_miss(self, host: str, client: str) -> Finding | None:
         """Explain why a request to this node missed another server's ID, unless it chose this node."""
-        if self.hosts.includes(host):
-            return advice.inactive_hosts()
         entry = self.hosts.entry_for(host, self._http_ports, client)
         return advice.unlisted_host(host, entry) if entry else None
 

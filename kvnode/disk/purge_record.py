@@ -1,6 +1,6 @@
 """The file that records a node's pending purges, so that they survive a restart (RC-84).
 
-It holds a checksum and the common prefix of the purged keys. Releases up to 0.5.0 ignore it.
+It holds a checksum and the common prefix of the purged keys.
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ class RegistrationFile:
         return saved
 
     def replace(self, saved: Saved) -> None:
-        """Store everything in the main file, which is the only one that versions up to 0.5.0 read."""
+        """Store everything in the main file."""
         if saved == self._written and not self._appended_bytes:
             return
         if not saved.commands and not self.path.exists():

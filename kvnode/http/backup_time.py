@@ -18,8 +18,8 @@ class BackupTime(Collector):
     """The time of the last successful backup. It is replicated, so every node reports it, even after a
     restart.
 
-    A backup must not depend on a write. If the time cannot be replicated (no leader, a full volume,
-    feature level below 2), only the node that served the backup reports it, until that node restarts.
+    A backup must not depend on a write. If the time cannot be replicated (no leader or a full volume),
+    only the node that served the backup reports it, until that node restarts.
     """
 
     def __init__(self, replica: ReplicaFacade) -> None:

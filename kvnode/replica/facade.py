@@ -210,9 +210,7 @@ class PodStatus(NamedTuple):
     voters: int = 0
     """The number of voters in the cluster."""
     problem: str = ""
-    """The pod's description of a problem. This field and the following ones are the pod's own report,
-    which needs feature level 2.
-    """
+    """The pod's description of a problem. This field and the following ones are the pod's own report."""
     free_bytes: int = 0
     volume_bytes: int = 0
     """The size of the data volume, or 0 if it and ``free_bytes`` are unknown."""
@@ -232,9 +230,9 @@ class PodStatus(NamedTuple):
     findings: tuple[tuple[Finding, int], ...] = ()
     """The pod's findings with their counts. They are not filtered by ACLs, so no client may receive them."""
     conditions: tuple[ActiveCondition, ...] = ()
-    """The conditions that hold on the pod. Before 0.7.0, a pod reports only ``problem`` and ``warning``."""
+    """The conditions that hold on the pod."""
     build: str = ""
-    """The ID of the pod's image build. Empty outside an image, and before 0.7.0."""
+    """The ID of the pod's image build. Empty outside an image."""
     disconnected: tuple[str, ...] | None = None
     """The IDs of the voters to which the pod has no open connection. None if unknown, as before 0.9.0."""
     last_backup: float | None = None

@@ -60,7 +60,7 @@ class TransportListener:
         if not self._listens_to(sender):
             return
         if not self._forks.is_verified(sender.node_id):
-            messages = self._forks.screen(sender, messages)
+            messages = self._forks.screen(messages)
         # The core receives a snapshot only once it is complete and durable, never from this message.
         # Without space (RC-70) or without a state (RC-79), entries are dropped as if lost in transit.
         drops_entries = node.is_volume_full or not node.life.has_data

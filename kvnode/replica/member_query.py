@@ -46,7 +46,7 @@ class MemberQuery(Generic[Request, Response]):
         return len(self._others()) + 1
 
     def query(self, request: Request, done: Done[list[MemberReport[Response]]]) -> None:
-        """Collect the reports, sorted by name. A member that is unreachable or too old has an error."""
+        """Collect the reports, sorted by name. A member that does not respond has an error."""
         node = self._node
         read_replicas = node.raft.membership.read_replicas
         others = self._others()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from kvnode.features import Feature
 from kvnode.replica.methods import Audience, PeerMethod
 
 
@@ -60,10 +59,6 @@ class NodeUsage(NamedTuple):
     """Whether the query's address has sent requests without a token."""
 
 
-SETTINGS: Final = PeerMethod(
-    "settings", Audience.MEMBERS, None, str, feature=Feature.SETTINGS_QUERY
-)
+SETTINGS: Final = PeerMethod("settings", Audience.MEMBERS, None, str)
 """The response is a JSON object."""
-USAGE: Final = PeerMethod(
-    "usage", Audience.MEMBERS, UsageQuery, NodeUsage, feature=Feature.USAGE_QUERY
-)
+USAGE: Final = PeerMethod("usage", Audience.MEMBERS, UsageQuery, NodeUsage)

@@ -78,14 +78,12 @@ class PeerMethod(Generic[Request, Response]):
         response: TypeForm[Response],
         *,
         feature: Feature | None = None,
-        encode_request: Callable[[Request, Hello | None], object] = lambda request, _peer: request,
     ) -> None:
-        """``encode_request`` adapts a request to the receiver's version, given its handshake if known."""
+        """``feature`` is needed only while its level is above the floor, which every peer supports."""
         assert name not in METHODS, "name in use"
         self.name = name
         self.audience = audience
         self.level = feature.level if feature else 0
-        self.encode_request = encode_request
         self.parse_request: Parser = _parser(request)
         self._response_parser = _parser(response)
         METHODS[name] = self
@@ -100,10 +98,6 @@ class PeerMethod(Generic[Request, Response]):
         if response is MALFORMED:
             raise RemoteProtocolError(f"malformed {self.name} response")
         return response
-
-    def is_known_to(self, peer: Hello | None) -> bool:
-        """Return whether a peer's version has this method. False if the peer has not connected yet."""
-        return peer is not None and peer.level >= self.level
 
 
 METHODS: Final[dict[str, PeerMethod[Any, Any]]] = {}

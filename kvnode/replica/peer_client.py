@@ -24,7 +24,8 @@ class PeerClient:
 
     def supports(self, peer: NodeId, method: PeerMethod[Request, Response]) -> bool:
         """Return whether a peer's version has a method. False if the peer has not connected yet."""
-        return method.is_known_to(self._hello_of(peer))
+        hello = self._hello_of(peer)
+        return hello is not None and hello.level >= method.level
 
     def call(
         self,
@@ -45,9 +46,8 @@ class PeerClient:
             self._scheduler.call_soon(done, None, PeerUnreachable(message, took_effect="no"))
             return
 
-        payload = method.encode_request(request, hello)
         on_response = partial(_complete, method, done)
-        self._transport.request(peer, method.name, payload, timeout_s, on_response)
+        self._transport.request(peer, method.name, request, timeout_s, on_response)
 
 
 def _complete(
@@ -90,5 +90,4 @@ def call_address(
         else:
             done((hello, response), None)
 
-    payload = method.encode_request(request, None)
-    transport.request_address(address, method.name, payload, timeout_s, on_response)
+    transport.request_address(address, method.name, request, timeout_s, on_response)

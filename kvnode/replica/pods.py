@@ -17,7 +17,6 @@ from kvnode.catalog.findings import Finding
 from kvnode.conditions import ActiveCondition, Severity, declare
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
 from kvnode.feature_levels import version_of
-from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different
 from kvnode.net.error_texts import is_connection_refused
 from kvnode.ports import Done, Hello
@@ -50,12 +49,8 @@ UNREACHABLE = PodStatus(
     applied_index=0, lag=0, keys=0, digest_index=0, digest="",
 )  # fmt: skip
 
-REPORT: Final = PeerMethod(
-    "report", Audience.OTHER_CLUSTERS, None, object, feature=Feature.POD_REPORTS
-)
-VALUE: Final = PeerMethod(
-    "value", Audience.MEMBERS, bytes, bytes | None, feature=Feature.POD_VALUES
-)
+REPORT: Final = PeerMethod("report", Audience.OTHER_CLUSTERS, None, object)
+VALUE: Final = PeerMethod("value", Audience.MEMBERS, bytes, bytes | None)
 
 _REPORT_MISSING: Final = declare(
     "report_missing",
@@ -213,7 +208,7 @@ def _own_report(node: NodeContext) -> dict[str, object]:
 
 
 def _report_of(conditions: list[ActiveCondition]) -> dict[str, object]:
-    """Return a report with these conditions and no figures. Earlier releases read only the two strings."""
+    """Return a report with these conditions and no figures."""
     return {
         **dict.fromkeys(_COUNTS, 0),
         "latency": [],
@@ -303,7 +298,7 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
     reports: dict[str, Any] = {own_address: _own_report(node)}
-    reporting = [row for row in unique[1:] if row.cluster_id and row.level >= REPORT.level]
+    reporting = [row for row in unique[1:] if row.cluster_id]
     expected = len(reports) + len(reporting)
 
     def finish_if_complete() -> None:
@@ -373,11 +368,6 @@ def query_values(
                 node.scheduler.call_soon(on_response, pod.address, None, error)
             elif pod.node_id == node.raft.id:
                 _read_value(node, read, key, partial(on_own, pod.address))
-            elif pod.level < VALUE.level:
-                error = PeerUnreachable(
-                    f"kvnode {pod.version} does not support this query", took_effect="no"
-                )
-                node.scheduler.call_soon(on_response, pod.address, None, error)
             else:
                 _request(node, pod.address, VALUE, key, on_response)
 

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, Protocol
 
 from kvnode.catalog.assignment import is_confirmable
 from kvnode.feature_levels import as_written
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.isolation import Isolation
@@ -41,15 +40,9 @@ def reference_to(check: Check) -> CheckReference:
     return CheckReference(check.node, check.check_id, blake2b(definition, digest_size=8).digest())
 
 
-PROBE: Final = PeerMethod(
-    "probe", Audience.MEMBERS, CheckReference, object, feature=Feature.CONFIRMED_PROBES
-)
-IS_FAILING: Final = PeerMethod(
-    "is_failing", Audience.MEMBERS, CheckReference, bool, feature=Feature.CONFIRMED_PROBES
-)
-IS_PROBING: Final = PeerMethod(
-    "is_probing", Audience.MEMBERS, int, bool, feature=Feature.CONFIRMED_PROBES
-)
+PROBE: Final = PeerMethod("probe", Audience.MEMBERS, CheckReference, object)
+IS_FAILING: Final = PeerMethod("is_failing", Audience.MEMBERS, CheckReference, bool)
+IS_PROBING: Final = PeerMethod("is_probing", Audience.MEMBERS, int, bool)
 
 
 class LocalChecks(Protocol):
@@ -108,16 +101,13 @@ class Probing:
         node = self._node
         membership = node.raft.membership
         others = membership.voters - {node.raft.id}
-        capable = {peer for peer in others if node.peers.supports(peer, PROBE)}
         names = read_probers(node.store.engine.get)
         probers = {member.node_id for member in membership.members if member.name in names}
         connected = node.transport.connected()
-        peers = [peer for peer in sorted(capable) if connected.get(peer)]
+        peers = [peer for peer in sorted(others) if connected.get(peer)]
         peers.sort(key=lambda peer: peer not in probers)
-        # A result is committed only with another voter, so waiting for one costs nothing. The exception is an
-        # upgrade, during which all other live voters may be too old to respond.
-        is_required = bool(capable) and (capable == others or bool(capable & probers))
-        return Witnesses(peers[:WITNESSES_MAX], is_required)
+        # A result is committed only with another voter, so waiting for one costs nothing.
+        return Witnesses(peers[:WITNESSES_MAX], is_response_required=bool(others))
 
     def request_probe(
         self, peer: NodeId, check: Check, timeout_s: float, done: Done[object]

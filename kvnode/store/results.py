@@ -101,9 +101,7 @@ class TxnOutcome(NamedTuple):
     records: tuple[TxnRecord, ...] = ()
 
     def as_plain(self) -> tuple[Any, ...]:
-        """Return the tuple to serialize. Empty ``records`` are omitted, because version 0.1.0 lacks the
-        field.
-        """
+        """Return the tuple to serialize. Empty ``records`` are omitted, as in stored results."""
         return as_written(self) if self.records else self[:2]
 
 

@@ -6,7 +6,6 @@ from collections import OrderedDict
 from typing import Final
 
 from kvnode.feature_levels import LEVEL_FLOOR, version_too_old_message
-from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Hello, TransportHandler
 from kvnode.raft.types import NodeId
@@ -44,8 +43,8 @@ def check_peer(
             f"protocol {theirs.protocol}, oldest supported {PROTOCOL_OLDEST}",
         )
     if are_different(ours.cluster_id, theirs.cluster_id):
-        may_query = lane is Lane.ASK and min(ours.level, theirs.level) >= Feature.STANDINGS.level
-        return None if may_query else (RejectReason.CLUSTER, _other_cluster(ours, theirs))
+        text = f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
+        return None if lane is Lane.ASK else (RejectReason.CLUSTER, text)
     if theirs.node_id == ours.node_id:
         return _check_own_id(ours, theirs, lane)
     if removed:
@@ -68,19 +67,6 @@ def removal_applies(ours: Hello, theirs: Hello) -> bool:
     A recovered cluster removes the lost servers, but they must query it to learn that it replaced theirs.
     """
     return bool(ours.cluster_id) and not are_different(ours.cluster_id, theirs.cluster_id)
-
-
-def _other_cluster(ours: Hello, theirs: Hello) -> str:
-    """Return the rejection message for a node of another cluster.
-
-    Versions before 0.3.0 do not recognize a recovered cluster, but they log this message.
-    """
-    if is_successor(ours.cluster_id, theirs.cluster_id):
-        return (
-            f"{ours.name} has left the cluster of {theirs.name} by kvnode operator recover; only if "
-            f"that cluster has lost its quorum for good, restart {theirs.name} with an empty data directory"
-        )
-    return f"cluster {theirs.cluster_id}, ours is {ours.cluster_id}"
 
 
 def _check_levels(ours: Hello, theirs: Hello) -> tuple[RejectReason, str] | None:
@@ -115,20 +101,15 @@ def check_expected_node(ours: Hello, greeting: Greeting) -> tuple[RejectReason, 
 
 
 def obey_rejection(
-    handler: TransportHandler, ours: Hello, refused: RefusedFrame, lane: Lane, *, by_witness: bool
+    handler: TransportHandler, ours: Hello, refused: RefusedFrame, *, by_witness: bool
 ) -> None:
     """Report an authenticated rejection to the driver if it requires this node to stop.
 
     "removed" and "rolled back" count only from this node's cluster, or from any cluster while it has none
-    (RC-47). A recovered cluster that is too old to compare standings replaces this one, unless that
-    version could not open this cluster's data: then it was recovered from an old copy.
+    (RC-47).
     """
     theirs, reason = refused.cluster_id, refused.refusal
-    if is_successor(theirs, ours.cluster_id):
-        is_too_old = lane is Lane.ASK and reason is RejectReason.CLUSTER
-        if is_too_old and ours.cluster_level < Feature.STANDINGS.level:
-            handler.on_removed(theirs)
-    elif theirs and ours.cluster_id in ("", theirs):
+    if theirs and ours.cluster_id in ("", theirs):
         if reason is RejectReason.REMOVED:
             handler.on_removed(theirs)
         elif reason is RejectReason.ROLLED_BACK and by_witness:

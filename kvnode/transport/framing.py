@@ -15,7 +15,6 @@ import msgpack
 
 from kvnode.errors import LocalProtocolError, RemoteProtocolError
 from kvnode.wire_limits import (
-    APPEND_ENTRIES_TAKEN_MAX,
     ARRAY_LEN_MAX,
     FRAME_BYTES_MAX,
     MAP_LEN_MAX,
@@ -47,11 +46,6 @@ SNAPSHOT_DONE: Final = 13
 CHALLENGE: Final = 14
 PROOF: Final = 15
 SNAPSHOT_DEFLATED: Final = 16
-
-_LIMITS: Final = {"max_array_len": ARRAY_LEN_MAX, "max_map_len": MAP_LEN_MAX, "max_ext_len": 0}
-_ENTRIES_DEPTH: Final = 3
-"""Nesting depth of a list of entries: frame, message, list."""
-_LONG_ARRAYS: Final = b"\xdc\xdd"
 
 _packer = msgpack.Packer(autoreset=False)
 _REUSED_BYTES_MAX: Final = 1536 * 1024
@@ -201,49 +195,18 @@ def unpack_frame(body: bytes | memoryview) -> tuple[Any, ...]:
             with an int.
     """
     try:
-        try:
-            frame = msgpack.unpackb(  # ``_LIMITS``, spelled out for speed
-                body,
-                use_list=False,
-                max_array_len=ARRAY_LEN_MAX,
-                max_map_len=MAP_LEN_MAX,
-                max_ext_len=0,
-            )
-        except ValueError:
-            if len(body) <= ARRAY_LEN_MAX or body[0] >> 4 != 9 or body[1] != RAFT:
-                raise
-            frame = _unpack_long(body)
+        frame = msgpack.unpackb(
+            body,
+            use_list=False,
+            max_array_len=ARRAY_LEN_MAX,
+            max_map_len=MAP_LEN_MAX,
+            max_ext_len=0,
+        )
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as error:
         raise RemoteProtocolError(f"malformed frame: {error}") from error
     if type(frame) is not tuple or not frame or type(frame[0]) is not int:
         raise RemoteProtocolError("a frame must be an array that starts with its kind")
     return frame
-
-
-def _unpack_long(body: bytes | memoryview) -> tuple[Any, ...]:
-    """Unpack Raft messages with more entries than the array limit allows, as sent by a 0.1.0 leader.
-
-    Down to the list of entries, memory is allocated only for elements that are actually present.
-    """
-    unpacker = msgpack.Unpacker(use_list=False, max_buffer_size=len(body), **_LIMITS)
-    unpacker.feed(body)
-    frame: tuple[Any, ...] = _take(unpacker, body, _ENTRIES_DEPTH)
-    if unpacker.tell() != len(body):
-        raise ValueError("trailing data after the frame")
-    return frame
-
-
-def _take(unpacker: Any, body: bytes | memoryview, depth: int) -> Any:
-    at = unpacker.tell()
-    if not depth or at >= len(body) or not (body[at] >> 4 == 9 or body[at] in _LONG_ARRAYS):
-        return unpacker.unpack()
-    count = unpacker.read_array_header()
-    if count > APPEND_ENTRIES_TAKEN_MAX:
-        raise ValueError(f"{count} elements; the limit is {APPEND_ENTRIES_TAKEN_MAX}")
-    if depth == 1:
-        unpack = unpacker.unpack
-        return tuple([unpack() for _ in range(count)])
-    return tuple([_take(unpacker, body, depth - 1) for _ in range(count)])
 
 
 def unpack_hello_frame(body: bytes | memoryview) -> tuple[Any, ...]:

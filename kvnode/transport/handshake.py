@@ -27,7 +27,7 @@ INT_LIMIT: Final = 2**63
 RUNS_MAX: Final = 64
 
 _FIELDS_MIN: Final = 11
-"""Number of ``Hello`` fields in version 0.1.0. Later fields have defaults."""
+"""The fields in the shortest ``Hello`` of any release. A node must see even a peer that it will refuse."""
 _FIELD_TYPES: Final = (
     int, str, str, str, int, str, str, int, tuple, int, int, int, int, str, bool, str, bool, bool, bool,
 )  # fmt: skip

@@ -28,7 +28,6 @@ from isal import isal_zlib
 from isal.isal_zlib import crc32
 
 from kvnode.errors import KvnodeError, PeerUnreachable, RemoteProtocolError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.types import SnapshotMeta
 from kvnode.transport import framing
@@ -38,10 +37,6 @@ from kvnode.transport.framing import pack_frame
 
 CHUNK_SLACK_BYTES = 1024
 """Space reserved for the other fields of a chunk's frame."""
-NARROW_WINDOW: Final = 4
-"""Without ``Feature.WIDE_SNAPSHOT_WINDOW``, a receiver closes the stream above this many unacknowledged
-chunks.
-"""
 BACKLOG_BYTES = 1 << 20
 _BACKLOG_CHUNKS: Final = 32
 """The network counts as slow once this many consecutive chunks found ``BACKLOG_BYTES`` of unsent data."""
@@ -64,10 +59,6 @@ class SnapshotStreamSender:
         self._bytes = 0
         self._unacknowledged: deque[int] = deque()
         """Sizes of the chunks in flight."""
-        peer = connection.peer
-        is_wide = peer is not None and peer.level >= Feature.WIDE_SNAPSHOT_WINDOW.level
-        self._window = self._settings.snapshot_window if is_wide else NARROW_WINDOW
-        self._may_compress = peer is not None and peer.level >= Feature.COMPRESSED_SNAPSHOTS.level
         self._backlogged = 0
         connection.snapshot = self
 
@@ -132,7 +123,7 @@ class SnapshotStreamSender:
         """Return a chunk's frame kind and data. Once begun, compression lasts for as long as it helps."""
         if self._backlogged < _BACKLOG_CHUNKS:
             has_backlog = self._connection.write_buffer_size() >= BACKLOG_BYTES
-            self._backlogged = self._backlogged + 1 if has_backlog and self._may_compress else 0
+            self._backlogged = self._backlogged + 1 if has_backlog else 0
             return framing.SNAPSHOT_CHUNK, chunk
         deflated = await asyncio.to_thread(isal_zlib.compress, chunk, 1)
         if len(deflated) < len(chunk) * 3 // 4:
@@ -170,7 +161,8 @@ class SnapshotStreamSender:
 
     def _is_window_open(self) -> bool:
         sizes = self._unacknowledged
-        return len(sizes) < self._window and sum(sizes) < self._settings.snapshot_window_bytes
+        settings = self._settings
+        return len(sizes) < settings.snapshot_window and sum(sizes) < settings.snapshot_window_bytes
 
     def _check(self, verdict: tuple[bool, str] | None) -> None:
         if verdict is not None and not verdict[0]:
@@ -251,10 +243,7 @@ class SnapshotStreamReceiver:
     def _on_chunk(self, number: int, crc: int, chunk: bytes) -> None:
         if number != self._received + 1 or number - self._written > self._window:
             raise RemoteProtocolError(f"snapshot chunk {number} is out of order")
-        if (
-            sum(map(len, self._waiting)) >= self._window_bytes
-            and len(self._waiting) >= NARROW_WINDOW
-        ):
+        if sum(map(len, self._waiting)) >= self._window_bytes:
             raise RemoteProtocolError(f"snapshot chunk {number} exceeds the window")
         if not chunk or crc32(chunk) != crc:
             raise RemoteProtocolError(f"snapshot chunk {number} was corrupted in transit")

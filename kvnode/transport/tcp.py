@@ -440,12 +440,11 @@ class TcpTransport:
         self.reports.refused_by_peer(connection.host, connection.expected, refused)
         if not connection.dialed or not proven or self.handler is None:
             return
-        ours, lane = self._hello, connection.lane
-        assert lane is not None, "dialed"
+        ours = self._hello
         if are_different(ours.cluster_id, refused.cluster_id):
             self.reports.other_cluster(connection.host, refused.cluster_id, ours.cluster_id)
         by_witness = self.handler.is_witness(connection.expected)
-        obey_rejection(self.handler, ours, refused, lane, by_witness=by_witness)
+        obey_rejection(self.handler, ours, refused, by_witness=by_witness)
 
     def raft_frame(self, connection: PeerConnection, frame: tuple[Any, ...]) -> None:
         """Decode Raft messages and deliver them to the driver, unless they come from another cluster."""

@@ -20,6 +20,7 @@ from kvnode.features import RELEASES
 from kvnode.ports import Hello, IdentityRecord, Recovered, ScaleSource
 from kvnode.raft.messages import Message
 from kvnode.raft.types import Entry, HardState, Member, NodeId, Term
+from kvnode.replica.codec import encode
 from kvnode.replica.facade import Consistency
 from kvnode.replica.membership.joining.bootstrap import first_entries
 from kvnode.replica.replica import Replica
@@ -27,6 +28,7 @@ from kvnode.replica.settings import ReplicaSettings
 from kvnode.space.thresholds import Thresholds
 from kvnode.space.volume import Volume
 from kvnode.store.commands.base import Command
+from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
 from kvnode.transport.handshake import PROTOCOL
 from tests.support.builds import CURRENT
@@ -64,7 +66,7 @@ class Machine:
         self.scale: ScaleSource | None = None
         self.build = CURRENT
         self.level = LEVEL
-        """The feature level that the node announces. 0 imitates version 0.1.0, which announces none."""
+        """The level that the node announces. On the previous build, a low one imitates an older release."""
         self.disk = SimDisk(f"{cluster.seed}/disk/{name}", capacity=None)
         self.engines = self._new_engines()
         self.clock_error_s = 0.0
@@ -151,7 +153,7 @@ class Machine:
         """Write the state of an initial member, as a bootstrap at that feature level would."""
         self.record = self.record._replace(cluster_id=CLUSTER)
         core, _ = open_journal(self.disk, f"{DATA}/raft", fresh=True)
-        core.run([Save(HardState(Term(1), None), first_entries(members, level))])
+        core.run([Save(HardState(Term(1), None), _first_entries(members, level))])
 
     def member(self) -> Member:
         return Member(self.record.node_id, self.name, self.address)
@@ -208,9 +210,8 @@ class Machine:
         if self.level:
             version = RELEASES[self.level] if self.level < build.level else build.version
             hello = hello._replace(level=self.level, cluster_level=record.level, version=version)
-        unpack = build.module("transport.framing").unpack_frame
         self.transport = SimTransport(
-            self.cluster.network, self.name, hello, self.clock, self.on_sent, unpack
+            self.cluster.network, self.name, hello, self.clock, self.on_sent, build
         )
         try:
             self.replica = build.replica(
@@ -318,6 +319,12 @@ class Machine:
         completion = Completion()
         self.replica.read(Consistency.CONSISTENT, completion)
         return completion
+
+
+def _first_entries(members: tuple[Member, ...], level: int) -> list[Entry]:
+    """Return the entries of a bootstrap at ``level``. They have no time, so the cluster is not new."""
+    membership, raise_level = first_entries(members, level, 0.0)
+    return [membership, raise_level._replace(data=encode(RaiseLevel(level)))][: 2 if level else 1]
 
 
 class Completion:

@@ -16,7 +16,7 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from kvnode.errors import (
     KvnodeError,
@@ -30,11 +30,9 @@ from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Done, Hello, TransportHandler
 from kvnode.raft.messages import AppendEntries, Message
 from kvnode.raft.types import NodeId, SnapshotMeta
-from kvnode.transport import framing
 from kvnode.transport.admission import (
     BootTracker,
     check_expected_node,
-    check_peer,
     obey_rejection,
     removal_applies,
 )
@@ -51,6 +49,9 @@ from kvnode.transport.handshake import Greeting, Lane, RefusedFrame, RejectReaso
 from kvnode.transport.snapshot_stream import CHUNK_SLACK_BYTES
 from kvnode.wire_limits import FRAME_BYTES_MAX
 from tests.support.clock import Event, NodeClock, World
+
+if TYPE_CHECKING:
+    from tests.support.builds import Build
 
 Unpack = Callable[[bytes], tuple[Any, ...]]
 REPEATED_BYTES_MAX = 200
@@ -412,11 +413,12 @@ class SimTransport:
         hello: Hello,
         clock: NodeClock,
         on_sent: Callable[[Message], None],
-        unpack: Unpack = framing.unpack_frame,
+        build: Build,
     ) -> None:
         self.network = network
-        self.unpack = unpack
-        """The frame decoder of the build that this process runs."""
+        self.build = build
+        """The build that this process runs, whose rules for frames and handshakes apply."""
+        self.unpack: Unpack = build.module("transport.framing").unpack_frame
         self.host = host
         self.clock = clock
         self.handler: TransportHandler
@@ -455,14 +457,15 @@ class SimTransport:
     def check(self, peer: Hello, lane: Lane, expected: str = "") -> tuple[RejectReason, str] | None:
         """Return the reason for rejecting a peer, or None."""
         removed, rolled_back = self.is_removed(peer.node_id), self.is_rolled_back(peer)
-        return check_peer(
+        rejection = self.build.module("transport.admission").check_peer(
             self._hello,
             peer,
-            lane=lane,
+            lane=self.build.module("transport.handshake").Lane(lane),
             expected=expected,
             removed=removed,
             rolled_back=rolled_back,
         )
+        return rejection and (RejectReason(rejection[0].value), rejection[1])
 
     def enter(self, peer: Hello) -> tuple[RejectReason, str] | None:
         """Track the boot number of a peer, unless it belongs to another cluster."""
@@ -703,7 +706,7 @@ class SimTransport:
             back(lambda: at_dialler(connection))
 
         def rejected(reason: RejectReason, cluster: str) -> None:
-            self.refused(reason, cluster, lane, expected)
+            self.refused(reason, cluster, expected)
             finish(None, PeerUnreachable(f"refused: {reason.value}", took_effect="no"))
 
         def back(then: Callable[[], None]) -> None:
@@ -750,16 +753,15 @@ class SimTransport:
                 there.refused,
                 reason,
                 cluster,
-                connection.lane,
                 self._hello.node_id,
                 clock=there.clock,
             )
         connection.abort("refused")
 
-    def refused(self, reason: RejectReason, cluster_id: str, lane: Lane, by: str) -> None:
+    def refused(self, reason: RejectReason, cluster_id: str, by: str) -> None:
         """Handle a rejection by the node with the ID ``by``, which is empty if it is unknown."""
         frame = RefusedFrame(reason, "", cluster_id)
-        obey_rejection(self.handler, self._hello, frame, lane, by_witness=self.is_witness(by))
+        obey_rejection(self.handler, self._hello, frame, by_witness=self.is_witness(by))
 
     def _sweep(self) -> None:
         self.clock.call_later(1.0, self._sweep)

@@ -14,7 +14,6 @@ from typing import Final
 from kvnode.agent.checks.results import ProbeResult
 from kvnode.catalog.local_health import LocalHealth, probe_key
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import write_internal
 from kvnode.scheduling.tasks import cancel_all, spawn
@@ -100,8 +99,7 @@ class ResultRecorder:
             del self._unsaved[key]
 
     def _command(self, check: Check, stored: Check) -> ReportProbe | UpdateCheck:
-        level = self._replica.store.level()
-        if check.node == CLUSTER_NODE and level >= Feature.CONFIRMED_PROBES.level:
+        if check.node == CLUSTER_NODE:
             return ReportProbe(
                 check.check_id, check.status, check.output, self._node, stored.modify_index
             )

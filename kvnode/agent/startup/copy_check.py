@@ -41,7 +41,7 @@ from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.lock import TAKEOVER_WAIT_S
 from kvnode.errors import CopiedDirectory, DirectoryInUse, DiskFailed, MustStop, VolumeRolledBack
-from kvnode.ports import Hello, Recovered
+from kvnode.ports import Recovered
 from kvnode.raft.types import EntryKind, Membership, NodeId
 from kvnode.replica.membership.joining.namesake import NAMESAKE
 from kvnode.replica.membership.joining.rollback import LATEST_PROCESS
@@ -276,16 +276,12 @@ class CopyCheck:
             findings.originals.append(_Original(hello.address, record.boot, applied_index, address))
         else:
             await asyncio.gather(
-                self._ask_member(visitor, hello, address, findings),
-                self._follow_move(visitor, hello, address, findings),
+                self._ask_member(visitor, address, findings),
+                self._follow_move(visitor, address, findings),
             )
 
-    async def _ask_member(
-        self, visitor: TcpTransport, member: Hello, address: str, findings: _Findings
-    ) -> None:
+    async def _ask_member(self, visitor: TcpTransport, address: str, findings: _Findings) -> None:
         """Ask a member for the latest process of this node that it has admitted."""
-        if not LATEST_PROCESS.is_known_to(member):
-            return
         response = await query(visitor, address, LATEST_PROCESS, self._record.node_id)
         latest = response[1] if response else None
         if latest is None:
@@ -301,13 +297,9 @@ class CopyCheck:
             )
             findings.originals.append(original)
 
-    async def _follow_move(
-        self, visitor: TcpTransport, member: Hello, address: str, findings: _Findings
-    ) -> None:
-        """Query the address at which a member last saw this node. Earlier versions can report only that."""
-        if NAMESAKE.is_known_to(member) and (
-            response := await query(visitor, address, NAMESAKE, None)
-        ):
+    async def _follow_move(self, visitor: TcpTransport, address: str, findings: _Findings) -> None:
+        """Query the address at which a member last saw this node. An older release reports only that."""
+        if response := await query(visitor, address, NAMESAKE, None):
             await self._query(visitor, response[1].address, findings)
 
 

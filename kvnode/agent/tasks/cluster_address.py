@@ -115,12 +115,11 @@ class Handover:
         self._configured = configured
 
     async def run(self) -> None:
-        """Wait until the feature level allows the handover, and retry it until it has finished."""
-        while self._ownership.kept is not None:
+        """Retry the handover until it has finished."""
+        while self._ownership.hosts and self._ownership.kept is not None:
             with suppress(KvnodeError):  # there is no leader, or the node is not ready
-                if self._ownership.is_active(self._replica.store):
-                    await self._hand_over(self._ownership.kept)
-                    self._ownership.kept = None
+                await self._hand_over(self._ownership.kept)
+                self._ownership.kept = None
             await asyncio.sleep(POLL_S)
 
     async def _hand_over(self, kept: set[bytes]) -> None:

@@ -25,7 +25,6 @@ from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.identity import SERVER_ACLS_NAME
 from kvnode.errors import KvnodeError, NoLeader
-from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different
 from kvnode.ports import Hello
 from kvnode.replica.replica import Replica
@@ -157,10 +156,10 @@ class InheritedAcls:
 
 
 def _report_of(hello: Hello) -> _ServerReport:
-    """Return a server's report. One before 0.3.0 reports no restrictions, so there are none to take."""
     mode = hello.acl_mode or Restrictions().mode
-    may_close = hello.acl_closes_bootstrap or hello.level < Feature.BOOTSTRAP_REPORTS.level
-    return _ServerReport(mode, may_close and Restrictions.from_mode(mode).acl_enabled)
+    return _ServerReport(
+        mode, hello.acl_closes_bootstrap and Restrictions.from_mode(mode).acl_enabled
+    )
 
 
 def _save(directory: str, content: bytes) -> None:

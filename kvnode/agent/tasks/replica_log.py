@@ -43,8 +43,7 @@ _DETAILS: Final = {
     "share a directory, one of them runs on a copy; see docs/operations/identity.md",
     "joining_as_agent": "server is not set, so this node does not vote, like a Consul client agent; set "
     "server = true to make it a voter",
-    "joining_as_server": "server is not set, but this node has the name of a voter, or the cluster runs "
-    "a version before 0.5.0",
+    "joining_as_server": "server is not set, but this node has the name of a voter",
     "node_not_invited": "an empty node at a join address has its own bootstrap_expect, so it may be meant "
     "for another cluster; run the command against this node to add it, or remove the address from retry_join",
     "second_cluster_found": "kvnode status shows which cluster serves, and what to do",

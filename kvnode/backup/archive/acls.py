@@ -261,13 +261,6 @@ class ArchivedAcls(NamedTuple):
     """The ACL records that kvnode cannot use. They matter only if the restore takes the ACLs."""
     warnings: tuple[str, ...]
     """Messages about policies that are restored although they contain mistakes."""
-    has_patterns: bool = False
-    """Whether a binding rule has a ``BindPattern``."""
-
-    @property
-    def has_templates(self) -> bool:
-        """Whether there are templates that an operator defined."""
-        return bool(self.records.below(record_key(ROW_KINDS[Template], "")))
 
 
 class AclReader:
@@ -325,10 +318,7 @@ class AclReader:
                 self._omissions.add("binding rule", reason, f"{rule.method}/{rule.row_id}")
             else:
                 self._store([put(rule)], rule.create_index, rule.modify_index)
-        has_patterns = any(rule.bind_pattern for rule in self._rules)
-        return ArchivedAcls(
-            self._records, self._omissions.all(), tuple(self._warnings), has_patterns
-        )
+        return ArchivedAcls(self._records, self._omissions.all(), tuple(self._warnings))
 
     def _omission_reason(self, rule: BindingRule) -> str:
         if record_key(ROW_KINDS[AuthMethod], rule.method) not in self._records:

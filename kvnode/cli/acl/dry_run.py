@@ -18,7 +18,6 @@ from kvnode.auth.method_config import without_credentials
 from kvnode.cli.acl.objects import id_of, replacing
 from kvnode.cli.acl.text import Item
 from kvnode.client.acl import AclKind
-from kvnode.feature_levels import LEVEL
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.http.routes.access import acl_requests, acl_serializers, login
 from kvnode.net.api_error import ApiError
@@ -110,11 +109,11 @@ class DryRun:
             case "token":
                 return acl_serializers.token_json(self, self._token(body, row_id, existing))
             case "auth-method":
-                method = login.read_method(body, self, row_id if existing else "", LEVEL)
+                method = login.read_method(body, self, row_id if existing else "")
                 self._store(method)
                 return acl_serializers.method_json(method)
             case "binding-rule":
-                return acl_serializers.binding_rule_json(login.read_rule(body, self, row_id, LEVEL))
+                return acl_serializers.binding_rule_json(login.read_rule(body, self, row_id))
 
     def _token(self, body: JsonFields, accessor: str, existing: Item | None) -> Token:
         if existing is None:

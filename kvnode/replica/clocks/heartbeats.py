@@ -13,9 +13,9 @@ is appended as soon as it is decided, so 3 also excludes one that is under way. 
 other within the TTL. A later leader is elected after the heartbeat arrived, by 1, and every version restarts
 all TTLs when it is elected.
 
-Any other heartbeat is an ordinary write: if a condition fails, if the leader is unknown, unreachable or of an
-older version, or after any error. That is always safe, because the attempt has at most extended the TTL.
-Retries, deadlines and errors are therefore those of writes.
+Any other heartbeat is an ordinary write: if a condition fails, if the leader is unknown or unreachable, or
+after any error. That is always safe, because the attempt has at most extended the TTL. Retries,
+deadlines and errors are therefore those of writes.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ from functools import partial
 from typing import Final
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId, Term
 from kvnode.replica.clocks.leader_clock import LeaderClock
@@ -55,7 +54,6 @@ RENEW_CHECKS: Final = PeerMethod(
     Audience.MEMBERS_OF_LEADER,
     tuple_of(Term, array_of(bytes, 1, RENEWALS_PER_REQUEST_MAX)),
     array_of(int, 0),
-    feature=Feature.CHECK_RENEWALS,
 )
 """Takes the sender's term and encoded commands, and returns the outcome of each command."""
 
@@ -139,7 +137,7 @@ class Heartbeats:
 
     def _forward(self, leader: NodeId) -> None:
         node, term = self._node, self._confirmations.term_for(leader)
-        if term is None or not node.peers.supports(leader, RENEW_CHECKS):
+        if term is None:
             self.write_all()
             return
         commands, done = self._take_batch()

@@ -2,7 +2,7 @@
 
 A member whose disk is full, slow or hung still responds to heartbeats, but it does not learn of new checks,
 and eventually stops its share. The leader therefore queries the voters, which respond with the condition that
-their runners use (``Probing.can_probe``). For other members and older versions, it uses their log position.
+their runners use (``Probing.can_probe``). For other members, it uses their log position.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ from kvnode.catalog.assignment import is_run, prober_of
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.raft.types import Member, NodeId
-from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S
 from kvnode.replica.clocks.leader_clock import LeaderClock
 from kvnode.replica.node import NodeContext
 from kvnode.replica.probing import IS_FAILING, IS_PROBING, Probing, reference_to
@@ -51,8 +50,6 @@ class _Observations:
 
     is_stalled: bool = False
     """Whether it responds, but does not keep up."""
-    missed_at: float = -inf
-    """The last time at which it was stalled or unreachable."""
     backoff_s: float = 0.0
     eligible_at: float = -inf
 
@@ -92,8 +89,7 @@ class ProberMonitor:
         peers = [each.node_id for each in raft.membership.members if each.node_id != raft.id]
         self._states = {peer: self._states.get(peer) or _Observations() for peer in peers}
         for peer in peers:
-            may_have_share = has_shares and peer in raft.membership.voters
-            if may_have_share and node.peers.supports(peer, IS_PROBING):
+            if has_shares and peer in raft.membership.voters:
                 done = partial(self._observe, peer, index)
                 node.peers.call(peer, IS_PROBING, index, ROUND_S, done)
             else:
@@ -105,10 +101,7 @@ class ProberMonitor:
         raft = self._node.raft
         now = self._clock.now
         state = self._states.get(peer)
-        if state is None or not self._node.is_leader:
-            return
-        if not raft.is_reachable(peer):
-            state.missed_at = now
+        if state is None or not self._node.is_leader or not raft.is_reachable(peer):
             return
         if is_probing is None:
             is_probing = raft.match_index(peer) >= index
@@ -116,7 +109,6 @@ class ProberMonitor:
             if not state.is_stalled and now >= state.eligible_at:
                 doubled_s = min(max(BACKOFF_MIN_S, 2 * state.backoff_s), BACKOFF_MAX_S)
                 state.backoff_s = doubled_s if now < state.eligible_at + RELAPSE_S else 0.0
-            state.missed_at = now
             state.eligible_at = now + state.backoff_s
         state.is_stalled = not is_probing
 
@@ -138,7 +130,7 @@ class ProberMonitor:
             done(False)
         elif member.node_id == node.raft.id:
             done(self._probing.is_failing(check))
-        elif node.peers.supports(member.node_id, IS_FAILING):
+        else:
             node.peers.call(
                 member.node_id,
                 IS_FAILING,
@@ -146,9 +138,6 @@ class ProberMonitor:
                 ROUND_S,
                 lambda is_failing, _error: done(is_failing is True and not node.stopped),
             )
-        else:
-            state = self._states.get(member.node_id) or _Observations()
-            done(self._clock.now >= state.missed_at + DEREGISTER_MIN_S)
 
     def _runner_of(self, check: Check) -> str:
         """Return the name of the node that should run a check, or ``CLUSTER_NODE`` if there is none."""

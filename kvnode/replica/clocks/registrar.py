@@ -28,7 +28,6 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from kvnode.features import Feature
 from kvnode.net.addresses import parse_address
 from kvnode.raft.types import Index, Member
 from kvnode.replica.clocks.cluster_record import ClusterRecord
@@ -176,7 +175,7 @@ class Registrar:
             self._update_unreachable_check(name, catalog)
         if self._is_sweeping or self._rounds % SWEEP_ROUNDS == 0:
             self._sweep(catalog, named)
-        if self._node.store.level() >= Feature.CLUSTER_NODE.level and catalog.node(CLUSTER_NODE):
+        if catalog.node(CLUSTER_NODE):
             self._maintain_cluster_node(catalog, named)
         self._rounds += 1
         self._round_commit = self._node.raft.log.commit_index
@@ -191,7 +190,7 @@ class Registrar:
         if names and tuple(names) != before and CLUSTER_NODE not in self._pending:
             self._node.trace("probers_changed", {"probers": ",".join(names)})
             self._propose(CLUSTER_NODE, SetProbers(tuple(names)))
-        if names and self._node.store.level() >= Feature.CLUSTER_RECORD.level:
+        if names:
             self._update_cluster_record(catalog, names)
 
     def _update_cluster_record(self, catalog: CatalogReader, live: list[str]) -> None:
@@ -244,10 +243,7 @@ class Registrar:
         if catalog.check(name, UNREACHABLE_CHECK) is not None:
             if contact.heard_s >= RECOVERY_S:
                 self._propose(name, Deregister(name, check_id=UNREACHABLE_CHECK))
-        elif (
-            self._is_unreachable(contact)
-            and self._node.store.level() >= Feature.UNREACHABLE_CHECK.level
-        ):
+        elif self._is_unreachable(contact):
             check = Check(
                 name,
                 UNREACHABLE_CHECK,

@@ -33,7 +33,6 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId, Term
 from kvnode.replica.clocks.ending_sessions import EndingSessions
@@ -82,18 +81,12 @@ class _Confirmed(NamedTuple):
 
 
 _SENT_FIELDS: Final = 11
-"""The fields of a ``Session`` before its creator, which renewals do not need and older peers reject."""
+"""The fields of a ``Session`` before its creator, which renewals do not need."""
 _IDS: Final = array_of(SessionId, 1, RENEWALS_PER_REQUEST_MAX)
 _RESULTS: Final = array_of(object, 0)
 """One result for each ID. ``_parse`` checks each one, so that an invalid one fails only its renewal."""
 RENEW: Final = PeerMethod("renew", Audience.MEMBERS, _IDS, _RESULTS)
-RENEW_IN_TERM: Final = PeerMethod(
-    "renew_in_term",
-    Audience.MEMBERS,
-    tuple_of(Term, _IDS),
-    _RESULTS,
-    feature=Feature.REQUESTS_IN_TERM,
-)
+RENEW_IN_TERM: Final = PeerMethod("renew_in_term", Audience.MEMBERS, tuple_of(Term, _IDS), _RESULTS)
 
 
 class Renewals:

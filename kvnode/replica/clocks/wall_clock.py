@@ -14,7 +14,6 @@ from typing import Final
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.methods import Audience, PeerMethod
@@ -29,7 +28,7 @@ _READINGS_AGE_MAX_S: Final = 3 * INTERVAL_S
 _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
 
-TIME: Final = PeerMethod("time", Audience.MEMBERS, None, float, feature=Feature.CLOCK_COMPARISON)
+TIME: Final = PeerMethod("time", Audience.MEMBERS, None, float)
 
 _CLOCK_SKEWED: Final = declare(
     "clock_skewed",
@@ -146,13 +145,9 @@ class WallClock:
             node.peers.call(peer, TIME, None, ROUND_TRIP_MAX_S, on_response)
 
     def _peers(self) -> list[NodeId]:
-        """Return the connected voters that report their time, plus other members if there are too few."""
+        """Return the connected voters, plus other members if there are too few."""
         membership, connected = self._node.raft.membership, self._node.transport.connected()
-        peers = [
-            peer
-            for peer in membership.nodes()
-            if connected.get(peer) and self._node.peers.supports(peer, TIME)
-        ]
+        peers = [peer for peer in membership.nodes() if connected.get(peer)]
         voters = [peer for peer in peers if peer in membership.voters]
         others = [peer for peer in peers if peer not in membership.voters]
         return (voters + others)[: max(2, len(voters))]

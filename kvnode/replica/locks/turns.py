@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from kvnode.errors import KvnodeError, Overloaded
-from kvnode.features import Feature
 from kvnode.ports import Done
 from kvnode.raft.types import NodeId
 from kvnode.replica.locks.queues import TURN_S, Join, LockQueues, QueueStatus, Wake
@@ -27,17 +26,10 @@ _JOIN: Final = PeerMethod(
     Audience.MEMBERS_OF_LEADER,
     Join,
     Annotated[str, frozenset(QueueStatus).__contains__],
-    feature=Feature.LOCK_QUEUES,
 )
-_WAKE: Final = PeerMethod(
-    "wake_lock_waiter", Audience.MEMBERS, Wake, bool, feature=Feature.LOCK_QUEUES
-)
+_WAKE: Final = PeerMethod("wake_lock_waiter", Audience.MEMBERS, Wake, bool)
 _LENGTHS: Final = PeerMethod(
-    "lock_queue_lengths",
-    Audience.MEMBERS_OF_LEADER,
-    None,
-    array_of(tuple_of(bytes, int), 0),
-    feature=Feature.LOCK_QUEUES,
+    "lock_queue_lengths", Audience.MEMBERS_OF_LEADER, None, array_of(tuple_of(bytes, int), 0)
 )
 
 

@@ -1,7 +1,7 @@
 """Both ends of a request to confirm the leader, which linearizable reads and renewals need (RC-33, RC-61).
 
 A follower sends its term with the request. With three voters, the leader and that follower are a quorum, so
-the leader responds without a read round. Leaders of older versions get the request without a term.
+the leader responds without a read round.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, LogId, NodeId, Term
 from kvnode.replica.methods import Audience, PeerMethod, tuple_of
@@ -18,11 +17,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
 
 READ_INDEX_IN_TERM: Final = PeerMethod(
-    "read_index_in_term",
-    Audience.MEMBERS,
-    Term,
-    tuple_of(Index, Term),
-    feature=Feature.REQUESTS_IN_TERM,
+    "read_index_in_term", Audience.MEMBERS, Term, tuple_of(Index, Term)
 )
 
 
@@ -52,9 +47,7 @@ class Confirmations:
 
         Another history may reuse this node's term, so an unverified leader gets none.
         """
-        if self._node.peers.supports(leader, READ_INDEX_IN_TERM) and self._is_verified(leader):
-            return self._node.raft.term
-        return None
+        return self._node.raft.term if self._is_verified(leader) else None
 
     def request_read_index(self, leader: NodeId, done: Done[Index]) -> None:
         """Request a read index for the reads that have arrived so far."""

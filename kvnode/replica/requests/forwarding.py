@@ -26,7 +26,6 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import (
@@ -352,7 +351,7 @@ def _weight(request: WriteRequest) -> int:
 def serve_writes(
     intake: Intake,
     command_bytes_max: int,
-    sender: Hello,
+    _sender: Hello,
     payload: Sequence[bytes],
     done: Done[Any],
 ) -> None:
@@ -360,7 +359,6 @@ def serve_writes(
 
     The writes come from different clients, so an invalid one is rejected without affecting the others.
     """
-    allows_deferral = sender.level >= Feature.PRECOMPUTATION.level
     responses: list[Any] = [None] * len(payload)
     long: dict[int, Result] = {}
     missing = len(payload)
@@ -386,7 +384,6 @@ def serve_writes(
             partial(on_response, position),
             data=data,
             local_only=True,
-            allows_deferral=allows_deferral,
             is_batched=len(payload) > 1,
         )
 

@@ -77,7 +77,6 @@ class Intake:
         *,
         data: bytes = b"",
         local_only: bool = False,
-        allows_deferral: bool = True,
         is_batched: bool = False,
     ) -> None:
         """Replicate one command; see ``ReplicaFacade.write``.
@@ -87,7 +86,6 @@ class Intake:
             done: Receives the result, never during this call.
             data: The output of ``codec.encode(command)``, if the caller already has it.
             local_only: Fail instead of forwarding if this node is not the leader.
-            allows_deferral: The caller allows extra time for a large delete.
             is_batched: The write is part of a forwarded batch with other writes.
         """
         node = self._node
@@ -108,7 +106,6 @@ class Intake:
                 done,
                 deadline,
                 local_only=local_only,
-                allows_deferral=allows_deferral,
                 is_batched=is_batched,
             )
         )

@@ -118,12 +118,9 @@ class LargeCommands:
         if request.is_batched:
             # The forwarding node batched it, because its outdated store showed a small tree. Deferring it
             # would delay the rest of that batch.
-            if request.allows_deferral:
-                self._pending.finish(request, None, NotLeader(None))  # the peer resends it alone
-            return request.allows_deferral
-        settings = self._node.settings
-        # If the peer times out sooner, the tree must not be deleted after it has given up.
-        wait_s = settings.deletion_wait_s if request.allows_deferral else settings.request_timeout_s
+            self._pending.finish(request, None, NotLeader(None))  # the peer resends it alone
+            return True
+        wait_s = self._node.settings.deletion_wait_s
         self._pending.set_deadline(request, self._node.scheduler.time() + wait_s)
         request.stage = DEFERRED
         self._waiting.append(request)
@@ -223,7 +220,7 @@ class LargeCommands:
         self._last_sample = since, Index(last + count)
 
     def _start_precomputation(self, command: Command) -> None:
-        """Start the precomputation locally and on every reachable peer that supports it."""
+        """Start the precomputation locally and on every reachable peer."""
         node, at = self._node, self._reserved
         self._precomputer.prepare(command, at)
         method, data = PREPARE_COMMAND, encode(command)
@@ -231,12 +228,11 @@ class LargeCommands:
             method, data = PREPARE, command.prefix
         raft = node.raft
         for peer in sorted(raft.reachable() - {raft.id}):
-            if node.peers.supports(peer, method):
-                if peer in raft.membership.voters:
-                    self._preparing.add(peer)
-                done = partial(self._on_peer_response, self._preparing, peer)
-                wait_s = node.settings.deletion_wait_s
-                node.peers.call(peer, method, Announcement(data, at, raft.term), wait_s, done)
+            if peer in raft.membership.voters:
+                self._preparing.add(peer)
+            done = partial(self._on_peer_response, self._preparing, peer)
+            wait_s = node.settings.deletion_wait_s
+            node.peers.call(peer, method, Announcement(data, at, raft.term), wait_s, done)
 
     def _on_peer_response(
         self, preparing: set[NodeId], peer: NodeId, _value: None, _error: KvnodeError | None

@@ -59,7 +59,6 @@ class WriteRequest:
     """A pending write: one command and its callback."""
 
     __slots__ = (
-        "allows_deferral",
         "command",
         "data",
         "deadline",
@@ -79,7 +78,6 @@ class WriteRequest:
         deadline: float,
         *,
         local_only: bool = False,
-        allows_deferral: bool = True,
         is_batched: bool = False,
     ) -> None:
         """Create a queued write.
@@ -88,8 +86,6 @@ class WriteRequest:
         writes that a peer has already forwarded (RC-59) and for writes from the leader's timers
         (RC-61).
 
-        ``allows_deferral``: the caller allows extra time for a large delete that the leader defers.
-
         ``is_batched``: the write arrived in a batch with others, and they share one response.
         """
         self.command = command
@@ -97,7 +93,6 @@ class WriteRequest:
         self.done = done
         self.deadline = deadline
         self.local_only = local_only
-        self.allows_deferral = allows_deferral
         self.is_batched = is_batched
         self.stage = QUEUED
         self.forward_alone = False

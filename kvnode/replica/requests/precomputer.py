@@ -10,7 +10,6 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, RemoteProtocolError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Term
 from kvnode.replica.codec import decode_foreign
@@ -31,12 +30,8 @@ class Announcement(NamedTuple):
     term: int
 
 
-PREPARE: Final = PeerMethod(
-    "prepare", Audience.MEMBERS, Announcement, None, feature=Feature.PRECOMPUTATION
-)
-PREPARE_COMMAND: Final = PeerMethod(
-    "prepare_command", Audience.MEMBERS, Announcement, None, feature=Feature.PRECOMPUTATION
-)
+PREPARE: Final = PeerMethod("prepare", Audience.MEMBERS, Announcement, None)
+PREPARE_COMMAND: Final = PeerMethod("prepare_command", Audience.MEMBERS, Announcement, None)
 
 
 class Precomputer:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from kvnode.errors import DiskNearlyFull
-from kvnode.features import Feature
 from kvnode.raft.types import Index
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.pending import DEFERRED, PendingRequests, WriteRequest
@@ -104,9 +103,6 @@ class SpaceGate:
 
     def _needs_space(self, command: Command) -> bool:
         """The first piece of a restore does not, so that a small archive can replace a full node's data."""
-        if (
-            type(command) is RestorePiece
-            and self._node.store.level() >= Feature.ATOMIC_RESTORE.level
-        ):
+        if type(command) is RestorePiece:
             return command.number > 0
         return adds_data(command)

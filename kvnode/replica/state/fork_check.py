@@ -19,7 +19,6 @@ from zlib import crc32
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, StateDiverged
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.log import RaftLog
 from kvnode.raft.messages import AppendEntries, Heartbeat, Message
@@ -116,9 +115,7 @@ class _Check:
     retry_at: float = 0.0
 
 
-HAS_ENTRY: Final = PeerMethod(
-    "has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), bool | None, feature=Feature.FORK_CHECK
-)
+HAS_ENTRY: Final = PeerMethod("has_entry", Audience.MEMBERS, array_of(Fingerprint, 1), bool | None)
 
 
 class ForkCheck:
@@ -137,23 +134,21 @@ class ForkCheck:
         """Whether the peer has every entry that this node had committed when they met."""
         return peer not in self._unverified
 
-    def screen(self, sender: Hello, messages: Sequence[Message]) -> list[Message]:
+    def screen(self, messages: Sequence[Message]) -> list[Message]:
         """Drop the entries of an unverified peer, and also its heartbeats if it leads an earlier term.
 
         Its entries could extend another history. After a restart of either node, the next check would
-        compare those entries and find no fork. A peer without ``has_entry`` is exempt, because it is verified
-        by a read index, for which it may need this node's acknowledgement.
+        compare those entries and find no fork.
 
         A response to the leader of an earlier term would depose it before it could show that it has a quorum.
         This node might then win the election, and replace the writes that the majority has acknowledged.
         """
         term = self._node.raft.term
-        if HAS_ENTRY.is_known_to(sender):
-            messages = [message for message in messages if not isinstance(message, AppendEntries)]
         return [
             message
             for message in messages
-            if message.term >= term or not isinstance(message, AppendEntries | Heartbeat)
+            if not isinstance(message, AppendEntries)
+            and (message.term >= term or not isinstance(message, Heartbeat))
         ]
 
     @property
@@ -197,10 +192,7 @@ class ForkCheck:
             if check.is_open or not is_due or not connected.get(peer):
                 continue
             check.retry_at = now + RETRY_S
-            if HAS_ENTRY.is_known_to(check.hello):
-                self._request(check, HAS_ENTRY, [check.entry, *check.tail], self._on_verdict)
-            else:
-                self._on_verdict(check, None)
+            self._request(check, HAS_ENTRY, [check.entry, *check.tail], self._on_verdict)
 
     def _request(
         self,
@@ -240,8 +232,6 @@ class ForkCheck:
             self.stop(
                 f"the leader {hello.name} does not continue this node's log at entry {committed}"
             )
-        elif not HAS_ENTRY.is_known_to(hello):
-            self._accept(hello.node_id)
 
     def _accept(self, peer: NodeId) -> None:
         del self._unverified[peer]

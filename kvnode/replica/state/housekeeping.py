@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError, MustStop
-from kvnode.features import Feature
 from kvnode.ports import LogBase, Worker
 from kvnode.raft.types import Index, Role
 from kvnode.replica.node import NodeContext
@@ -127,8 +126,8 @@ class Housekeeper:
             if error is not None:
                 node.fail_job(error, "the state could not be flushed")
 
-        is_allowed = node.store.level() >= Feature.BURSTS.level
-        if job := node.store.engine.review_bursts(is_allowed=is_allowed):
+        # Until the floor is reached, a release that cannot purge blob files may take the volume back.
+        if job := node.store.engine.review_bursts(is_allowed=not node.is_below_floor):
             node.worker.submit(job, ended)
 
     def is_overloaded(self) -> bool:

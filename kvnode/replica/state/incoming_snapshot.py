@@ -1,7 +1,7 @@
 """The disk operations of receiving a snapshot. They block, so the worker thread calls them.
 
-The snapshot file is the commit point of an installation (RC-37). Below feature level 3 it holds the whole
-stream, so that an older version can finish the installation. From then on it holds only a marker.
+The snapshot file is the commit point of an installation (RC-37). It holds only a marker. On a volume
+from below feature level 3, it may hold a whole stream instead, which ``load_snapshot`` installs.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.errors import DiskFull, InvariantBroken
-from kvnode.ports import SnapshotStore, SnapshotWriter
+from kvnode.ports import SnapshotStore
 from kvnode.raft.types import SnapshotMeta
 from kvnode.space.volume import Volume
 from kvnode.store.engine import Engine, EngineFactory
@@ -49,7 +49,7 @@ def load_snapshot(engines: EngineFactory, snapshots: SnapshotStore, handle: str)
     return fresh
 
 
-class DirectSnapshot:
+class IncomingSnapshot:
     """Loads a stream into the next generation of the engine as it arrives."""
 
     def __init__(
@@ -92,44 +92,3 @@ class DirectSnapshot:
         if loader is not None:
             loader.close()
             loader.engine.close()
-
-
-class SpooledSnapshot:
-    """Writes a stream to the snapshot file, and loads that afterwards."""
-
-    def __init__(
-        self, engines: EngineFactory, snapshots: SnapshotStore, meta: SnapshotMeta
-    ) -> None:
-        self._engines = engines
-        self._snapshots = snapshots
-        self._meta = meta
-        self._writer: SnapshotWriter | None = None
-
-    def _open(self) -> SnapshotWriter:
-        if self._writer is None:
-            self._writer = self._snapshots.begin(self._meta)
-        return self._writer
-
-    def write(self, chunk: bytes) -> None:
-        """Append a chunk to the file."""
-        self._open().write(chunk)
-
-    def commit(self) -> None:
-        """Make the snapshot durable. After a crash, the next start installs it."""
-        self._open().commit()
-        self._writer = None
-
-    def install(self) -> Engine:
-        """Load the committed snapshot, make it current, and hand over its engine."""
-        complete = self._snapshots.complete()
-        if complete is None:
-            raise InvariantBroken("the received snapshot is gone")
-        return load_snapshot(self._engines, self._snapshots, complete[1])
-
-    def abort(self) -> None:
-        """Delete the partial file. Idempotent."""
-        if self._writer is not None:
-            self._writer.abort()
-
-
-IncomingSnapshot = DirectSnapshot | SpooledSnapshot

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Final
 
 from kvnode.errors import DiskNearlyFull, KvnodeError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.facade import Consistency
@@ -17,12 +16,8 @@ from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.restoring import Restorer
 
 _RELAY_S_MAX: Final = 300.0
-RESTORE_PREPARED: Final = PeerMethod(
-    "restore_prepared", Audience.MEMBERS, None, str | None, feature=Feature.PRECOMPUTATION
-)
-RESTORE_FITS: Final = PeerMethod(
-    "restore_fits", Audience.MEMBERS, int, None, feature=Feature.RELAYED_RESTORE_CHECK
-)
+RESTORE_PREPARED: Final = PeerMethod("restore_prepared", Audience.MEMBERS, None, str | None)
+RESTORE_FITS: Final = PeerMethod("restore_fits", Audience.MEMBERS, int, None)
 
 
 class RestoreReadiness:
@@ -46,11 +41,7 @@ class RestoreReadiness:
         """Implement ``ReplicaFacade.await_restore_prepared``."""
         node = self._node
         raft, membership = node.raft, node.raft.membership
-        peers = [
-            peer
-            for peer in sorted(set(membership.nodes()) - {raft.id})
-            if node.peers.supports(peer, RESTORE_PREPARED)
-        ]
+        peers = sorted(set(membership.nodes()) - {raft.id})
         missing = {raft.id, *peers}
 
         def on_response(
@@ -71,7 +62,7 @@ class RestoreReadiness:
         node.scheduler.call_later(wait_s, partial(on_response, raft.id))
         self._await_own(partial(on_response, raft.id))
         # Read replicas are not connected to each other, so the leader queries them on this node's behalf.
-        relays = raft.id in membership.read_replicas and node.store.level() >= RESTORE_FITS.level
+        relays = raft.id in membership.read_replicas
         for peer in peers:
             respond = partial(on_response, peer)
             if relays and peer == raft.leader_id:

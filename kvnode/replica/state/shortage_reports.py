@@ -4,8 +4,7 @@ The leader responds whether it can commit without that follower. If so, the foll
 entries before its volume is full. If no quorum is left without the reporting voters, the leader rejects
 writes that add data instead, while those voters still have space for the deletes that free them.
 
-A pause only drops messages, so a wrong response costs time but no data. A follower of an older leader never
-pauses.
+A pause only drops messages, so a wrong response costs time but no data.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import NodeId
@@ -24,9 +22,7 @@ INTERVAL_S: Final = 1.0
 VALID_S: Final = 3.0
 """A report and its response expire after this long."""
 
-REPORT_SHORTAGE: Final = PeerMethod(
-    "report_shortage", Audience.MEMBERS_OF_LEADER, bool, bool, feature=Feature.SHORTAGE_REPORTS
-)
+REPORT_SHORTAGE: Final = PeerMethod("report_shortage", Audience.MEMBERS_OF_LEADER, bool, bool)
 
 
 class ShortageReporter:
@@ -56,7 +52,7 @@ class ShortageReporter:
         if leader is None or not (is_short or self._is_reported):
             return
         now = node.scheduler.time()
-        if node.is_leader or not node.peers.supports(leader, REPORT_SHORTAGE):
+        if node.is_leader:
             self._is_excused = False
             return
         if node.raft.term != self._term:

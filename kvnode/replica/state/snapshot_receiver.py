@@ -18,9 +18,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.state.applier import Applier
 from kvnode.replica.state.incoming_snapshot import (
     DISCARDED,
-    DirectSnapshot,
     IncomingSnapshot,
-    SpooledSnapshot,
     write_marker,
 )
 from kvnode.replica.state.restoring import Restorer
@@ -98,28 +96,17 @@ class SnapshotReceiver:
     def begin(self, sender: Hello, term: int, meta: SnapshotMeta) -> bool:
         """Return whether to accept a stream.
 
-        The snapshot must be beyond the commit index. A stream from a newer term replaces the current
-        one.
+        The snapshot must have been offered in its term, and be beyond the commit index.
         """
         node = self._node
         if not node.life.may_load or term < node.raft.term:
             return False
-        is_offered = term == self._space.offered_term
-        if not is_offered and (node.space_state.is_short or not node.life.has_data):
+        if term != self._space.offered_term or not self._space.is_useful(meta.last):
             return False
-        if not self._space.is_useful(meta.last):
-            return False
-        if self._writer is not None:
-            if term <= self._term:
-                return False
-            self._abort(self._writer, lambda _error: None)
         self._sender, self._term, self._meta = sender, Term(term), meta
-        if is_offered:
-            node.life.handle(Trigger.BEGIN_LOAD)
-            self._restorer.discard()
-            self._writer = DirectSnapshot(self._engines, self._snapshots, meta, node.volume)
-        else:
-            self._writer = SpooledSnapshot(self._engines, self._snapshots, meta)
+        node.life.handle(Trigger.BEGIN_LOAD)
+        self._restorer.discard()
+        self._writer = IncomingSnapshot(self._engines, self._snapshots, meta, node.volume)
         self._received_bytes = 0
         node.trace(
             "snapshot_receiving", {"term": term, "index": meta.last.index, "from": sender.name}
@@ -142,17 +129,9 @@ class SnapshotReceiver:
         writer = self._writer_for(sender)
         if writer is None:
             done(PeerUnreachable("no snapshot of this sender is being received"))
-            return
-        life, is_spooled = self._node.life, isinstance(writer, SpooledSnapshot)
-        if not ok:
+        elif not ok:
             self._abort(writer, done)
-        elif is_spooled and not life.may_load:
-            # Two states must not replace the store concurrently. The leader retries if necessary.
-            busy = PeerUnreachable("a restore or another snapshot is in progress")
-            self._abort(writer, lambda error: done(error or busy))
         else:
-            if is_spooled:  # a direct one has been loading since its first chunk
-                life.handle(Trigger.BEGIN_LOAD)
             self._writer, self._received = None, writer
             self._submit(writer.commit, lambda error: self._committed(error, done))
 
@@ -169,9 +148,8 @@ class SnapshotReceiver:
     def _abort(self, writer: IncomingSnapshot, done: ErrorCallback) -> None:
         self._writer = None
         self._submit(writer.abort, done)
-        if isinstance(writer, DirectSnapshot):
-            self._node.life.handle(Trigger.END_LOAD)
-            self._node.wake()
+        self._node.life.handle(Trigger.END_LOAD)
+        self._node.wake()
 
     def _writer_for(self, sender: Hello) -> IncomingSnapshot | None:
         """Return the writer if the current stream is from ``sender``."""

@@ -1,8 +1,7 @@
 """Streams the leader's store to followers that need compacted entries (thesis §5.1, RC-39, RC-41).
 
-The worker thread reads the chunks and the event loop only forwards them, so heartbeats continue. From
-feature level 3 on, an *offer* with the size precedes the stream, so that the follower can make space or
-decline.
+The worker thread reads the chunks and the event loop only forwards them, so heartbeats continue. An *offer*
+with the size precedes the stream, so that the follower can make space or decline.
 
 Voters, learners and read replicas each get one stream at a time, so none waits for a less important one.
 While a more important stream runs, the others only send enough to stay open. A stream keeps the leader from
@@ -130,9 +129,6 @@ class SnapshotSender:
             node.scheduler.call_later(pause, self._report_postponed, follower, term)
             return
         self._streams[follower] = None
-        if node.store.level() < OFFER_SNAPSHOT.level:
-            self._stream(follower, term, None)
-            return
         self._offer(follower, term, now + _RECONNECT_S)
 
     def _offer(self, follower: NodeId, term: Term, retry_until: float) -> None:

@@ -40,9 +40,7 @@ class Offer(NamedTuple):
     size: int
 
 
-OFFER_SNAPSHOT: Final = PeerMethod(
-    "offer_snapshot", Audience.MEMBERS, Offer, None, feature=Feature.SNAPSHOT_OFFERS
-)
+OFFER_SNAPSHOT: Final = PeerMethod("offer_snapshot", Audience.MEMBERS, Offer, None)
 
 
 class Awaited(NamedTuple):
@@ -53,9 +51,7 @@ class Awaited(NamedTuple):
     last_term: Term
 
 
-REQUEST_SNAPSHOT: Final = PeerMethod(
-    "request_snapshot", Audience.MEMBERS, Awaited, None, feature=Feature.SNAPSHOT_OFFERS
-)
+REQUEST_SNAPSHOT: Final = PeerMethod("request_snapshot", Audience.MEMBERS, Awaited, None)
 
 
 class SnapshotSpace:
@@ -122,7 +118,7 @@ class SnapshotSpace:
             done(None, Overloaded("not accepting a snapshot now"))
             return
         node.life.handle(Trigger.BEGIN_LOAD)
-        self._mark_level(OFFER_SNAPSHOT.level)
+        self._mark_level(Feature.SNAPSHOT_OFFERS.level)
         self._restorer.discard()
         decide = partial(self._decide, last, size, partial(self._respond, term, done))
         node.worker.submit(node.volume.free_bytes, decide)
@@ -200,11 +196,7 @@ class SnapshotSpace:
             node.fail(CorruptLog(lost))
         elif self.awaited is not None:
             self._request(leader, self.awaited.last)
-        elif (
-            now >= self._request_at
-            and not node.is_leader
-            and node.store.level() >= REQUEST_SNAPSHOT.level
-        ):
+        elif now >= self._request_at and not node.is_leader:
             self._request_at = now + FULL_PATIENCE_S
             # The leader commits the entry that a request names. No entry has term 0, so this request
             # commits nothing, and yields an offer only if the leader has applied that index.

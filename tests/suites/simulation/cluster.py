@@ -17,6 +17,7 @@ from typing import Any
 from unittest import mock
 
 from kvnode.errors import ApiServerFailed, CorruptLog, KvnodeError, PeerUnreachable, Removed
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.ports import Done, Scale
 from kvnode.raft.rawnode import RawNode
 from kvnode.raft.types import NodeId
@@ -30,7 +31,7 @@ from tests.suites.simulation.nemesis import Nemesis
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.swarm import ABSENCE, Swarm, draw
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
-from tests.support.builds import CURRENT, released
+from tests.support.builds import CURRENT, PREVIOUS_BUILD
 from tests.support.clock import World, derive
 from tests.support.cluster import SimulatedCluster
 from tests.support.disk import SimCrash
@@ -94,7 +95,7 @@ class Simulation(SimulatedCluster):
         self.machines = [SimNode(self, ordinal) for ordinal in range(self.swarm.machines)]
         if self.swarm.release:
             for node in self.machines:
-                node.change_version(released(self.swarm.release))
+                node.change_version(PREVIOUS_BUILD)
         self.bench.nodes = self.machines
         self.invariants.core_of = self._core_of
 
@@ -261,7 +262,9 @@ class Simulation(SimulatedCluster):
         for twin in self.nemesis.twins:
             twin.kill(False)
         dead = self._choose_permanently_dead()
-        all_upgraded = self.swarm.release and self.rng.random() < 0.7
+        all_upgraded = self.swarm.release and (
+            self.rng.random() < 0.7 or self.swarm.release_level < LEVEL_FLOOR
+        )
         for node in self.machines:
             if node.clock is not None and node.clock.paused:
                 node.clock.resume()

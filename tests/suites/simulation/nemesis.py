@@ -10,6 +10,7 @@ from kvnode.disk.files import SECTOR
 from kvnode.disk.hard_state import _newest
 from kvnode.disk.log_format import NOWHERE, LogEnd, SegmentHeader, scan
 from kvnode.errors import KvnodeError
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.raft.types import Membership, NodeId
 from kvnode.store.commands.kv import KvDelete
 from tests.suites.simulation import mishaps
@@ -17,7 +18,7 @@ from tests.suites.simulation.bystander import BystanderFault
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.space_faults import SpaceFaults
 from tests.suites.simulation.swarm import ABSENCE
-from tests.support.builds import CURRENT, released
+from tests.support.builds import CURRENT, PREVIOUS_BUILD
 from tests.support.clock import derive
 from tests.support.network import NetworkConditions
 
@@ -360,16 +361,18 @@ class Nemesis:
 
         After the feature level was raised, a downgrade is unsupported and the node must be rejected.
         """
-        up = self.sim.up()
-        release = released(self.sim.swarm.release)
-        is_too_late = self.sim.bench.oracle.level() > release.level and self.rng.random() < 0.8
-        if up and not is_too_late:
+        up, level = self.sim.up(), self.sim.swarm.release_level
+        if level < LEVEL_FLOOR:
+            up = [node for node in up if not node.build.is_current]
+        elif self.sim.bench.oracle.level() > level and self.rng.random() < 0.8:
+            return
+        if up:
             node = self.rng.choice(up)
             self.sim.note(
-                f"{'downgraded to' if node.build.is_current else 'upgraded from'} {release.version}"
+                f"{'downgraded to' if node.build.is_current else 'upgraded from'} level {level}"
             )
             self._down_for(node, power_lost=self.rng.random() < 0.2)
-            node.change_version(release if node.build.is_current else CURRENT)
+            node.change_version(PREVIOUS_BUILD if node.build.is_current else CURRENT)
 
     def _membership(self) -> Membership | None:
         """Return the committed membership if it is stable and all voters are up, or else None.

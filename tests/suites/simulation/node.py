@@ -160,7 +160,8 @@ class SimNode(Machine):
     def change_version(self, build: Build) -> None:
         """Use another build from the next start onward."""
         if build is not self.build:
-            self.build, self.level, self.version_since = build, build.level, self.cluster.world.now
+            self.build, self.version_since = build, self.cluster.world.now
+            self.level = build.level if build.is_current else self.cluster.swarm.release_level
 
     def start(self) -> Replica | None:
         """Start a process. Return None if it died during startup and may be started again."""
@@ -335,12 +336,10 @@ class SimNode(Machine):
         if now != self._observed:
             invariants.observe(raft.id, raft)
             self._observed = now
-        if invariants.newest_term > raft.term and self.settings.read_mode == "lease":
-            lease = getattr(replica.requests, "lease", None)  # The released build has no leases.
-            if lease is not None and lease.holds():
-                invariants.check_lease_is_exclusive(raft.id, raft.term)
+        if invariants.newest_term > raft.term and replica.requests.lease.holds():
+            invariants.check_lease_is_exclusive(raft.id, raft.term)
         applied = replica.store.applied_index
-        if getattr(replica.store, "is_discarded", False):
+        if replica.store.is_discarded:
             if replica.storage.snapshot_space.awaited is not None:
                 invariants.check_state_is_dispensable(raft)
         elif applied != self.applied:
@@ -353,11 +352,8 @@ class SimNode(Machine):
             self.applied = applied
             self._has_unreported_applies = True
         if self._has_unreported_applies:
-            applier = replica.storage.applier
-            has_life = self._running_build.level >= 4
-            is_restoring = replica.node.life.is_restoring if has_life else applier.rebuilding
-            is_replaced = has_life and not replica.node.life.may_apply
-            if is_restoring or not (is_replaced or getattr(applier, "is_busy", False)):
+            life = replica.node.life
+            if life.is_restoring or (life.may_apply and not replica.storage.applier.is_busy):
                 # Notifying watchers can take several iterations. If a snapshot interrupts that, they are
                 # notified once it is loaded.
                 self._has_unreported_applies = False

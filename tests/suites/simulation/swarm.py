@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from kvnode.feature_levels import LEVEL_FLOOR
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
 from tests.suites.simulation.workloads.change_feed import ChangeFeed
@@ -11,7 +12,7 @@ from tests.suites.simulation.workloads.long_commands import LongCommands
 from tests.suites.simulation.workloads.upgrades import Upgrades
 from tests.support.clock import derive
 from tests.support.network import NetworkConditions
-from tests.support.released import versions
+from tests.support.released import PREVIOUS
 
 
 @dataclass(frozen=True)
@@ -50,6 +51,10 @@ class Swarm:
     """Relative weight of each workload."""
     release: str
     """If set, nodes start on this version and are upgraded and downgraded individually."""
+    release_level: int = LEVEL_FLOOR
+    """The feature level that the release announces. A lower one imitates an older release, whose nodes are
+    upgraded one at a time against the manual's advice, and never downgraded.
+    """
     apply_steps_max: int = 200
     """Apply steps per event-loop iteration. A low value spreads most batches over several."""
     write_at_once: int = 2000
@@ -186,7 +191,8 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         heal_all=rng.random() < 0.7,
         operations=more.choice((200, 600, 2000)),
         workloads=workloads,
-        release=derive(seed, "release").choice(versions()) if mixed else "",
+        release=PREVIOUS if mixed else "",
+        release_level=min(LEVEL_FLOOR, derive(seed, "release").randrange(2 * LEVEL_FLOOR)),
         apply_steps_max=in_turns.choice((1, 3, 20)) if slow else 200,
         write_at_once=in_turns.choice((0, 6, 20)) if slow else 2000,
         precompute_keys_min=derive(seed, "swarm/prepared").choice((1, 2, 1000)),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from unittest import mock
 
 import pytest
 
@@ -139,8 +138,8 @@ def test_level_may_rise_after_the_uncommitted_removal_of_an_old_member() -> None
     simulation = running(3, Upgrades.name)
     raft = simulation.leader().replica.raft
     old = next(node for node in simulation.machines if node.node_id != raft.id)
-    old.level, old.version_since = 0, -100.0
+    for node in simulation.machines:
+        node.level, node.version_since = LEVEL + (node is not old), -100.0
     raft.propose_membership(raft.membership.without(old.node_id))
-    index = raft.propose([encode(RaiseLevel(LEVEL))]).index
-    simulation.bench.oracle = mock.Mock(level=lambda: 0)
+    index = raft.propose([encode(RaiseLevel(LEVEL + 1))]).index
     simulation.invariants.disk_writing(raft.id, raft.log.slice(index, index + 1, 1000))

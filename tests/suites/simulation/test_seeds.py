@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.store.commands.table import DECLARATIONS
 from tests.suites.simulation.cluster import run_seed
 from tests.suites.simulation.nemesis import Nemesis
@@ -22,7 +23,7 @@ from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.base import Workload
 from tests.support.launcher import ROOT
 from tests.support.network import NetworkConditions
-from tests.support.released import versions
+from tests.support.released import PREVIOUS
 from tests.support.seeds import BASE_SEED
 from tests.support.tiers import sized, soak
 
@@ -123,16 +124,15 @@ def test_every_command_has_a_workload() -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("release", versions())
-def test_invariants_hold_during_an_upgrade_from_each_release(release: str) -> None:
+@pytest.mark.parametrize("level", [0, 3, LEVEL_FLOOR])
+def test_invariants_hold_during_an_upgrade(level: int) -> None:
     names = [k.name for k in WORKLOADS if any(k.weights) and k.name != "blocking queries"]
-    changes = {"release": release, "seconds": 10.0, "operations": 400, "pace_s": 1.5}
+    changes = {"release_level": level, "seconds": 10.0, "operations": 400, "pace_s": 1.5}
+    steps = ["upgraded from", "completed the upgrade from"]
+    steps += ["downgraded to"] if level == LEVEL_FLOOR else []
     cover(
-        lambda seed: short(seed, ["version"], [*names, "upgrades"], **changes),
-        [
-            f"{step} {release}"
-            for step in ("upgraded from", "downgraded to", "completed the upgrade from")
-        ],
+        lambda seed: short(seed, ["version"], [*names, "upgrades"], release=PREVIOUS, **changes),
+        [f"{step} level {level}" for step in steps],
     )
 
 

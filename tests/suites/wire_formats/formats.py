@@ -19,7 +19,6 @@ from typing import Any, cast, get_args, get_type_hints
 import kvnode.disk
 import kvnode.store
 from kvnode import feature_levels
-from kvnode.features import Feature
 from kvnode.raft.types import EntryKind
 from kvnode.replica.methods import METHODS
 from kvnode.store.commands.base import Command
@@ -153,8 +152,7 @@ def found() -> list[str]:
     lines.update(enumerated(EntryKind))
     lines.update(enumerated(handshake.Lane))
     levels = {name: method.level for name, method in METHODS.items()}
-    levels["join_hop with a version"] = Feature.UPGRADES.level
-    levels["write of a large deletion"] = Feature.PRECOMPUTATION.level
+    levels |= dict.fromkeys(("join_hop with a version", "write of a large deletion"), UNDECLARED)
     lines.update((level, f"method {name}") for name, level in levels.items())
     known = (line.partition(" ") for line in FILE.read_text().splitlines())
     listed = {text: int(level) for level, _, text in known}

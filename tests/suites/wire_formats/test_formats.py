@@ -10,7 +10,7 @@ import pytest
 
 from kvnode import feature_levels
 from kvnode.feature_levels import LEVEL, as_written, level_of, may_need_level, since
-from kvnode.features import RELEASES, Feature, with_table
+from kvnode.features import RELEASES, Feature
 from tests.suites.wire_formats.formats import FILE, found
 
 RELEASED_DIGESTS = {
@@ -41,12 +41,6 @@ def test_everything_new_has_a_level() -> None:
     assert not gone, "existing volumes and peers still use these formats"
     assert max(int(line.split()[0]) for line in known) <= LEVEL
     assert sorted(RELEASES) == list(range(LEVEL + 1))
-
-
-def test_table_of_levels_in_the_manual_is_current() -> None:
-    page = (FILE.parents[3] / "docs/reference/versions.md").read_text()
-    assert with_table(page) == page, "run make docs"
-    assert with_table(page.replace("lease reads", "")).count("lease reads")
 
 
 class Colour(IntEnum):

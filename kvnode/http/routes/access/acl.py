@@ -81,8 +81,8 @@ from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
 _ASK_A_SERVER: Final = (
-    "; a server has acl_initial_management, or runs a version before 0.8.0 that does not report it, so send "
-    "this request to a server. If this node was promoted to one, reset the bootstrap"
+    "; a server has acl_initial_management, so send this request to a server. If this node was promoted to "
+    "one, reset the bootstrap"
 )
 _BUILT_IN_NAMES: Final = {policy.row_id: policy.name for policy in (MANAGEMENT, READ_ONLY)}
 _TOKEN_FILTERS: Final = (

@@ -23,9 +23,6 @@ from kvnode.acl.templates import (
     no_such_template,
     template_variable,
 )
-from kvnode.errors import LevelTooLow
-from kvnode.feature_levels import release_of
-from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.operations import Request
@@ -187,15 +184,6 @@ def read_template(members: JsonFields, name: str) -> Template:
     except ValueError as error:
         raise ApiError(500, f"Invalid Templated Policy: {error}") from error
     return template
-
-
-def require_feature(feature: Feature, subject: str, level: int) -> None:
-    """Raise ``LevelTooLow`` if ``subject`` needs a feature that the feature level ``level`` lacks."""
-    if level < feature.level:
-        raise LevelTooLow(
-            f"{subject} needs kvnode {release_of(feature.level)} on all members "
-            "and a finalized upgrade (kvnode operator upgrade status)"
-        )
 
 
 def read_role(members: JsonFields, engine: RowSource, row_id: str) -> Role:

@@ -26,14 +26,12 @@ from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.identity import LoginError
 from kvnode.auth.method_config import (
     METHOD_TYPES,
-    PROVIDER_OPTIONS,
     validate_config,
     without_credentials,
 )
 from kvnode.auth.selectors import parse_selector
 from kvnode.auth.users import login_accessor
 from kvnode.errors import BadRequest, PermissionDenied, Reason
-from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import format_duration, quote
 from kvnode.http.context import HttpSettings
@@ -154,7 +152,7 @@ class LoginRoutes:
         fields = acl_requests.decode_body(request.body, "AuthMethod")
 
         def plan(engine: Engine) -> AclChange:
-            method = read_method(fields, engine, request.name, self._replica.store.level())
+            method = read_method(fields, engine, request.name)
             existing = find(engine, AuthMethod, method.row_id)
             return plan_put(existing, method, method_json)
 
@@ -198,7 +196,7 @@ class LoginRoutes:
             existing = find(engine, BindingRule, row_id)
             if existing is None and not is_new:
                 raise ApiError(500, f"cannot find binding rule {row_id}")
-            rule = read_rule(fields, engine, row_id, self._replica.store.level())
+            rule = read_rule(fields, engine, row_id)
             if existing is None or existing.method != rule.method:
                 with acl_requests.decoding("BindingRule"):
                     limits.BINDING_RULES.check(len(binding_rule_rows(engine, rule.method)) + 1)
@@ -212,8 +210,8 @@ class LoginRoutes:
         return self._rows.remove(BindingRule, row_id)
 
 
-def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level: int) -> AuthMethod:
-    """Build an auth method from a body. Raise ``ApiError`` if it is invalid, or ``LevelTooLow``."""
+def read_method(fields: JsonFields, engine: RowSource, name_in_path: str) -> AuthMethod:
+    """Build an auth method from a body. Raise ``ApiError`` if it is invalid."""
     given, config = _method_without_config(fields, name_in_path), fields.get("Config") or {}
     existing = find(engine, AuthMethod, given.row_id)
     kind = given.type or (existing.type if existing else "")
@@ -230,17 +228,8 @@ def read_method(fields: JsonFields, engine: RowSource, name_in_path: str, level:
         raise ApiError(500, f"Invalid Auth Method: {error}") from error
     if kind == "kubernetes" and existing is not None:
         config = _with_stored_audiences(config, json.loads(existing.config))
-    if kind == "kubernetes" and "boundaudiences" in map(str.lower, config):
-        acl_requests.require_feature(
-            Feature.LOGIN_EXTENSIONS, "BoundAudiences in a Kubernetes method", level
-        )
-    for option in PROVIDER_OPTIONS:
-        # Before 0.6.0, a node rejects the field even if it is false.
-        if option.lower() in map(str.lower, config):
-            acl_requests.require_feature(Feature.PROVIDER_OPTIONS, option, level)
     method = given._replace(type=kind, config=json.dumps(config, sort_keys=True))
     if kind == "oidc":
-        acl_requests.require_feature(Feature.OIDC, "an auth method of type oidc", level)
         # An update keeps the salt, so that pending logins survive it.
         method = method._replace(salt=(existing and existing.salt) or secrets.token_hex(32))
     return method
@@ -280,7 +269,7 @@ def _method_without_config(members: JsonFields, name_in_path: str) -> AuthMethod
     return method
 
 
-def read_rule(fields: JsonFields, engine: RowSource, row_id: str, level: int) -> BindingRule:
+def read_rule(fields: JsonFields, engine: RowSource, row_id: str) -> BindingRule:
     """Build a binding rule from a body. Raise ``ApiError`` if it is invalid, or ``LevelTooLow``."""
     with acl_requests.decoding("BindingRule"):
         given = BindingRule(
@@ -301,7 +290,7 @@ def read_rule(fields: JsonFields, engine: RowSource, row_id: str, level: int) ->
         and _needs_pattern(rule, existing)
     ):
         rule = rule._replace(bind_pattern=existing.bind_pattern)  # Consul's clients do not know it
-    _check_rule(engine, rule, level)
+    _check_rule(engine, rule)
     return rule
 
 
@@ -312,8 +301,8 @@ def _needs_pattern(update: BindingRule, existing: BindingRule) -> bool:
     return (update.bind_type, update.bind_name) == (existing.bind_type, existing.bind_name)
 
 
-def _check_rule(engine: RowSource, rule: BindingRule, level: int) -> None:
-    """Reject a binding rule that could never work, or that needs more than the feature level ``level``."""
+def _check_rule(engine: RowSource, rule: BindingRule) -> None:
+    """Reject a binding rule that could never work."""
     if not rule.method:
         raise ApiError(500, "Invalid Binding Rule: no AuthMethod is set")
     method = find(engine, AuthMethod, rule.method)
@@ -325,12 +314,7 @@ def _check_rule(engine: RowSource, rule: BindingRule, level: int) -> None:
         raise ApiError(500, f"invalid Binding Rule: Selector is invalid: {error}") from error
     if rule.bind_type not in BIND_TYPES:
         raise ApiError(500, f"Invalid Binding Rule: unknown BindType {quote(rule.bind_type)}")
-    if rule.bind_type == "policy":
-        acl_requests.require_feature(Feature.LOGIN_EXTENSIONS, 'BindType "policy"', level)
-    if bindings.list_variables(rule):
-        acl_requests.require_feature(Feature.POLICY_TEMPLATES, "a list claim in BindVars", level)
     if rule.bind_pattern:
-        acl_requests.require_feature(Feature.PROVIDER_OPTIONS, "BindPattern", level)
         try:
             bindings.check_pattern(rule)
         except ValueError as error:

@@ -15,7 +15,6 @@ from kvnode.acl.models import AuthMethod
 from kvnode.auth.identity import Identity, InvalidLoginRequest
 from kvnode.auth.oidc_flow import OidcFlow
 from kvnode.auth.users import login_accessor
-from kvnode.features import Feature
 from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Read, Request
 from kvnode.http.parameters import BLOCKING, WRITING
@@ -58,7 +57,6 @@ class OidcRoutes:
             description = login_description(fields, _DESCRIPTION, limits.OIDC_META)
         with self._issuer.reporting_failures(request, name):
             method = await self._issuer.find_method(name)
-            self._require_level()
             url = await self._flow.start(method, redirect_uri, client_nonce, description)
         return json_response({"AuthURL": url})
 
@@ -75,7 +73,6 @@ class OidcRoutes:
 
         async def verify(method: AuthMethod) -> VerifiedClient:
             """Redeem the code only once, although a change of the binding rules repeats this call."""
-            self._require_level()
             if not (state and code):
                 raise InvalidLoginRequest("State and Code are required")
             if (version := (method.config, method.salt)) not in redeemed:
@@ -94,10 +91,6 @@ class OidcRoutes:
     def methods(self, request: Request) -> Read:
         """List the names of the auth methods of type oidc, for a sign-in screen."""
         return self._rows.list(request, "oidc auth methods", _oidc_methods)
-
-    def _require_level(self) -> None:
-        """A restore can bring an auth method into a cluster whose upgrade is not finalized."""
-        acl_requests.require_feature(Feature.OIDC, "an OIDC login", self._replica.store.level())
 
 
 def _oidc_methods(view: View) -> Iterator[dict[str, str] | None]:

@@ -12,7 +12,6 @@ from kvnode import limits
 from kvnode.acl.lookup import find, find_all, find_template
 from kvnode.acl.models import KINDS, Template
 from kvnode.acl.templates import TEMPLATES
-from kvnode.features import Feature
 from kvnode.gocompat.go_text import quote
 from kvnode.http.messages import Response
 from kvnode.http.operations import Read, Request
@@ -98,8 +97,6 @@ class TemplateRoutes:
         template = acl_requests.read_template(fields, _own_name(request))
 
         def plan(engine: Engine) -> Steps[AclChange]:
-            level = self._replica.store.level()
-            acl_requests.require_feature(Feature.POLICY_TEMPLATES, "defining a template", level)
             existing = find(engine, Template, template.row_id)
             if existing is None:
                 with acl_requests.decoding("Template"):

@@ -27,7 +27,6 @@ from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.fetch import FetchError
 from kvnode.auth.identity import Identity, InvalidLoginRequest, LoginError
 from kvnode.errors import PermissionDenied
-from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields
 from kvnode.gocompat.go_text import quote
 from kvnode.http.context import HttpSettings
@@ -97,10 +96,11 @@ class TokenIssuer:
                 attempt.person = identity.person
                 login = await self.evaluate(method, identity)
                 blank = new_token(secret, self._replica.wall_clock.now())._replace(
-                    row_id=accessor, description=description, person=identity.person
+                    row_id=accessor,
+                    description=description,
+                    person=identity.person,
+                    claims=explanation.recorded_claims(identity),
                 )
-                if self._replica.store.level() >= Feature.PROVIDER_OPTIONS.level:
-                    blank = blank._replace(claims=explanation.recorded_claims(identity))
                 token = await self._tokens.write(partial(self.grant, blank, login))
                 if token is not None:
                     self._audit.logged_in(request.caller, token.row_id, name, identity)
@@ -108,11 +108,8 @@ class TokenIssuer:
 
     async def evaluate(self, method: AuthMethod, identity: Identity) -> EvaluatedLogin:
         """Apply the current binding rules of a method to an identity."""
-        store = self._replica.store
-        rules = binding_rule_rows(store.engine, method.row_id)
-        return await self.authenticator.compute(
-            partial(_evaluate, method, rules, identity, store.level())
-        )
+        rules = binding_rule_rows(self._replica.store.engine, method.row_id)
+        return await self.authenticator.compute(partial(_evaluate, method, rules, identity))
 
     def writable_prefixes(self, token: Token) -> list[str]:
         """Return the key prefixes that a token may write. Raises ``PermissionDenied`` if it is unusable."""
@@ -192,17 +189,11 @@ def login_description(fields: JsonFields, start: str, limit: limits.Limit) -> st
     return f"{start}: {encoded}"
 
 
-def _evaluate(
-    method: AuthMethod, rows: list[AclRow], identity: Identity, level: int
-) -> EvaluatedLogin:
+def _evaluate(method: AuthMethod, rows: list[AclRow], identity: Identity) -> EvaluatedLogin:
     """Apply binding rules to an identity. Any thread may call this."""
     outcomes = [
         bindings.evaluate(from_row(BindingRule, row), method.type, identity) for row in rows
     ]
-    # The API rejects a rule with a list claim in BindVars while the cluster's feature level is too
-    # low. A restored archive can still contain one, so each login checks the level again.
-    if any(each.bindings and bindings.list_variables(each.rule) for each in outcomes):
-        acl_requests.require_feature(Feature.POLICY_TEMPLATES, "a list claim in BindVars", level)
     try:
         return EvaluatedLogin(method, rows, identity, outcomes, bindings.bind(outcomes))
     except (LoginError, limits.LimitError) as error:

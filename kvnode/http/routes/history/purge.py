@@ -1,6 +1,6 @@
 """``DELETE /history/<key>``: erases the earlier values of keys.
 
-This is not a parameter of ``DELETE /v1/kv``, because Consul and older nodes would ignore it and delete
+This is not a parameter of ``DELETE /v1/kv``, because Consul would ignore it and delete
 the key.
 """
 

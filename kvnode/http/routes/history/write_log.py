@@ -9,7 +9,6 @@ from kvnode.acl.filtered_store import reads_any_below, require_permissions, unre
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.auth.enforcer import AccessControl
-from kvnode.features import Feature
 from kvnode.gocompat.go_text import INT64_MAX, parse_uint, quote
 from kvnode.http import errors
 from kvnode.http.context import HttpSettings
@@ -121,5 +120,4 @@ def _parse_cursor(text: str | None) -> Cursor:
 def _undoable(settings: HttpSettings, store: ReadableStore) -> Share:
     """Return the size of the largest write that the history keeps, by this node's settings."""
     limits = settings.history_entries_max, store.meta.history_limit
-    retains = settings.history_keep_s and store.level() >= Feature.RETENTION.level
-    return Share.of_limits(*limits) if retains else Share(*limits)
+    return Share.of_limits(*limits) if settings.history_keep_s else Share(*limits)

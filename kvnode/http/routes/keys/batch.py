@@ -8,7 +8,6 @@ from typing import Any
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
 from kvnode.errors import Reason
-from kvnode.features import Feature
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import parse_duration_ns, quote
 from kvnode.http import errors
@@ -23,7 +22,6 @@ from kvnode.limits import BATCH_BODY, BATCH_KEYS
 from kvnode.net.api_error import ApiError
 from kvnode.net.error_codes import ErrorCode
 from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
-from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome
 
 _WRITES_ANY_KEY = Permission("key", Access.WRITE, any_name=True)
@@ -53,11 +51,11 @@ class BatchRoutes:
         return declare(routes, namespaced=True, consul_path="/v1/kv/", names_in_body=True)
 
     def limits(self, request: Request) -> Read:
-        """Read the size of the largest batch. It has 0 keys until the upgrade is finalized."""
+        """Read the size of the largest batch."""
 
-        def read(store: ReadableStore, *_: object) -> Response:
-            keys = self._keys_max if store.level() >= Feature.BATCHES.level else 0
-            return Response(200, JSON_TYPE, dump_json({"Keys": keys, "Bytes": BATCH_BODY.maximum}))
+        def read(*_: object) -> Response:
+            limits = {"Keys": self._keys_max, "Bytes": BATCH_BODY.maximum}
+            return Response(200, JSON_TYPE, dump_json(limits))
 
         return Read(request.options.validated(), read, v1=False)
 

@@ -42,7 +42,6 @@ from kvnode.errors import (
     Overloaded,
     PermissionDenied,
 )
-from kvnode.features import Feature
 from kvnode.http.backup_time import BackupTime
 from kvnode.http.bodies import (
     NO_SPACE_ADVICE,
@@ -141,7 +140,7 @@ class SnapshotRoutes:
             Route("GET", path, self.save, reads, is_recovery=True),
             Route("PUT", path + "/confirm", self.confirm, (DC,)),
             upload("PUT", path, self.restore, (_ONCE, _ACLS, _BUMP_INDEX, _REPORT, DC)),
-            # Consul and earlier releases would ignore a parameter, and run a plain restore.
+            # Consul would ignore a parameter, and run a plain restore.
             upload("PUT", path + "/migrate", self.migrate, (_KEYS, _BUMP_INDEX, _REPORT, DC)),
         )
         return declare(routes, needs=ACL_WRITE, group=Group.OPERATIONS)
@@ -311,12 +310,11 @@ class SnapshotRoutes:
             raise DiskNearlyFull(f"{error}. {NO_SPACE_ADVICE}") from error
         except RestoreFailed as failure:
             status = 409 if isinstance(failure, ClusterHasKeys) else 500
-            code = ErrorCode.OUTCOME_UNKNOWN if failure.is_partial else ErrorCode.CONFLICT
             advice = ""
             if status == 409 and options.is_migration:
                 is_migrating = migration_index(self._replica.store)
                 advice = f". {_REPLACE_KEYS_ADVICE if is_migrating else NOT_MIGRATING}"
-            raise ApiError(status, f"{failure}{advice}", code) from failure
+            raise ApiError(status, f"{failure}{advice}", ErrorCode.CONFLICT) from failure
         finally:
             self._restoring = False
 
@@ -324,7 +322,6 @@ class SnapshotRoutes:
         self, upload: Upload, state: IO[bytes]
     ) -> tuple[ArchiveMeta, LoadedArchive]:
         limit = self._settings.upload_bytes_max * UNPACKED_FACTOR
-        is_stored_once = self._replica.store.level() >= Feature.ATOMIC_RESTORE.level
         stop = threading.Event()
 
         def checkpoint(size: int) -> None:
@@ -334,10 +331,6 @@ class SnapshotRoutes:
                 reserve_space(self._settings, size, "unpacked snapshot")
 
         def work() -> tuple[ArchiveMeta, LoadedArchive]:
-            if not is_stored_once:
-                # The data is stored twice more: as staged pieces, and as the new state. Neither copy is
-                # compressed better than the archive, so a restore that fails this check cannot fit.
-                reserve_space(self._settings, 2 * upload.size, "restore")
             archive = ShrinkingFile(upload.file)
             container = open_container(cast("IO[bytes]", archive), state, limit, checkpoint)
             loaded = load(
@@ -375,7 +368,7 @@ def _restored(report: RestoreReport, *, with_body: bool) -> Response:
         return Response(200, VARY + head)
     document = {
         "Index": report.index,
-        "Atomic": report.is_atomic,
+        "Atomic": True,
         "ACLs": report.acls,
         "Skipped": [
             {"Kind": one.kind, "Reason": one.reason, "Count": one.count, "Names": list(one.names)}

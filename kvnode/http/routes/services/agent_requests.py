@@ -12,7 +12,6 @@ from kvnode.catalog.findings import Finding
 from kvnode.catalog.ownership import Addressee, Ownership, Scope, reason_to_stay
 from kvnode.catalog.targets import Target, service_of
 from kvnode.errors import BadRequest
-from kvnode.features import Feature
 from kvnode.http.messages import VARY, Response, warning_head
 from kvnode.http.operations import Listing, Read, Request, WatchCondition, Write
 from kvnode.http.query_options import QueryOptions
@@ -59,7 +58,7 @@ class AgentRequests:
 
     def scope(self, request: Request) -> Scope:
         """Return the scope that the request's ``Host`` header selects."""
-        return self.ownership.scope(self._replica.store, request.headers.get("Host", ""))
+        return self.ownership.scope(request.headers.get("Host", ""))
 
     def scope_of_node(self, request: Request, node: str) -> Scope | None:
         """Return the scope of a node that a request names, or None if it cannot be the client's agent."""
@@ -77,14 +76,11 @@ class AgentRequests:
         return Target(kind, record_id, self.scope(request), _address_of(request))
 
     def sender(self, request: Request) -> str:
-        """Return the ``sender`` field for a command, which is empty until the feature level allows it."""
-        is_allowed = self._replica.store.level() >= Feature.SHARED_IDS.level
-        return _address_of(request) if is_allowed else ""
+        """Return the ``sender`` field for a command."""
+        return _address_of(request)
 
     def with_creator(self, request: Request, command: SessionCreate, node: str) -> SessionCreate:
-        """Name the client and the receiving node, if the level allows it. ``permit`` adds the token."""
-        if self._replica.store.level() < Feature.SESSION_CREATORS.level:
-            return command
+        """Name the client and the receiving node. ``permit`` adds the token."""
         return command._replace(via=node, address=canonical_ip(request.address))
 
     def report(self, finding: Finding) -> str:

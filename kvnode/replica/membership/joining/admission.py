@@ -6,7 +6,6 @@ from typing import Annotated, Final, NamedTuple
 
 from kvnode.errors import MembershipRefused, NotLeader, RemoteProtocolError
 from kvnode.feature_levels import version_too_old_message
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import Index, Member, NodeId
 from kvnode.replica.membership.operation.leadership import Leadership
@@ -20,7 +19,7 @@ _Text = Annotated[str, lambda text: 0 < len(text) <= 512]
 
 
 class JoinRequest(NamedTuple):
-    """A node that requests to join. Only a forwarding follower appends the last two fields."""
+    """A node that requests to join. The contacted member fills in the last two fields."""
 
     node_id: _Text
     name: _Text
@@ -31,19 +30,8 @@ class JoinRequest(NamedTuple):
     version: str = ""
 
 
-def _encode(request: JoinRequest, receiver: Hello | None) -> tuple[object, ...]:
-    """Omit the optional fields that the receiver's version may not accept."""
-    if receiver is not None and receiver.level >= Feature.UPGRADES.level:
-        return request
-    return request[:4] if request.read_replica else request[:3]
-
-
-JOIN: Final = PeerMethod(
-    "join", Audience.NEWCOMERS, JoinRequest, NodeId | None, encode_request=_encode
-)
-JOIN_HOP: Final = PeerMethod(
-    "join_hop", Audience.MEMBERS, JoinRequest, NodeId | None, encode_request=_encode
-)
+JOIN: Final = PeerMethod("join", Audience.NEWCOMERS, JoinRequest, NodeId | None)
+JOIN_HOP: Final = PeerMethod("join_hop", Audience.MEMBERS, JoinRequest, NodeId | None)
 
 
 class Admission:

@@ -9,7 +9,6 @@ import uuid
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
-from kvnode.features import Feature
 from kvnode.ports import Hello
 from kvnode.raft.types import Entry, EntryKind, Index, Member, Membership, NodeId, Term
 from kvnode.replica.codec import encode, stamp_of, stamp_prefix
@@ -48,7 +47,7 @@ class Neighbors(NamedTuple):
 
 
 class WhoRequest(NamedTuple):
-    """The payload of ``who``. Releases up to 0.4.0 send none, and ignore it."""
+    """The payload of ``who``. A release below the level floor may send none."""
 
     is_caller: bool
     """Whether the sender lists the receiver, or has it as a member."""
@@ -67,7 +66,7 @@ class WhoResponse(NamedTuple):
     pledged_to: str
     """The cluster id in the node's pledge, or empty."""
     neighbors: Neighbors | None = None
-    """None unless they were requested, and the node is empty and newer than 0.4.0."""
+    """None unless they were requested, and the node is empty."""
 
     @staticmethod
     def parse(hello: Hello, payload: Any) -> WhoResponse | None:
@@ -251,23 +250,18 @@ def cluster_id_of(bootstrapper: NodeId, members: tuple[Member, ...]) -> str:
     return str(uuid.UUID(bytes=hashlib.sha256(ids.encode()).digest()[:16], version=4))
 
 
-def first_entries(members: tuple[Member, ...], level: int, now: float | None = None) -> list[Entry]:
-    """Return a new cluster's first entries: the membership, and the feature level if it is above 0.
-
-    The second one is stamped with the Unix time ``now``, if all members can read a stamp.
-    """
+def first_entries(members: tuple[Member, ...], level: int, now: float) -> list[Entry]:
+    """Return a new cluster's first entries: the membership, and the feature level at Unix time ``now``."""
     voters = frozenset(member.node_id for member in members)
     data = Membership(voters=voters, members=tuple(sorted(members))).encode()
-    entries = [Entry(Index(1), FIRST_TERM, EntryKind.MEMBERSHIP, data)]
-    if level:
-        raise_level = encode(RaiseLevel(level))
-        if now is not None and level >= Feature.HISTORY_DETAILS.level:
-            raise_level = stamp_prefix(now) + raise_level
-        entries.append(Entry(LEVEL_INDEX, FIRST_TERM, EntryKind.COMMAND, raise_level))
-    return entries
+    raise_level = stamp_prefix(now) + encode(RaiseLevel(level))
+    return [
+        Entry(Index(1), FIRST_TERM, EntryKind.MEMBERSHIP, data),
+        Entry(LEVEL_INDEX, FIRST_TERM, EntryKind.COMMAND, raise_level),
+    ]
 
 
 def bootstrap_time(entry: Entry) -> float | None:
-    """Return the Unix time in the entry at ``LEVEL_INDEX``. Releases up to 0.5.0 write none."""
+    """Return the Unix time in the entry at ``LEVEL_INDEX``. The logs of releases up to 0.5.0 have none."""
     stamp = stamp_of(entry.data) if entry.kind is EntryKind.COMMAND else b""
     return STAMP_TIME.unpack(stamp)[0] / 1e6 if stamp else None

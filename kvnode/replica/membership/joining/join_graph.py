@@ -242,7 +242,7 @@ def _first_objection(nodes: Sequence[WhoResponse]) -> str:
         if not is_empty:
             return f"{hello.name} holds data"
         if neighbors is None:
-            return f"{hello.name} runs a version that does not report its join addresses"
+            return f"{hello.name} does not report its join addresses"
         if neighbors.objection:
             return f"{hello.name} {neighbors.objection}"
         for address in neighbors.listed:

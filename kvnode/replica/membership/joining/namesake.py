@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, NotLeader
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.replica.membership.joining.manual_joins import QUERY_TIMEOUT_S
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
@@ -22,9 +21,7 @@ class Namesake(NamedTuple):
     address: str
 
 
-NAMESAKE: Final = PeerMethod(
-    "namesake", Audience.NEWCOMERS, None, Namesake, feature=Feature.NAMESAKE_QUERY
-)
+NAMESAKE: Final = PeerMethod("namesake", Audience.NEWCOMERS, None, Namesake)
 
 
 def serve_namesake(
@@ -47,26 +44,21 @@ def choose_role(node: NodeContext, member: Hello, then: Callable[[bool | None], 
     """Call ``then`` with whether this node joins as a read replica, or with None if the query fails.
 
     An implied agent replaces the server of the same name, because otherwise each lost volume would cost
-    the cluster a voter. Earlier versions cannot be queried, and admit such a node as a server.
+    the cluster a voter.
     """
     if not node.settings.is_implied_agent:
         then(node.settings.read_replica)
         return
 
-    def decide(is_agent: bool) -> None:
+    def on_response(value: tuple[Hello, Namesake] | None, _error: KvnodeError | None) -> None:
+        namesake = value[1] if value is not None else None
+        if namesake is None or node.stopped:
+            then(None)
+            return
+        is_agent = not namesake.is_server
         node.trace(
             "joining_as_agent" if is_agent else "joining_as_server", {"through": member.name}
         )
         then(is_agent)
 
-    def on_response(value: tuple[Hello, Namesake] | None, _error: KvnodeError | None) -> None:
-        namesake = value[1] if value is not None else None
-        if namesake is None or node.stopped:
-            then(None)
-        else:
-            decide(not namesake.is_server)
-
-    if NAMESAKE.is_known_to(member):
-        call_address(node.transport, member.address, NAMESAKE, None, QUERY_TIMEOUT_S, on_response)
-    else:
-        decide(is_agent=False)
+    call_address(node.transport, member.address, NAMESAKE, None, QUERY_TIMEOUT_S, on_response)

@@ -25,7 +25,6 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError, VolumeRolledBack
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello, PeerBoot
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.operation.addresses import AddressBook
@@ -57,11 +56,7 @@ class LatestProcess(NamedTuple):
 
 
 LATEST_PROCESS: Final = PeerMethod(
-    "latest_process",
-    Audience.NEWCOMERS,
-    NodeId,
-    LatestProcess | None,
-    feature=Feature.LATEST_PROCESS_QUERY,
+    "latest_process", Audience.NEWCOMERS, NodeId, LatestProcess | None
 )
 
 

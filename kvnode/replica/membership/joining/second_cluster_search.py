@@ -12,7 +12,6 @@ from typing import Final, NamedTuple
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError, RemoteProtocolError
-from kvnode.features import Feature
 from kvnode.net.addresses import is_ip
 from kvnode.net.cluster_ids import are_different, is_related, predecessor_of
 from kvnode.ports import Done, Hello
@@ -65,9 +64,7 @@ class _Caller(NamedTuple):
     reported_until: float
 
 
-STANDING: Final = PeerMethod(
-    "standing", Audience.OTHER_CLUSTERS, Standing, Standing | None, feature=Feature.STANDINGS
-)
+STANDING: Final = PeerMethod("standing", Audience.OTHER_CLUSTERS, Standing, Standing | None)
 
 
 class SecondClusterSearch:

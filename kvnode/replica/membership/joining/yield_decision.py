@@ -13,16 +13,13 @@ from typing import Annotated, Final
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import ClusterReplaced
-from kvnode.features import Feature
 from kvnode.net.cluster_ids import are_different, is_successor
 from kvnode.ports import Done, Hello
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 
 _ClusterId = Annotated[str, lambda text: len(text) <= 512]
-SUPERSEDED: Final = PeerMethod(
-    "superseded", Audience.MEMBERS, _ClusterId | None, bool, feature=Feature.STANDINGS
-)
+SUPERSEDED: Final = PeerMethod("superseded", Audience.MEMBERS, _ClusterId | None, bool)
 
 _CLUSTER_YIELDED: Final = declare(
     "cluster_yielded",
@@ -83,7 +80,7 @@ class YieldDecision:
         """Members that miss the message lack a quorum, or elect a leader that decides again."""
         node = self._node
         for member in node.raft.membership.nodes():
-            if node.peers.supports(member, SUPERSEDED):
+            if member != node.raft.id:
                 timeout = node.settings.leader_wait_s
                 node.peers.call(member, SUPERSEDED, winner, timeout, lambda *_: None)
 

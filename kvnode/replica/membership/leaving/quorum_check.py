@@ -4,7 +4,7 @@ A rolling restart does not always check the other nodes. The controller of a ``P
 restarts the highest pod even while another is down, which leaves a three-node cluster without a quorum.
 A stopping node therefore waits until the other voters that the leader considers healthy are a majority.
 
-A node announces its shutdown in ``Hello.stopping``, which older versions ignore. That resolves two
+A node announces its shutdown in ``Hello.stopping``. That resolves two
 cases:
 
 - If all reachable voters are stopping, the whole cluster is shutting down and no node waits.

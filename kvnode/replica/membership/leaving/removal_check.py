@@ -14,7 +14,6 @@ from collections.abc import Callable
 from typing import Final
 
 from kvnode.errors import KvnodeError, NotLeader
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.last_contact import LeaderContact
@@ -27,9 +26,7 @@ from kvnode.replica.peer_client import call_address
 INTERVAL_S: Final = 5.0
 """The time without a leader before the first query, and the pause between queries."""
 
-IS_MEMBER: Final = PeerMethod(
-    "is_member", Audience.MEMBERS, None, bool, feature=Feature.MEMBERSHIP_QUERY
-)
+IS_MEMBER: Final = PeerMethod("is_member", Audience.MEMBERS, None, bool)
 
 
 class RemovalCheck:

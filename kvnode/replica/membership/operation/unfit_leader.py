@@ -16,7 +16,6 @@ from functools import partial
 from typing import Final
 
 from kvnode.errors import KvnodeError, Overloaded
-from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.membership.operation.leadership import Leadership
@@ -41,10 +40,8 @@ COOLDOWN_MAX_S: Final = 3600.0
 """After a transfer because of a slow disk, this node starts no other one for ``COOLDOWN_S``, doubling up to
 this limit. Leadership therefore settles even if the slowness follows the leader, as it can under load."""
 
-HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, None, bool, feature=Feature.SPACE_QUERY)
-ACCEPTS_ENTRIES: Final = PeerMethod(
-    "accepts_entries", Audience.MEMBERS, None, bool, feature=Feature.SHORTAGE_REPORTS
-)
+HAS_SPACE: Final = PeerMethod("has_room", Audience.MEMBERS, None, bool)
+ACCEPTS_ENTRIES: Final = PeerMethod("accepts_entries", Audience.MEMBERS, None, bool)
 
 
 class UnfitLeaderMonitor:
@@ -84,14 +81,7 @@ class UnfitLeaderMonitor:
         if node.scheduler.time() - self._short_since >= patience_s:
             return False
         others = node.raft.membership.voters - {node.raft.id} - self._declined
-        return bool(self._supporting(HAS_SPACE, others))
-
-    def _supporting(
-        self, method: PeerMethod[None, bool], voters: frozenset[NodeId]
-    ) -> list[NodeId]:
-        """Return those of the voters that are reachable and have a method."""
-        reachable = sorted(voters & self._node.raft.reachable())
-        return [voter for voter in reachable if self._node.peers.supports(voter, method)]
+        return bool(others & node.raft.reachable())
 
     def _candidates(self) -> frozenset[NodeId]:
         """Return the voters that should lead instead of this node, provided that they have free space."""
@@ -143,7 +133,7 @@ class UnfitLeaderMonitor:
         voters: frozenset[NodeId],
         on_response: Callable[[NodeId, bool | None, KvnodeError | None], None],
     ) -> None:
-        for voter in self._supporting(method, voters):
+        for voter in sorted(voters & self._node.raft.reachable()):
             done = partial(on_response, voter)
             self._node.peers.call(voter, method, None, POLL_INTERVAL_S, done)
 

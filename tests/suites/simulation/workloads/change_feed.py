@@ -283,7 +283,7 @@ class ChangeFeed(Workload):
         assert node.replica is not None, "this runs in its process"
         store = node.replica.store
         # A node that has discarded its state is behind its feeds, which wait for the new state.
-        while not getattr(store, "is_discarded", False):  # released nodes never discard it
+        while not store.is_discarded:
             since = reader.position
             assert since is not None, "set below"
             read = _changes(store, since, reader.prefix, 2)

@@ -164,7 +164,7 @@ def _check_atomic(store: Store) -> int:
     values = {pair.value for pair in pairs}
     if len(values) > 1 or (pairs and len(pairs) != int(pairs[0].value.split()[-1])):
         raise Violation(f"a mix of states: {len(pairs)} keys of {sorted(values)}")
-    newest = getattr(store, "data_index", store.applied_index)  # released versions have no offset
+    newest = store.data_index
     if any(pair.modify_index > newest for pair in pairs):
         raise Violation(f"a key's index is ahead of the store: {pairs}")
     number, highest = map(int, pairs[0].value.split()[:3:2]) if pairs else (0, 0)

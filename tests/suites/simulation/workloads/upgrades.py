@@ -1,8 +1,9 @@
 """Upgrade workload: the feature level follows the oldest member (``kvnode.feature_levels``).
 
 It runs only in mixed-version seeds, where nodes are upgraded and downgraded at any time. Clients
-request a higher level at random nodes. The level may rise only if no member has recently run a
-build below it, and it must reach the highest level that all members support.
+request a higher level at random nodes. The level may rise above the floor only if no member has
+recently run a build below it, and it must reach the highest level that all members support. No
+command may be committed before its level.
 """
 
 from __future__ import annotations
@@ -10,12 +11,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from kvnode.errors import KvnodeError, LevelTooLow
-from kvnode.feature_levels import LEVEL
+from kvnode.feature_levels import LEVEL, LEVEL_FLOOR, level_of
 from kvnode.ports import Done
-from kvnode.raft.types import Entry, NodeId
-from kvnode.replica.codec import encode
+from kvnode.raft.types import Entry, EntryKind, NodeId
+from kvnode.replica.codec import decode
 from kvnode.replica.replica import Replica
+from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import RaiseLevel
+from kvnode.store.results import Value
 from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.workloads.base import Workload
@@ -23,7 +26,6 @@ from tests.support.raft.checkers import Violation
 
 DELAYED_S = 8.0
 """The longest that a pause, a clogged connection and a slow disk together can delay a decision."""
-_LEVELS = {encode(RaiseLevel(level)): level for level in range(1, LEVEL + 1)}
 
 
 class Upgrades(Workload):
@@ -46,13 +48,19 @@ class Upgrades(Workload):
     def _writing(self, node_id: NodeId, entries: Iterable[Entry]) -> None:
         entries = tuple(entries)
         for entry in entries:
-            if (level := _LEVELS.get(entry.data)) and level > self.bench.oracle.level():
-                self._check_versions(level, self._removed_before(entry))
+            command = decode(entry.data) if entry.kind == EntryKind.COMMAND else None
+            known = max(LEVEL_FLOOR, self.bench.oracle.level())
+            if isinstance(command, RaiseLevel) and command.level > known:
+                self._check_versions(command.level, self._removed_before(entry))
         self._inner(node_id, entries)
+
+    def committed(self, index: int, command: Command, value: Value) -> None:
+        if level_of(command) > self.bench.oracle.level():
+            raise Violation(f"entry {index} needs level {level_of(command)}: {command}")
 
     def finish(self, store: Store) -> None:
         if self.bench.oracle.level() == LEVEL and all(n.build.is_current for n in self.bench.up()):
-            self.bench.note(f"completed the upgrade from {self.bench.swarm.release}")
+            self.bench.note(f"completed the upgrade from level {self.bench.swarm.release_level}")
 
     def _removed_before(self, entry: Entry) -> set[NodeId]:
         """Return the members whose removal precedes ``entry``, and so commits whenever it does."""
