@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.acl.builtin import READ_ONLY_ID
-from tests.support.acl.client import finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import secret_for, start_with_acls
 from tests.support.acl.logins import CONFIG, login, signed
 
 READ_ONLY = "builtin/global-read-only"
@@ -20,11 +20,7 @@ async def acl_client(start):
     return await start_with_acls(start)
 
 
-@pytest.mark.feature_level(1)
-async def test_read_only_policy_exists_once_the_upgrade_is_finalized(acl_client):
-    link = json.dumps({"Policies": [{"ID": READ_ONLY_ID}]}).encode()
-    assert (await acl_client.request("PUT", "/v1/acl/token", link)).status == 500
-    await finalize_upgrade(acl_client)
+async def test_read_only_policy_is_built_in(acl_client):
     assert (await acl_client.request("GET", f"/v1/acl/policy/name/{READ_ONLY}")).json[
         "ID"
     ] == READ_ONLY_ID

@@ -8,7 +8,7 @@ from kvnode.store.commands.acl import Permitted
 WRITER = 'key_prefix "app/" { policy = "write" }'
 
 
-async def test_write_carries_the_accessor_id_from_feature_level_2(acl_client):
+async def test_write_carries_the_accessor_id(acl_client):
     token = await acl_client.token(WRITER)
     assert (await acl_client.request("PUT", "/v1/kv/app/a", b"1", token["SecretID"])).status == 200
     command = acl_client.node.replica.commands[-1]

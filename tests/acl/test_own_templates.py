@@ -8,11 +8,10 @@ import uuid
 import pytest
 
 from kvnode import limits
-from kvnode.acl.models import BindingRule, Grants, Token, hashed, put, token_rows
+from kvnode.acl.models import Grants, Token, hashed, token_rows
 from kvnode.acl.rules import parse_rules
 from kvnode.acl.templates import check_template_rules
 from kvnode.store.commands.acl import AclWrite
-from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.tls.authority import make_ca
 from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, signed
@@ -197,34 +196,9 @@ async def test_token_size_counts_a_template_for_each_name(acl_client: AclClient)
     assert (await acl_client.request("PUT", "/v1/acl/token", body)).status == 400
 
 
-@pytest.mark.feature_level(3)
-async def test_templates_and_list_claims_wait_for_the_upgrade(acl_client: AclClient) -> None:
-    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
-    rule = RULE | {"BindName": "builtin/service", "BindVars": {"Name": "${list.groups}"}}
-    writes = {PATH + "team": {"Template": TEAM}, "/v1/acl/binding-rule": rule}
-    for path, fields in writes.items():
-        early = await acl_client.request("PUT", path, json.dumps(fields))
-        assert (early.status, "0.5.0" in early.text) == (400, True)
-    acl_client.node.replica.apply(RaiseLevel(4))
-    for path, fields in writes.items():
-        assert (await acl_client.request("PUT", path, json.dumps(fields))).status == 200
-
-
 async def test_denial_does_not_show_an_accessor_that_is_the_secret(acl_client: AclClient) -> None:
     secret = str(uuid.uuid4())
     token = Token(secret, hashed(secret), grants=Grants(templates=(("missing", "red"),)))
     acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(token))))
     denied = await acl_client.request("GET", "/v1/kv/a", secret=secret)
     assert ("does not exist" in denied.text, secret in denied.text) == (True, False)
-
-
-@pytest.mark.feature_level(3)
-async def test_restored_rule_with_a_list_claim_waits_for_the_upgrade(acl_client: AclClient) -> None:
-    await acl_client.make("auth-method", Name="m", Type="jwt", Config=CONFIG)
-    rule = BindingRule(str(uuid.uuid4()), "m", "templated-policy", "builtin/service")
-    rule = rule._replace(bind_variable="${list.groups}")
-    acl_client.node.replica.apply(AclWrite(2**40, (put(rule),)))
-    early = await login(acl_client, signed(groups=["red"]))
-    assert (early.status, "0.5.0" in early.text) == (400, True)
-    acl_client.node.replica.apply(RaiseLevel(4))
-    assert (await login(acl_client, signed(groups=["red"]))).status == 200

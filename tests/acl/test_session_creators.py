@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
-from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode
 
 CREATORS = "/v1/session/creators"
@@ -69,16 +66,13 @@ async def test_conditional_destroy_keeps_only_a_session_with_keys(acl_client):
     assert (await acl_client.request("PUT", f"/v1/session/destroy/{holder}?if-no-keys=false")).json
 
 
-@pytest.mark.parametrize("level", [6, 7])
-async def test_creator_is_recorded_and_restored_from_level_7(level):
+async def test_creator_is_recorded_and_restored():
     async with (
         HttpNode(acls=True) as source,
-        HttpNode(ObservedReplica(level=level), acls=True) as target,
+        HttpNode(acls=True) as target,
     ):
         await create(source)
         [creator] = await source.request_json("GET", CREATORS)
-        if level < 7:
-            creator |= dict.fromkeys(("Address", "Accessor", "Description", "Via"), "")
         session = await create(target)
         assert await target.request_json("GET", CREATORS) == [creator | {"ID": session}]
         archive = (await source.request("GET", "/v1/snapshot")).body

@@ -21,17 +21,15 @@ SECRET = "0123456789abcdef"
 DENY: dict[str, Any] = {"acl_enabled": True, "acl_default_policy": "deny"}
 
 
-def member(name: str, version: str, mode: str = "") -> MemberStatus:
-    return MemberStatus(
-        NodeId(name), name, "", "", True, False, True, Index(0), version=version, acl_mode=mode
-    )
+def member(name: str, mode: str = "") -> MemberStatus:
+    return MemberStatus(NodeId(name), name, "", "", True, False, True, Index(0), acl_mode=mode)
 
 
 def monitor_of(
-    members: list[MemberStatus], secret: str = SECRET, level: int = 5, **settings: Any
+    members: list[MemberStatus], secret: str = SECRET, **settings: Any
 ) -> AclBypassMonitor:
     secrets = parse_secrets(secret, "test") if secret else PeerSecrets()
-    return AclBypassMonitor(Config(**settings), lambda: secrets, lambda: members, lambda: level)
+    return AclBypassMonitor(Config(**settings), lambda: secrets, lambda: members)
 
 
 @pytest.mark.parametrize(
@@ -54,48 +52,33 @@ def test_peer_port_is_open_unless_a_secret_or_tls_is_required(
 
 def test_members_are_compared_with_this_node() -> None:
     members = [
-        member("same", "0.3.0", "deny"),
-        member("stricter", "0.3.0", "deny+key-list"),
-        member("warns", "0.3.0", "warn"),
-        member("off", "0.3.0", "off"),
-        member("first", "0.1.0"),
-        member("second", "0.2.0"),
-        member("future", "0.9.0", "other"),
-        member("never-connected", ""),
+        member("same", "deny"),
+        member("stricter", "deny+key-list"),
+        member("warns", "warn"),
+        member("off", "off"),
+        member("future", "other"),
+        member("never-connected"),
     ]
     found = monitor_of(members, **DENY).find()
-    assert found.weaker == (("warns", "warn"), ("off", "off"), ("first", "off"))
-    assert found.unknown == (("second", "0.2.0"), ("future", "0.9.0"))
+    assert found.weaker == (("warns", "warn"), ("off", "off"))
     lists = monitor_of(members[:2], **DENY, acl_enable_key_list_policy=True)
     assert lists.find().weaker == (("same", "deny"),)
+    sessions = monitor_of(members[:1], **DENY, acl_protect_sessions=True)
+    sessions.report_to(conditions := Conditions())
+    assert list(conditions.public_messages(Severity.WARNING)) == ["acl_weaker"]
     assert monitor_of(members[:3], acl_enabled=True).find() == Bypasses()
 
 
-def test_incomplete_session_protection_is_reported() -> None:
-    members = [member("same", "0.6.0", "deny+sessions"), member("old", "0.5.0", "deny+key-list")]
-    upgrading = monitor_of(members, level=4, **DENY, acl_protect_sessions=True)
-    with capture_logs() as logs:
-        upgrading.log_changes()
-    assert [entry["event"] for entry in logs] == ["session_protection_partial", "member_acl_weaker"]
-    upgrading.report_to(conditions := Conditions())
-    assert list(conditions.public_messages(Severity.WARNING)) == [
-        "session_protection",
-        "acl_weaker",
-    ]
-    assert monitor_of(members[:1], **DENY, acl_protect_sessions=True).find() == Bypasses()
-    assert monitor_of(members, level=4, **DENY).find() == Bypasses()
-
-
 def test_each_finding_is_logged_once() -> None:
-    members = [member("a", "0.2.0")]
+    members = []
     monitor = monitor_of(members, "", **DENY)
     with capture_logs() as logs:
         monitor.log_changes()
-        members.append(member("b", "0.3.0", "off"))
+        members.append(member("b", "off"))
         monitor.log_changes()
         monitor.log_changes()
     events = [entry["event"] for entry in logs]
-    assert events == ["peer_port_unprotected", "member_acl_unknown", "member_acl_weaker"]
+    assert events == ["peer_port_unprotected", "member_acl_weaker"]
 
 
 @pytest.mark.integration

@@ -1,4 +1,4 @@
-"""When an upgrade is finalized, each server hands its services and sessions to the cluster."""
+"""When ``cluster_hosts`` is first set, each server hands its services and sessions to the cluster."""
 
 import asyncio
 
@@ -17,7 +17,7 @@ HEARTBEAT = "agent/check/pass/service:web-1"
 
 @pytest.fixture
 async def old(virtual_time):
-    async with Balanced(level=3) as balanced:
+    async with Balanced(cluster_hosts=()) as balanced:
         yield balanced
 
 
@@ -27,7 +27,7 @@ async def test_services_and_sessions_carry_over(old):
         await old.lb(2).register(f"web-{number}")
     sessions = [await old.lb(2).lock(f"lock-{number}", TTL="1h") for number in range(count)]
     bound = await old.lb(2).lock(ServiceChecks=[{"ID": "service:web-1"}])
-    await old.finalize()
+    await old.set_cluster_hosts()
     await old.remove(2)
     assert [node for node, *_ in await old.lb(0).instances("?passing")] == ["_cluster"] * count
     assert [await old.lb(0).holder(f"lock-{number}") for number in range(count)] == sessions
@@ -46,7 +46,7 @@ async def test_records_that_depend_on_the_node_stay(old):
     await client.register("tied")
     await client.put("agent/check/register", {"Name": "disk", "TTL": "1m", "Status": "passing"})
     session = await client.lock(NodeChecks=["disk"], ServiceChecks=[{"ID": "service:tied"}])
-    await old.finalize()
+    await old.set_cluster_hosts()
     assert [node for node, *_ in await client.instances()] == ["kvnode-1"] * 4
     assert await client.holder() == session
     await old.lb(1).put("agent/check/pass/service:tied")
@@ -58,7 +58,7 @@ async def test_program_that_addresses_one_node_gets_its_service_back(old):
         await client.register(service_id)
     session = await client.lock(ServiceChecks=[{"ID": "service:web-1"}])
     listed = await client.get("agent/services")
-    await old.finalize()
+    await old.set_cluster_hosts()
     assert await client.get("agent/services") == listed
     assert len(await client.get("agent/checks")) == 3
     assert await old.pod(2).get("agent/services") == {}
@@ -82,7 +82,7 @@ async def test_program_that_addresses_one_node_gets_its_service_back(old):
 async def test_cleanup_of_released_clients_spares_the_instance(old):
     """After a heartbeat through another node, they deregister the instance from the previous one."""
     await old.lb(1).register()
-    await old.finalize()
+    await old.set_cluster_hosts()
     await old.lb(2).put(HEARTBEAT)
     await old.lb(2).put("catalog/deregister", {"Node": "kvnode-1", "ServiceID": "web-1"})
     assert await old.lb(0).instances("?passing") == [WEB]
@@ -95,7 +95,7 @@ async def test_stale_copies_of_an_id_are_dropped(old, current):
     await old.lb(current).register()
     await old.lb(second).register(address="192.0.2.9", Check={"TTL": "1s"})
     await asyncio.sleep(2)
-    await old.finalize()
+    await old.set_cluster_hosts()
     assert await old.lb(0).instances() == await old.lb(0).instances("?passing") == [WEB]
 
 
@@ -103,7 +103,7 @@ async def test_stale_copies_of_an_id_are_dropped(old, current):
 async def test_distinct_instances_with_one_id_stay_until_it_is_used_again(old, ending):
     for number in range(3):
         await old.lb(number).register(address=f"192.0.2.{3 - number}")
-    await old.finalize()
+    await old.set_cluster_hosts()
     for _ in range(3):
         await asyncio.sleep(15)
         for number in range(3):
@@ -118,7 +118,7 @@ async def test_distinct_instances_with_one_id_stay_until_it_is_used_again(old, e
 
 
 async def test_two_tenants_with_one_id_keep_their_instances(virtual_time):
-    async with Balanced(level=3, **ACLS) as old:
+    async with Balanced(cluster_hosts=(), **ACLS) as old:
         rules = 'service "%s" { policy = "write" }'
         tenants = [
             old.lb(number, await old.token(rules % name))
@@ -126,7 +126,7 @@ async def test_two_tenants_with_one_id_keep_their_instances(virtual_time):
         ]
         await tenants[0].register()
         await tenants[1].register(name="api")
-        await old.finalize()
+        await old.set_cluster_hosts()
         for tenant in tenants:
             await tenant.put(HEARTBEAT)
         await tenants[1].put("agent/service/deregister/web-1")
@@ -164,7 +164,7 @@ async def test_alias_keeps_its_target_when_only_one_of_them_moves(old):
     await client.register("stays", name="db", address="")
     await client.register("web-1", Check={"AliasService": "stays", "Status": "passing"})
     await client.register("web-2", address="", Check={"AliasService": "moves", "Status": "passing"})
-    await old.finalize()
+    await old.set_cluster_hosts()
     await asyncio.sleep(3)
     assert await client.instances("?passing") == [WEB, ("kvnode-1", "web-2", "")]
 

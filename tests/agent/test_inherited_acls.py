@@ -230,8 +230,7 @@ async def test_write_that_awaits_a_leader_fails_if_the_servers_have_become_stric
     [
         ("deny", {}, False),
         ("deny", {"acl_closes_bootstrap": True}, True),
-        ("deny", {"level": 6}, True),
-        ("off", {"level": 6}, False),
+        ("off", {"acl_closes_bootstrap": True}, False),
     ],
 )
 def test_bootstrap_is_closed_if_a_server_may_have_a_management_token(

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from kvnode.acl.models import hashed
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.identity import Identity
-from tests.support.acl.client import finalize_upgrade, start_with_acls
+from tests.support.acl.client import start_with_acls
 from tests.support.acl.logins import CONFIG, jwt_of, signed
 
 
@@ -137,7 +137,6 @@ async def test_administrative_changes_name_their_object(start) -> None:
 
 async def test_deletion_of_a_token_names_its_grants(start) -> None:
     client = await start_with_acls(start)
-    await finalize_upgrade(client)
     await client.make("policy", Name="shop", Rules="")
     gone = (await client.make("policy", Name="gone", Rules=""))["ID"]
     await client.make("role", Name="deployers")

@@ -10,7 +10,6 @@ import pytest
 
 from kvnode.acl.models import BindingRule, put
 from kvnode.store.commands.acl import AclWrite
-from kvnode.store.commands.cluster import RaiseLevel
 from tests.support.acl.logins import CONFIG, jwt_of, login, signed
 from tests.support.consul import consul
 from tests.support.http.endpoint import MANAGEMENT
@@ -141,17 +140,13 @@ async def test_standard_binding_rules_of_nomad(acl_client):
     assert "Roles" not in service
 
 
-@pytest.mark.feature_level(1)
-async def test_rule_binds_a_policy_once_the_cluster_is_upgraded(acl_client):
+async def test_rule_binds_a_policy(acl_client):
     config = CONFIG | {"ClaimMappings": {"/a~1b/1": "x"}}
     await acl_client.make(
         "auth-method", Name="m", Type="jwt", Config=config, TokenLocality="global"
     )
     await acl_client.make("policy", Name="shop", Rules='key_prefix "" { policy = "write" }')
     rule = {"AuthMethod": "m", "BindType": "policy", "BindName": "${value.x}"}
-    early = await acl_client.request("PUT", "/v1/acl/binding-rule", json.dumps(rule).encode())
-    assert (early.status, "0.3.0" in early.text) == (400, True)
-    acl_client.node.replica.apply(RaiseLevel(2))
     await acl_client.make("binding-rule", **rule)
     token = (await login(acl_client, signed(**{"a/b": ["bank", "shop"]}))).json
     assert token["Local"] is False

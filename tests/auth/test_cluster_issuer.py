@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 
 from kvnode.tls.authority import make_ca, make_certificate
-from tests.support.acl.client import finalize_upgrade, start_with_acls
+from tests.support.acl.client import start_with_acls
 from tests.support.acl.logins import JWK, WITHOUT_KEYS, login, prepare, signed
 
 POD_TOKEN = "token-of-the-pod"
@@ -97,6 +97,5 @@ async def test_token_review_accepts_only_the_intended_audiences(acl_client, api)
     config = {"Host": host, "CACert": api.ca, "ServiceAccountJWT": "reviewer"}
     await prepare(acl_client, config, selector="", name="team-red", Type="kubernetes")
     assert await accepted() == ["api", "kvnode"]
-    await finalize_upgrade(acl_client)
     await acl_client.make("auth-method/m", Config=config | {"BoundAudiences": ["vault"]})
     assert await accepted() == ["vault"]

@@ -10,7 +10,7 @@ import pytest
 from kvnode.store.commands.acl import read_acl_index
 from kvnode.store.commands.sessions import SessionCreate
 from kvnode.store.encoding.records import RELEASE
-from tests.support.acl.client import finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import secret_for, start_with_acls
 from tests.support.consul import consul
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Wire
@@ -155,7 +155,6 @@ async def test_hidden_rows_change_neither_usage_nor_filters_on_services(start) -
     assert (await acl_client.request("GET", path + 'Node=="kvnode-0"', secret=secret)).json == {}
 
 
-@pytest.mark.feature_level(1)
 async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
     acl_client = await start_with_acls(start)
     get = acl_client.node.replica.store.engine.get
@@ -172,16 +171,14 @@ async def test_writing_a_prepared_query_is_not_an_acl_change(start) -> None:
         return int((await send("POST", "/v1/query", body)).status)
 
     assert await create("before") == 200
-    index = read_acl_index(get)
-    assert index, "entries below level 2 apply as they always did"
-    await finalize_upgrade(acl_client)
+    acl_index, index = read_acl_index(get), int((await send("GET", "/v1/query")).index)
     waiting = asyncio.create_task(send("GET", f"/v1/query?index={index}"))
     await until(lambda: acl_client.node.server.admission_control.parked)
     assert sorted(await asyncio.gather(create("after"), create("after"))) == [200, 500]
     listed = await waiting
     assert len(listed.json) == 2
     assert int(listed.index) > index
-    assert read_acl_index(get) == index
+    assert read_acl_index(get) == acl_index
 
 
 async def test_renewal_is_authorized_on_a_node_that_does_not_know_the_session_yet(start) -> None:

@@ -53,19 +53,6 @@ async def test_hidden_keys_do_not_count_toward_the_read_budget(start, headers) -
     )
 
 
-@pytest.mark.feature_level(1)
-async def test_transactions_keep_their_old_format_until_the_upgrade_is_finalized(
-    acl_client,
-) -> None:
-    secret = await secret_for(acl_client, SHOP)
-    await acl_client.request("PUT", "/v1/kv/shop/secret/a", b"1")
-    written = await acl_client.request(
-        "PUT", "/v1/txn", txn(("set", "shop/a"), ("get-tree", "s")), secret
-    )
-    assert keys_of(written) == ["shop/a", "shop/a"]
-    assert acl_client.node.replica.commands[-1].command.hidden == ()
-
-
 async def test_too_many_hidden_ranges_are_rejected(start) -> None:
     acl_client = await start_with_acls(start)
     rules = [f'key "a/{number}" {{ policy = "write" }}' for number in range(100)]

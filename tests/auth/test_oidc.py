@@ -16,12 +16,11 @@ from kvnode.auth.identity import InvalidLoginRequest
 from kvnode.auth.method_config import OidcClient
 from kvnode.auth.oidc_flow import OidcFlow
 from tests.auth.oidc_provider import CLIENT_ID, CLIENT_SECRET, Provider, provider
-from tests.support.acl.client import AclClient, finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import AclClient, secret_for, start_with_acls
 from tests.support.acl.logins import CONFIG, login, prepare
 from tests.support.consul import consul, consul_settings
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Wire
-from tests.support.replicas import ObservedReplica
 from tests.support.waiting import HANG_S
 
 __all__ = ["consul", "consul_settings", "provider"]
@@ -326,14 +325,11 @@ def test_proxy_is_chosen_and_suggested_only_for_the_hosts_that_it_serves(monkeyp
     assert proxy.advice_for("https://a.internal.test/", uses_proxy=False) == ""
 
 
-@pytest.mark.feature_level(4)
-async def test_token_records_short_claims_after_the_upgrade(site: Site) -> None:
+async def test_token_records_short_claims(site: Site) -> None:
     async def explain_login():
         body = json.dumps({"AccessorID": (await site.sign_in())["AccessorID"]})
         return await site.admin.request("POST", "/v1/acl/login/explain", body)
 
-    assert "no record of claims" in (await explain_login()).text
-    await finalize_upgrade(site.admin)
     assert (await explain_login()).json["Rules"][0]["Bound"] == ["team-red"]
     await site.configure(ListClaimMappings={"groups": "groups"})
     site.provider.claims["groups"] = ["x" * 100] * 200
@@ -456,14 +452,6 @@ async def test_configuration_is_validated_and_its_secret_hidden(site: Site) -> N
     assert method["Config"]["OIDCClientSecret"] == "<hidden>"
 
 
-@pytest.mark.feature_level(3)
-async def test_oidc_needs_a_finalized_upgrade(start, provider: Provider) -> None:
-    site = Site(await start_with_acls(start), provider)
-    assert b"finalized upgrade" in (await site.configure()).body
-    await finalize_upgrade(site.admin)
-    assert (await site.configure()).status == 200
-
-
 async def test_backup_restores_the_method_and_the_person(site: Site, start) -> None:
     token, pending = await site.sign_in(), await site.begin()
     archive = (await site.admin.request("GET", "/v1/snapshot")).body
@@ -473,20 +461,6 @@ async def test_backup_restores_the_method_and_the_person(site: Site, start) -> N
     assert own.json["Person"] == token["Person"]
     assert own.json["Hash"] == token["Hash"]  # it covers the recorded claims
     assert (await new.post("callback", **pending)).status == 200
-
-
-async def test_restore_before_finalization_leaves_oidc_and_names_unused(site: Site, start) -> None:
-    token = await site.sign_in()
-    archive = (await site.admin.request("GET", "/v1/snapshot")).body
-    old = Site(await start_with_acls(start, replica=ObservedReplica(level=3)), site.provider)
-    assert (await old.admin.request("PUT", "/v1/snapshot", archive)).status == 200
-    assert b"finalized upgrade" in (await old.post("auth-url", RedirectURI=REDIRECT)).body
-    for value in (b"before", b"after"):
-        response = await old.admin.request("PUT", "/v1/kv/shop/a", value, token["SecretID"])
-        assert response.status == 200
-        await finalize_upgrade(old.admin)
-    history = (await old.admin.request("GET", "/v1/kv/shop/a?history")).json
-    assert [revision.get("AuthorName") for revision in history] == ["Alice Müller", None]
 
 
 @pytest.mark.integration

@@ -14,10 +14,9 @@ from kvnode.acl.rules import parse_stored_rules
 from kvnode.auth import bindings
 from kvnode.auth.identity import Identity
 from kvnode.backup.archive import state
-from tests.support.acl.client import AclClient, finalize_upgrade, secret_for, start_with_acls
+from tests.support.acl.client import AclClient, secret_for, start_with_acls
 from tests.support.acl.logins import CONFIG, login, signed
 from tests.support.acl.teams import define, link
-from tests.support.replicas import ObservedReplica
 
 RULE = {
     "AuthMethod": "m", "BindType": TEMPLATED, "BindName": "team",
@@ -125,23 +124,10 @@ async def test_explanation_needs_acl_read_and_agrees_with_the_login(admin: AclCl
     assert admin.node.replica.store.applied_index == index
 
 
-@pytest.mark.feature_level(4)
-async def test_new_fields_need_a_finalized_upgrade(admin: AclClient) -> None:
-    writes = {"binding-rule": RULE, "auth-method/m": {"Config": CONFIG | {"useproxy": False}}}
-    for path, fields in writes.items():
-        assert "0.6.0" in (await admin.request("PUT", f"/v1/acl/{path}", json.dumps(fields))).text
-    await admin.make("binding-rule", **RULE | {"BindPattern": ""})
-    await finalize_upgrade(admin)
-    for path, fields in writes.items():
-        await admin.make(path, **fields)
-
-
-async def test_restore_keeps_a_pattern_and_needs_its_level(admin: AclClient, start) -> None:
+async def test_restore_keeps_a_pattern(admin: AclClient, start) -> None:
     rule = await admin.make("binding-rule", **RULE)
     archive = (await admin.request("GET", "/v1/snapshot")).body
-    other = await start_with_acls(start, replica=ObservedReplica(level=4))
-    assert "feature level 5" in (await other.request("PUT", "/v1/snapshot", archive)).text
-    await finalize_upgrade(other)
+    other = await start_with_acls(start)
     assert (await other.request("PUT", "/v1/snapshot", archive)).status == 200
     assert (await other.request("GET", "/v1/acl/binding-rules")).json == [rule]
 

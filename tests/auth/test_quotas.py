@@ -37,11 +37,6 @@ async def test_quota_rejects_growth_but_never_a_delete(start) -> None:
         assert (await send("PUT", f"/quotas/a/{query}")).status == 400
 
 
-@pytest.mark.feature_level(2)
-async def test_quota_waits_for_the_upgrade(start) -> None:
-    assert (await (await start()).request("PUT", "/quotas/a?keys=1")).status == 409
-
-
 async def test_usage_counts_only_readable_keys(start) -> None:
     client = await start_with_acls(start)
     for key in ("a/x/1", "a/x/2", "a/y", "a/z/1", "a/x/hidden", "b"):

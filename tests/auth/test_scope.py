@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import msgpack
-import pytest
 
 from kvnode.acl.models import Grants, Token
 from kvnode.auth.scope import idempotency_scope
 from kvnode.feature_levels import level_of
 from kvnode.replica.codec import decode_foreign, encode
-from kvnode.replica.facade import Consistency
 from kvnode.store.commands.acl import Permitted
 from kvnode.store.commands.idempotency import Idempotent
 from kvnode.store.commands.kv import KvSet
-from tests.support.acl.client import finalize_upgrade, secret_for
+from tests.support.acl.client import secret_for
 
 RULES = 'session_prefix "" { policy = "write" }\nkey_prefix "" { policy = "write" }'
 
@@ -35,15 +33,18 @@ async def test_tokens_do_not_share_idempotency_keys(acl_client) -> None:
     assert (await send(acl_client, one, "/v1/kv/b?add=1", "k" * 255)).status == 422
 
 
-@pytest.mark.feature_level(1)
-async def test_retry_after_the_upgrade_is_not_executed_again(acl_client) -> None:
+async def test_retry_of_a_first_attempt_without_a_scope_is_not_executed_again(acl_client) -> None:
+    """Such an attempt preceded an upgrade, or the enabling of ACLs."""
     one, other = await secret_for(acl_client, RULES), await secret_for(acl_client, RULES)
-    acl_client.node.replica.reads.clear()
-    assert (await send(acl_client, one, "/v1/kv/a?add=1")).body == b"1"
-    assert Consistency.CONSISTENT in acl_client.node.replica.reads, "the level may have been raised"
-    assert level_of(acl_client.node.replica.commands[-1]) == 1
-    await finalize_upgrade(acl_client)
-    assert (await send(acl_client, one, "/v1/kv/a?add=1")).body == b"1"
+    replica = acl_client.node.replica
+
+    def write_without_scope(command, done):
+        del replica.write
+        replica.write(command.command._replace(scope=b""), done)
+
+    replica.write = write_without_scope
+    for _ in range(2):
+        assert (await send(acl_client, one, "/v1/kv/a?add=1")).body == b"1"
     assert (await send(acl_client, other, "/v1/kv/b?add=1")).status == 200
 
 

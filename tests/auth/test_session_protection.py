@@ -22,7 +22,6 @@ from tests.support.acl.client import secret_for, start_with_acls
 
 TEAM = 'key_prefix "%s/" { policy = "write" }\nsession_prefix "" { policy = "write" }\n'
 LARGE = "".join(f'key "shop-{number}" {{ policy = "write" }}\n' for number in range(100))
-LEVELS = [pytest.param(4, marks=pytest.mark.feature_level(4)), 5]
 
 
 def uses(session: str) -> list[tuple[str, bytes]]:
@@ -43,8 +42,7 @@ async def session_with(client, *keys: str) -> str:
     return str(session)
 
 
-@pytest.mark.parametrize("level", LEVELS)
-async def test_session_with_a_foreign_key_can_only_be_renewed(start, level) -> None:
+async def test_session_with_a_foreign_key_can_only_be_renewed(start) -> None:
     client = await start_with_acls(start, acl_protect_sessions=True)
     secret = await secret_for(client, TEAM % "shop")
     session = await session_with(client, "shop/shared", "vault/leader")
@@ -59,11 +57,10 @@ async def test_session_with_a_foreign_key_can_only_be_renewed(start, level) -> N
     assert (await client.request("PUT", f"/v1/session/destroy/{session}")).json is True
 
 
-@pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize(
     ("is_on", "keys"), [(True, ()), (True, ("shop/own",)), (False, ("vault/leader",))]
 )
-async def test_unprotected_session_can_be_used(start, is_on, keys, level) -> None:
+async def test_unprotected_session_can_be_used(start, is_on, keys) -> None:
     client = await start_with_acls(start, acl_protect_sessions=is_on)
     secret = await secret_for(client, TEAM % "shop")
     await session_with(client, "vault/other")

@@ -5,14 +5,10 @@ from __future__ import annotations
 import gzip
 from typing import Any
 
-import pytest
-
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import UNREACHABLE_CHECK, Check, Node, Service
 from tests.backup.sites import ANOTHER_ID, NewSite, Site, skipped
 from tests.support.store.checks import check
-
-LEVELS = pytest.mark.parametrize("level", [1, 2])
 
 
 async def register(site: Site, name: str, **fields: Any) -> None:
@@ -23,9 +19,8 @@ async def local(site: Site) -> list[Any]:
     return [await site.send("GET", f"/v1/agent/{kind}") for kind in ("services", "checks")]
 
 
-@LEVELS
-async def test_a_running_member_keeps_exactly_its_services(new_site: NewSite, level: int) -> None:
-    site = await new_site(level)
+async def test_a_running_member_keeps_exactly_its_services(new_site: NewSite) -> None:
+    site = await new_site()
     await register(site, "gone", Check={"TTL": "30s"})
     await register(site, "changed", Port=1)
     saved = await site.save()
@@ -38,9 +33,8 @@ async def test_a_running_member_keeps_exactly_its_services(new_site: NewSite, le
     assert check(site.node.replica.store) == []
 
 
-@LEVELS
-async def test_a_replaced_member_gets_its_services_back(new_site: NewSite, level: int) -> None:
-    source, target = await new_site(level), await new_site(level, member_id=ANOTHER_ID)
+async def test_a_replaced_member_gets_its_services_back(new_site: NewSite) -> None:
+    source, target = await new_site(), await new_site(member_id=ANOTHER_ID)
     await register(source, "web", Tags=["a"], Check={"TTL": "30s"})
     await register(source, "serfHealth", Check={"HTTP": "http://localhost/", "Interval": "9s"})
     await source.send("PUT", "/v1/agent/check/register", {"Name": "disk", "TTL": "1h"})
@@ -51,11 +45,8 @@ async def test_a_replaced_member_gets_its_services_back(new_site: NewSite, level
     assert check(target.node.replica.store) == []
 
 
-@LEVELS
-async def test_services_without_a_member_to_own_them_are_reported(
-    new_site: NewSite, level: int
-) -> None:
-    source, target = await new_site(level), await new_site(level, member_id=ANOTHER_ID)
+async def test_services_without_a_member_to_own_them_are_reported(new_site: NewSite) -> None:
+    source, target = await new_site(), await new_site(member_id=ANOTHER_ID)
     await register(source, "web", ID="web-1")
     health = Check("agent", "serfHealth", "", "passing", is_local=True)
     source.apply(Register("agent", Node("", "agent", "h"), Service("agent", "db", "db"), (health,)))
@@ -66,7 +57,7 @@ async def test_services_without_a_member_to_own_them_are_reported(
 
 
 async def test_an_archive_omits_the_check_of_an_unreachable_member(site: Site) -> None:
-    """Consul and release 0.2.0 would restore it, and the node would stay unhealthy forever."""
+    """Consul would restore it, and the node would stay unhealthy forever."""
     unreachable = Check("kvnode-0", UNREACHABLE_CHECK, "", "critical", is_local=True)
     site.apply(Register("kvnode-0", checks=(unreachable,)))
     content = gzip.decompress(await site.save())

@@ -125,8 +125,3 @@ async def test_archive_of_kvnode_is_rejected(site: Site) -> None:
     member = (REGISTER, {b"Node": b"n1", b"Kvnode": {b"Member": True}})
     response = await site.request("PUT", MIGRATE, archive(state([member])))
     assert (response.status, "archive of Consul" in response.text) == (400, True)
-
-
-@pytest.mark.feature_level(5)
-async def test_migration_requires_a_finalized_upgrade(site: Site) -> None:
-    assert "feature level 6" in (await site.request("PUT", MIGRATE, archive())).text

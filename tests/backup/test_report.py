@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from kvnode.acl.builtin import READ_ONLY_ID
 from kvnode.backup.archive import state as kinds
-from kvnode.errors import LevelTooLow
-from kvnode.feature_levels import level_of
-from kvnode.store.commands.kv import KvSet
-from kvnode.store.commands.restore import RestoreFinish
-from tests.backup.sites import PATH, NewSite, Site, skipped
+from tests.backup.sites import PATH, Site, skipped
 from tests.support.archives import ID, SESSION, archive, key, state
 
 NODE = {b"Node": b"db", b"Address": b"10.0.0.7"}
@@ -107,10 +101,8 @@ async def test_a_policy_with_a_mistake_still_denies(site: Site) -> None:
         assert (await site.request("GET", f"/v1/kv/{path}", secret=secret)).status == status
 
 
-@pytest.mark.parametrize("level", [1, 2])
-async def test_large_records_are_restored(new_site: NewSite, level: int) -> None:
+async def test_large_records_are_restored(site: Site) -> None:
     """The tokens are too large for one log entry."""
-    site = await new_site(level)
     tokens = [token(b"%d-" % number, b"p", description=b"d" * 450_000) for number in range(20)]
     session = 3, SESSION | {b"Name": b"n" * 66_000}
     records = [session, *tokens, policy(b"p", b'key_prefix "" { policy = "read" }')]
@@ -120,61 +112,3 @@ async def test_large_records_are_restored(new_site: NewSite, level: int) -> None
         assert (await site.request("GET", "/v1/kv/a", secret=f"{number}-")).status == 404
     assert len((await site.send("GET", f"/v1/session/info/{ID}"))[0]["Name"]) == 66_000
     assert max(len(repr(one)) for one in site.node.replica.commands) < 8 << 20
-
-
-async def test_a_lower_feature_level_states_its_weaker_guarantee(
-    site: Site, new_site: NewSite
-) -> None:
-    await site.fill("old")
-    saved, target = await site.save(), await new_site(1)
-    assert (await target.request("PUT", PATH + "?acls=replace", saved)).status == 400
-    report = await target.restore(saved)
-    assert (report["Atomic"], report["ACLs"]) == (False, "restored")
-    assert "below feature level 2" in report["Warnings"][0]
-    assert target.node.replica.store.meta.index_offset == 0
-    finish = target.node.replica.commands[-1]
-    assert finish == RestoreFinish(*finish[:2]), "older members can read it"
-    assert (await target.restore(saved))["ACLs"] == "kept"
-
-
-async def test_a_lower_feature_level_admits_a_partial_restore(
-    site: Site, new_site: NewSite
-) -> None:
-    await site.fill("old")
-    target = await new_site(1)
-    write = target.node.replica.write
-
-    def intruding(command: Any, done: Any) -> None:
-        if type(command).__name__ == "AclWrite":
-            target.apply(KvSet(b"late", b"1"))
-        write(command, done)
-
-    target.node.replica.write = intruding  # type: ignore[method-assign]
-    response = await target.request("PUT", PATH + "?once=a", await site.save())
-    assert (response.status, "may have been added" in response.text) == (409, True)
-
-
-async def test_feature_level_0_names_the_records_that_it_cannot_store(
-    site: Site, new_site: NewSite
-) -> None:
-    await site.fill("old")
-    target = await new_site(0)
-    write = target.node.replica.write
-
-    def at_level_0(command: Any, done: Any) -> None:
-        if level_of(command):
-            done(None, LevelTooLow("a member runs 0.1.0"))
-        else:
-            write(command, done)
-
-    target.node.replica.write = at_level_0  # type: ignore[method-assign]
-    report = await target.restore(await site.save())
-    assert report["ACLs"] == "left out"
-    assert skipped(report) == {
-        "set of ACLs": [],
-        "node": ["old"],
-        "service": ["old/old"],
-        "check": ["old/old"],
-        "prepared query": ["old"],
-    }
-    assert await target.send("GET", "/v1/kv/?keys") == ["old"]

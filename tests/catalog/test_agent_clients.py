@@ -7,7 +7,6 @@ import pytest
 from kvnode.agent.tasks.cluster_address import LOCK_SCAN_INTERVAL_S
 from kvnode.catalog import advice
 from kvnode.client import KvnodeClient
-from kvnode.feature_levels import level_of
 from tests.support.balanced import ACLS, Balanced, warning_of
 from tests.support.waiting import until
 
@@ -132,11 +131,11 @@ async def test_displaced_replica_takes_the_id_back_when_its_successor_expires(se
 
 
 @pytest.mark.parametrize(
-    ("level", "number", "verb", "output"),
-    [(6, 0, "fail", ""), (6, 0, "pass", "x"), (6, 1, "fail", "x"), (5, 0, "fail", "x")],
+    ("number", "verb", "output"),
+    [(0, "fail", ""), (0, "pass", "x"), (1, "fail", "x")],
 )
-async def test_only_a_takeover_clears_the_output_of_a_failed_check(level, number, verb, output):
-    async with Balanced(level=level) as servers:
+async def test_only_a_takeover_clears_the_output_of_a_failed_check(number, verb, output):
+    async with Balanced() as servers:
         clients = [servers.client(0, source=address) for address in ADDRESSES[:2]]
         for client, address in zip(clients, ADDRESSES, strict=False):
             await client.register(address=address)
@@ -185,8 +184,7 @@ async def test_repeated_registration_and_replacing_a_failed_instance_are_not_rep
     assert await servers.findings() == []
 
 
-@pytest.mark.parametrize("level", [4, 5])
-async def test_restore_keeps_the_sources_if_the_level_allows(level):
+async def test_restore_keeps_the_sources():
     async with Balanced() as old:
         for number, address in enumerate(ADDRESSES[:2]):
             client = old.client(number, source=address)
@@ -195,29 +193,16 @@ async def test_restore_keeps_the_sources_if_the_level_allows(level):
         await client.put("agent/check/register", CHECK | {"Name": "own"})
         archive = (await old.lb(0).request("GET", "snapshot")).body
         saved = records_of(old)
-    async with Balanced(level=level) as new:
+    async with Balanced() as new:
         await new.lb(0).put("snapshot", archive)
         restored = records_of(new)
-    assert len(restored) == len(saved)
-    assert level_of(restored) <= level
-    assert (restored == saved) == (level == 5)
+    assert restored == saved
 
 
 def records_of(servers):
     catalog = servers.cluster.leader().replica.store.catalog()
     records = (*catalog.services("_cluster"), *catalog.checks("_cluster"))
     return tuple(record._replace(create_index=0, modify_index=0) for record in records)
-
-
-async def test_requests_work_before_finalization():
-    async with Balanced(level=4, direct_clients=True) as servers:
-        client = servers.client(1, source=ADDRESSES[0])
-        await client.register(address="")
-        await register_with_check(client, 0)
-        await client.put("agent/check/register", CHECK | {"Name": "own"})
-        await client.lock(Checks=["own"])
-        await servers.pod(2).put(DEREGISTER)
-        assert await passing(servers) == [ADDRESSES[0]]
 
 
 # -- a service without an address -----------------------------------------------------------------
@@ -283,10 +268,10 @@ async def test_findings_hide_names_that_the_reader_may_not_read(servers):
 
 
 async def test_session_that_only_its_node_can_end_is_not_handed_over():
-    async with Balanced(level=3) as servers:
+    async with Balanced(cluster_hosts=()) as servers:
         for name, fields in {"node": {}, "ttl": {"TTL": "1h"}, "none": {"Checks": []}}.items():
             await servers.lb(1).lock(name, Name=name, **fields)
-        await servers.finalize()
+        await servers.set_cluster_hosts()
         nodes = {one["Name"]: one["Node"] for one in await servers.lb(0).get("session/list")}
         assert nodes == {"node": "kvnode-1", "ttl": "_cluster", "none": "_cluster"}
 

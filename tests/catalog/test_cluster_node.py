@@ -50,9 +50,8 @@ async def node_record(client, name="_cluster"):
     return (await client.get(f"catalog/node/{name}"))["Node"]
 
 
-@pytest.mark.parametrize("level", [4, 5])
-async def test_no_request_removes_renames_or_fails_the_node(level):
-    async with Balanced(level, **ACLS) as servers:
+async def test_no_request_removes_renames_or_fails_the_node():
+    async with Balanced(**ACLS) as servers:
         await servers.handed_over()
         admin = servers.lb(0)
         await admin.register()
@@ -71,14 +70,13 @@ async def test_no_request_removes_renames_or_fails_the_node(level):
         assert await admin.holder() == session
 
 
-@pytest.mark.parametrize(("level", "status"), [(4, 400), (5, 200)])
-async def test_check_without_a_service_fails_no_service(level, status):
-    async with Balanced(level) as servers:
+async def test_check_without_a_service_fails_no_service():
+    async with Balanced() as servers:
         client = servers.lb(1)
         await client.register()
         check = {"Node": "_cluster", "CheckID": "disk", "Status": "passing"}
         await client.put(*txn("Check", "set", check))
-        assert await client.status(*txn("Check", "set", check | {"Status": "critical"})) == status
+        assert await client.status(*txn("Check", "set", check | {"Status": "critical"})) == 200
         assert await client.instances("?passing") == [WEB]
 
 
@@ -142,8 +140,8 @@ async def test_ignored_field_does_not_widen_a_delete():
             assert await client.instances() == []
 
 
-async def test_node_gets_a_live_address_and_the_shared_metadata_at_finalization():
-    async with Balanced(4) as servers:
+async def test_node_gets_a_live_address_and_the_shared_metadata():
+    async with Balanced() as servers:
         client = servers.lb(1)
         await client.register(Check=None)
         records = [await node_record(client, machine.name) for machine in servers.machines]
@@ -151,8 +149,6 @@ async def test_node_gets_a_live_address_and_the_shared_metadata_at_finalization(
             meta = {"env": "prod", "rack": record["Node"]}
             await client.put(*txn("Node", "set", record | {"Meta": meta}))
         await servers.handed_over()
-        assert (await node_record(client))["Address"] == ""
-        await servers.finalize()
         await until(lambda: client.instances("?node-meta=env:prod"))
         record = await node_record(client)
         assert record["Meta"] == {"env": "prod"}
@@ -197,14 +193,13 @@ def test_no_member_joins_under_the_name_of_the_node():
     cluster.until(lambda: "is reserved" in cluster.machines[1].replica.status().reason)
 
 
-@pytest.mark.parametrize("level", [5, 6])
-async def test_node_is_created_with_the_address_of_a_healthy_server(level, monkeypatch):
+async def test_node_is_created_with_the_address_of_a_healthy_server(monkeypatch):
     monkeypatch.setattr(ClusterRecord, "updated", lambda _self, stored, *_: stored)
-    async with Balanced(level=level) as servers:
+    async with Balanced() as servers:
         client = servers.lb(1)
         await servers.handed_over()
         await servers.kill(0)
         await asyncio.sleep(30)
         await client.register()
-        expected = (await node_record(client, "kvnode-1"))["Address"] if level == 6 else ""
+        expected = (await node_record(client, "kvnode-1"))["Address"]
         assert (await node_record(client))["Address"] == expected

@@ -136,11 +136,3 @@ async def test_token_that_may_not_register_learns_nothing_about_the_id(servers):
     operation = {"Check": {"Verb": "set", "Check": {"Node": "_cluster", "CheckID": "heartbeat"}}}
     [error] = (await anonymous.request("PUT", "txn", [operation])).json["Errors"]
     assert error["What"] == "Permission denied"
-
-
-async def test_conflict_is_rejected_before_finalization():
-    async with Balanced(level=5, **ACLS) as servers:
-        await servers.handed_over()
-        shop, bank = await team(servers, "shop"), await team(servers, "bank")
-        await shop[0].put(REGISTER, service("shop"))
-        await assert_in_use(bank[1], REGISTER, service("bank", ""))

@@ -126,15 +126,6 @@ async def test_misses_through_an_unlisted_name_become_a_finding(hosts):
             assert "cluster_hosts" in warning_of(await alias[2].request(*request)), request
 
 
-async def test_misses_before_finalization_name_the_upgrade():
-    async with Balanced(level=3) as servers:
-        await servers.lb(0).register()
-        for number in (1, 2):
-            await servers.lb(number).put(DEREGISTER)
-        [finding] = await servers.findings()
-        assert "upgrade finalize" in finding
-
-
 async def test_miss_reveals_nothing_and_reports_no_address_of_a_node(servers):
     await servers.pod(0).register()
     token = await servers.token('service "other" { policy = "write" }')
@@ -166,7 +157,7 @@ def test_suggested_entry_matches_the_header_and_is_plain_text(header, client, en
 
 async def test_findings_are_bounded_by_kind_and_expire():
     findings = Findings()
-    findings.note(advice.inactive_hosts())
+    findings.note(advice.unlisted_host("lb", "lb"))
     for number in range(100):
         findings.note(advice.endless_lock(b"%d" % number))
     assert len(findings.report()) == PER_KIND_MAX + 1

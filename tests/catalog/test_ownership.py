@@ -125,9 +125,8 @@ async def test_requests_to_one_node_keep_their_meaning(servers):
     assert (await servers.pod(1).get(f"session/info/{session}"))[0]["Node"] == "kvnode-1"
 
 
-@pytest.mark.parametrize("settings", [{"cluster_hosts": ()}, {"level": 3}])
-async def test_nothing_changes_without_the_setting_or_the_level(settings):
-    async with Balanced(**settings) as servers:
+async def test_nothing_changes_without_the_setting():
+    async with Balanced(cluster_hosts=()) as servers:
         await servers.lb(1).register()
         await servers.lb(1).lock()
         assert await servers.lb(0).instances() == [("kvnode-1", "web-1", "192.0.2.1")]

@@ -13,11 +13,9 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from kvnode.feature_levels import LEVEL
 from kvnode.http.router import Route
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Response, Wire
-from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
@@ -107,10 +105,9 @@ class Operation(NamedTuple):
 class Operations:
     """Random writes over a few names, so that they often replace, rename or move something."""
 
-    def __init__(self, seed: int, level: int) -> None:
+    def __init__(self, seed: int) -> None:
         self._rng = random.Random(seed)
         self._pick = self._rng.choice
-        self._level = level
         self.ids = dict.fromkeys(("session", "query", "policy", "role", "binding-rule"), TOKEN)
 
     def next(self) -> Operation:
@@ -131,7 +128,7 @@ class Operations:
     def _check(self) -> dict[str, Any]:
         owner = self._pick(["", "i", "j"])
         # Below feature level 4, the stored indexes miss a check that moves to another owner.
-        name = self._pick("cd") if self._level >= 4 else f"of-{owner}"
+        name = self._pick("cd")
         status = self._pick(["passing", "passing", "warning", "critical"])
         return {"CheckID": name, "Name": name, "ServiceID": owner, "Status": status}
 
@@ -147,15 +144,14 @@ class Operations:
         check = self._check()
         parts = [{}, {"ServiceID": self._pick("ij")}]
         # They also miss the removal of a check that still has the former name of its service.
-        if self._level >= 4 or not check["ServiceID"]:
-            parts += [{"CheckID": check["CheckID"]}] * 3
+        parts += [{"CheckID": check["CheckID"]}] * 3
         body = {"Node": self._pick(NODES), **self._pick(parts)}
         return Operation("PUT", "/v1/catalog/deregister", body)
 
     def _key(self) -> Operation:
         path, session = f"/v1/kv/{self._pick(KEYS)}", self.ids["session"]
         # The deletion of all keys leaves a tombstone only from feature level 4 on.
-        tree = self._pick(["a", "a/", "a/c", *[""] * (self._level >= 4)])
+        tree = self._pick(["a", "a/", "a/c", ""])
         query = self._pick(
             ["", "", "flags=1", f"acquire={session}", f"release={session}", "ttl=1h"]
         )
@@ -307,9 +303,9 @@ class Run:
             await watcher.close()
 
 
-async def started(start: Start, level: int, *, has_acls: bool = False) -> Run:
+async def started(start: Start, *, has_acls: bool = False) -> Run:
     acls = {"acl_enabled": True, "acl_initial_management": MANAGEMENT} if has_acls else {}
-    return Run(await start(replica=ObservedReplica(level=level), **acls))
+    return Run(await start(**acls))
 
 
 async def test_every_blocking_route_has_targets(start: Start) -> None:
@@ -318,22 +314,22 @@ async def test_every_blocking_route_has_targets(start: Start) -> None:
 
 
 @pytest.mark.parametrize(
-    ("level", "has_acls", "seed"),
+    ("has_acls", "seed"),
     [
-        (3, False, 0),
-        (LEVEL, True, 1),
+        (False, 0),
+        (True, 1),
         *[
             pytest.param(*each, marks=pytest.mark.soak)
-            for each in product((3, LEVEL), (False, True), range(2, 7))
+            for each in product((False, True), range(2, 7))
         ],
     ],
 )
 async def test_changed_body_has_a_higher_index_and_wakes_watchers(
-    start: Start, level: int, has_acls: bool, seed: int
+    start: Start, has_acls: bool, seed: int
 ) -> None:
     """ACLs hide some of the catalog's indexes, so reads report other ones."""
-    operations, count = Operations(seed, level), 80 if seed < 2 else 250
-    async with aclosing(await started(start, level, has_acls=has_acls)) as run:
+    operations, count = Operations(seed), 80 if seed < 2 else 250
+    async with aclosing(await started(start, has_acls=has_acls)) as run:
         responses = [await run.perform(operations.next(), operations.ids) for _ in range(count)]
     assert sum(response.status == 200 for response in responses) > count // 2
 
@@ -348,36 +344,36 @@ def check_of(instance: str) -> dict[str, str]:
 
 DB, WEB = ({"ID": "i", "Service": name} for name in SERVICES)
 OTHER = {"ID": "j", "Service": "web"}
-CASES: dict[str, tuple[int, list[Operation]]] = {
-    "renamed instance": (3, [register(Service=DB, Check=check_of("i")), register(Service=WEB)]),
-    "filter on a node": (3, [register(Service=DB), register(NodeMeta={"rack": "1"})]),
-    "query ends with its session": (3, [
+CASES: dict[str, list[Operation]] = {
+    "renamed instance": [register(Service=DB, Check=check_of("i")), register(Service=WEB)],
+    "filter on a node": [register(Service=DB), register(NodeMeta={"rack": "1"})],
+    "query ends with its session": [
         Operation("PUT", "/v1/session/create", {"Checks": []}, "session"),
         Operation("POST", "/v1/query", {"Session": "{session}", "Service": {"Service": "db"}}, "query"),
         Operation("PUT", "/v1/session/destroy/{session}"),
-    ]),
-    "check leaves an instance": (4, [
+    ],
+    "check leaves an instance": [
         register(Service=DB, Check=check_of("i")), register(Service=OTHER, Check=check_of("j")),
-    ]),
-    "check leaves a node": (4, [
+    ],
+    "check leaves a node": [
         register(Service=DB, Check=check_of("")), register(Service=OTHER, Check=check_of("j")),
-    ]),
-    "check of a renamed instance is removed": (4, [
+    ],
+    "check of a renamed instance is removed": [
         register(Service=DB, Check=check_of("i")), register(Service=WEB),
         Operation("PUT", "/v1/catalog/deregister", {"Node": "n1", "CheckID": "c"}),
-    ]),
-    "all keys are deleted": (4, [
+    ],
+    "all keys are deleted": [
         Operation("PUT", "/v1/kv/a/b", 1), Operation("DELETE", "/v1/kv/a/b"),
         Operation("PUT", "/v1/kv/a/c/d", 1), Operation("DELETE", "/v1/kv/?recurse"),
-    ]),
+    ],
 }  # fmt: skip
-"""Rare sequences, each with the lowest feature level that handles it."""
+"""Rare sequences that random requests may miss."""
 
 
 @pytest.mark.parametrize("case", CASES)
 async def test_indirect_change_has_a_higher_index(start: Start, case: str) -> None:
-    (level, operations), ids = CASES[case], Operations(0, LEVEL).ids
-    async with aclosing(await started(start, level)) as run:
+    operations, ids = CASES[case], Operations(0).ids
+    async with aclosing(await started(start)) as run:
         for operation in operations:
             assert (await run.perform(operation, ids)).status == 200
 

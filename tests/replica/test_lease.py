@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from kvnode.errors import DiskFailed
-from kvnode.feature_levels import LEVEL
 from kvnode.raft.messages import Lease
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Trigger
+from tests.support.builds import PREVIOUS_BUILD
 from tests.support.cluster import Completion, Machine, SimulatedCluster
 
 PROMISED_S = 0.5
 """Half of the default election timeout."""
 
 
-def cluster(level: int = LEVEL, **settings: str) -> SimulatedCluster:
+def cluster(**settings: str) -> SimulatedCluster:
     """Start three nodes, and let the first be the leader for a while."""
-    found = SimulatedCluster(3, level=level, finalize_after_s=0.5, **settings)
+    found = SimulatedCluster(3, **settings)
     found.found().led_by(0)
     found.run(3.0)
     return found
@@ -72,10 +72,10 @@ def test_leased_read_is_synchronous_once_everything_is_applied() -> None:
     assert leader.read_now(Consistency.DEFAULT) is None
 
 
-def test_reads_use_a_quorum_without_the_setting_or_with_old_members() -> None:
-    for found in (cluster(), cluster(level=0, read_mode="lease")):
-        assert not is_served_locally(found, found.machines[0], Consistency.DEFAULT)
-        assert all(machine.record.promise_ms == 0 for machine in found.machines)
+def test_reads_use_a_quorum_without_the_setting() -> None:
+    found = cluster()
+    assert not is_served_locally(found, found.machines[0], Consistency.DEFAULT)
+    assert all(machine.record.promise_ms == 0 for machine in found.machines)
 
 
 def test_promise_is_durable_before_it_is_given() -> None:
@@ -97,7 +97,9 @@ def test_promise_is_durable_before_it_is_given() -> None:
 
 def test_no_promise_while_an_older_version_could_still_open_the_data() -> None:
     """That version would ignore the promise and vote. The leader may learn of the new level first."""
-    found = cluster(level=0)
+    found = SimulatedCluster(3, finalize_after_s=0)
+    found.machines[0].build = PREVIOUS_BUILD
+    found.found(level=0).led_by(0)
     leader, follower = (machine.replica.raft for machine in found.machines[:2])
     follower.step(Lease(leader.id, follower.id, follower.term, 1, 500))
     found.run(1.0)

@@ -10,10 +10,10 @@ import pytest
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
-from kvnode.replica.membership.joining.admission import JOIN_HOP, JoinRequest
 from kvnode.replica.peer_client import PeerClient, call_address
 from kvnode.replica.probing import IS_PROBING
 from tests.support.cluster import Completion
+from tests.support.next_level import NEW, OLD
 
 PEER = NodeId("n1")
 
@@ -30,13 +30,27 @@ def call(hello: Hello | None, *outcome: Any) -> Completion:
     return done
 
 
+@pytest.fixture(autouse=True)
+def method_is_new(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(IS_PROBING, "level", NEW)
+
+
+@pytest.mark.parametrize(
+    ("hello", "expected"), [(hello_at(NEW), True), (hello_at(OLD), False), (None, False)]
+)
+def test_only_a_known_peer_of_its_level_supports_a_method(
+    hello: Hello | None, expected: bool
+) -> None:
+    assert PeerClient(Mock(), Mock(), lambda _peer: hello).supports(PEER, IS_PROBING) is expected
+
+
 def test_peer_that_lacks_the_method_is_not_called() -> None:
-    error = call(hello_at(IS_PROBING.level - 1), True, None).error
+    error = call(hello_at(OLD), True, None).error
     assert isinstance(error, PeerUnreachable)
     assert error.took_effect == "no"
 
 
-@pytest.mark.parametrize("hello", [hello_at(IS_PROBING.level), None])
+@pytest.mark.parametrize("hello", [hello_at(NEW), None])
 def test_peer_that_may_have_the_method_is_called(hello: Hello | None) -> None:
     assert call(hello, False, None).value is False
 
@@ -53,13 +67,3 @@ def test_malformed_response_is_an_error(response: object) -> None:
     done = Completion()
     call_address(transport, "n1:8300", IS_PROBING, 7, 1.0, done)
     assert isinstance(done.error, RemoteProtocolError)
-
-
-@pytest.mark.parametrize(
-    ("level", "read_replica", "fields"), [(0, False, 3), (0, True, 4), (4, False, 6)]
-)
-def test_join_request_has_only_the_fields_that_the_leader_accepts(
-    level: int, read_replica: bool, fields: int
-) -> None:
-    request = JoinRequest("id", "name", "address", read_replica, 4, "0.5.0")
-    assert JOIN_HOP.encode_request(request, hello_at(level)) == request[:fields]

@@ -113,9 +113,7 @@ def test_node_without_a_cluster_lists_itself() -> None:
 
 def test_each_pod_reports_its_value_of_a_key() -> None:
     """Each pod reads its local copy. A pod that cannot respond is listed with the reason."""
-    cluster = SimulatedCluster(4)
-    cluster.machines[3].level = 0
-    cluster.found()
+    cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
     key = b"note"
     leader.write(key)
@@ -129,7 +127,6 @@ def test_each_pod_reports_its_value_of_a_key() -> None:
     assert stored is not None
     assert found["n0:1"].value == found["n1:1"].value == stored.value
     assert (found["n2:1"].value, found["n2:1"].error != "") == (None, True)
-    assert found["n3:1"].error == "kvnode 0.1.0 does not support this query"
 
 
 @pytest.mark.parametrize("number", [0, 1])

@@ -1,6 +1,6 @@
 """The most that a sender can produce stays within each limit of the receiver.
 
-The limits of release 0.1.0 are deliberately duplicated here, because its nodes still enforce them.
+The limits of the previous release are deliberately duplicated here, because its nodes still enforce them.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ LARGEST = 2**63 - 1
 
 
 def old_unpack(frame: bytes) -> Any:
-    """Decode a frame as a node of release 0.1.0 would."""
+    """Decode a frame as a node of the previous release would."""
     assert len(frame) - HEADER_BYTES <= 8 * 1024 * 1024 + 64 * 1024
     return msgpack.unpackb(
         frame[HEADER_BYTES:], use_list=False, max_array_len=8192, max_map_len=8192, max_ext_len=0
@@ -84,18 +84,6 @@ def test_every_append_that_a_leader_sends_is_accepted(runs: list[tuple[int, int]
         assert frame
         assert len(old_unpack(frame)) > 1
         assert [decode_message(raw) for raw in unpack_frame(frame[HEADER_BYTES:])[1:]]
-
-
-def test_largest_append_of_a_0_1_0_leader_is_accepted() -> None:
-    """That is 1 MiB of entries, each counted as 64 bytes plus its data."""
-    count = (1 << 20) // 64
-    entries = tuple([Entry(Index(i), Term(1), EntryKind.COMMAND, b"") for i in range(1, count + 1)])
-    message = appended(entries)._replace(prev=LogId(Index(0), Term(0)))
-    frame = pack_frame((framing.RAFT, *([encode_message(message)] * 8)))
-    with pytest.raises(ValueError, match="max_array_len"):
-        old_unpack(frame)
-    _, *found = unpack_frame(frame[HEADER_BYTES:])
-    assert [decode_message(raw) for raw in found] == [message] * 8
 
 
 @pytest.mark.parametrize("count", [8191, 8192, 30_000])

@@ -13,7 +13,6 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks
 from kvnode.catalog.ownership import Ownership
 from kvnode.diagnosis import analyze
-from kvnode.feature_levels import LEVEL
 from kvnode.http import HttpSettings
 from kvnode.replica.futures import wait_for
 from tests.support.http.wire import Wire
@@ -95,8 +94,8 @@ class Client:
 
 
 class Balanced:
-    def __init__(self, level=LEVEL, **settings):
-        self.cluster = ObservedReplica(3, level=level).cluster
+    def __init__(self, **settings):
+        self.cluster = ObservedReplica(3).cluster
         self.machines = self.cluster.machines
         self._epoch = time.time() - self.cluster.world.now
         self._settings = {"cluster_hosts": ("lb",), "shutdown_s": 0.1, **settings}
@@ -154,10 +153,13 @@ class Balanced:
 
     def lb(self, number, token=MANAGEMENT):
         """Return a client whose requests to the load balancer reach this server."""
-        return Client(self._wires[number], "lb:8500", token)
+        return Client(partial(self._send, number), "lb:8500", token)
 
     def pod(self, number, token=MANAGEMENT):
-        return Client(self._wires[number], f"kvnode-{number}:8500", token)
+        return Client(partial(self._send, number), f"kvnode-{number}:8500", token)
+
+    async def _send(self, number, *request):
+        return await self._wires[number](*request)
 
     async def kill(self, number):
         await self._stacks[number].aclose()
@@ -174,8 +176,12 @@ class Balanced:
         await wait_for(partial(leader.remove_member, node_id))
         await until(lambda: leader.store.catalog().node(self.machines[number].name) is None)
 
-    async def finalize(self):
-        await wait_for(self.cluster.leader().replica.finalize_upgrade)
+    async def set_cluster_hosts(self):
+        """Restart the HTTP API of servers that had no ``cluster_hosts``, and wait for the handover."""
+        for stack in self._stacks:
+            await stack.aclose()
+        self._settings["cluster_hosts"] = ("lb",)
+        await self.__aenter__()
         await self.handed_over()
 
     async def handed_over(self):

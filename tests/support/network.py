@@ -439,7 +439,6 @@ class SimTransport:
         clock.call_later(1.0, self._sweep)
 
     def attach(self, handler: TransportHandler) -> None:
-        """Releases up to 0.4.0 assign these attributes themselves."""
         self.handler, self.is_removed = handler, handler.is_removed
         self.is_rolled_back, self.is_witness = handler.is_rolled_back, handler.is_witness
 

@@ -11,7 +11,6 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from kvnode.feature_levels import LEVEL
 from kvnode.http import HttpContext, HttpServer, HttpSettings
 from kvnode.tls.contexts import TlsFiles, build
 from tests.support.certificates import Files
@@ -110,17 +109,16 @@ def short_linger(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def start(request: pytest.FixtureRequest, virtual_time: None) -> AsyncIterator[Start]:
+async def start(virtual_time: None) -> AsyncIterator[Start]:
     """Return a function that starts a node. It takes the options of ``HttpNode``."""
     nodes: list[HttpNode] = []
-    marker = request.node.get_closest_marker("feature_level")
 
     async def make(
         context: dict[str, Any] | None = None,
         replica: ObservedReplica | None = None,
         **settings: Any,
     ) -> HttpNode:
-        replica = replica or ObservedReplica(level=marker.args[0] if marker else LEVEL)
+        replica = replica or ObservedReplica()
         nodes.append(await HttpNode(replica, context, **{"shutdown_s": 2.0, **settings}).start())
         return nodes[-1]
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from kvnode.errors import KvnodeError
+from kvnode.feature_levels import LEVEL
 from kvnode.ports import Hello
 from kvnode.raft.messages import Message
 from kvnode.raft.types import NodeId, SnapshotMeta
@@ -140,6 +141,7 @@ def make_hello(node_id: str = "a", cluster_id: str = "c", **fields: Any) -> Hell
         "address": "127.0.0.1:0",
         "http_address": "127.0.0.1:1",
         "expect": 3,
+        "level": LEVEL,
     }
     return Hello(**{**values, **fields})
 

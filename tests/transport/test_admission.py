@@ -1,12 +1,15 @@
 """The rules for accepting a peer connection."""
 
+import pytest
+
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.net.cluster_ids import new_successor_id
 from kvnode.ports import Hello
 from kvnode.transport.admission import BOOTS_MAX, BootTracker, check_expected_node, check_peer
 from kvnode.transport.handshake import Greeting, Lane, RejectReason
 
-OURS = Hello(1, "c", "a", "kvnode-0", 5, "h0:1", "h0:2", 3)
-THEIRS = Hello(1, "c", "b", "kvnode-1", 2, "h1:1", "h1:2", 3)
+OURS = Hello(1, "c", "a", "kvnode-0", 5, "h0:1", "h0:2", 3, level=LEVEL_FLOOR)
+THEIRS = Hello(1, "c", "b", "kvnode-1", 2, "h1:1", "h1:2", 3, level=LEVEL_FLOOR)
 
 
 def admit(theirs, *, ours=OURS, lane=Lane.FAST, expected="", removed=False):
@@ -15,14 +18,23 @@ def admit(theirs, *, ours=OURS, lane=Lane.FAST, expected="", removed=False):
 
 
 def test_member_below_the_cluster_level_may_use_only_the_ask_lane():
-    ours = OURS._replace(level=1, cluster_level=1, version="0.2.0")
+    ours = OURS._replace(level=LEVEL_FLOOR + 1, cluster_level=LEVEL_FLOOR + 1)
     assert admit(THEIRS, ours=ours) is RejectReason.PROTOCOL
     assert admit(ours, ours=THEIRS) is RejectReason.PROTOCOL, "the old node must reject it too"
     assert admit(THEIRS, ours=ours, lane=Lane.ASK) is None
-    assert admit(THEIRS._replace(level=1), ours=ours) is None
-    _, why = check_peer(ours, THEIRS, lane=Lane.BULK, expected="", removed=False)
-    assert "kvnode-1 runs kvnode 0.1.0" in why
-    assert "only kvnode 0.2.0 or newer" in why
+    assert admit(THEIRS._replace(level=ours.level), ours=ours) is None
+    assert admit(THEIRS._replace(cluster_id=""), ours=ours) is None, "its join request is rejected"
+
+
+@pytest.mark.parametrize("cluster_id", ["c", ""])
+def test_peer_below_the_floor_may_use_only_the_ask_lane_and_is_told_the_remedy(cluster_id):
+    old = THEIRS._replace(cluster_id=cluster_id, level=LEVEL_FLOOR - 1, version="0.7.0")
+    assert admit(old, lane=Lane.ASK) is None
+    reason, why = check_peer(OURS, old, lane=Lane.BULK, expected="", removed=False)
+    assert reason is RejectReason.PROTOCOL
+    assert why.startswith(
+        "kvnode-1 runs kvnode 0.7.0, but its peers need 0.8.0 or newer: stop every"
+    )
 
 
 def test_peer_is_checked_for_identity_protocol_cluster_and_removal():
@@ -109,10 +121,9 @@ def test_number_of_tracked_boot_numbers_is_limited():
     assert len(boots._seen) == BOOTS_MAX
 
 
-def test_recovered_cluster_rejects_an_old_node_with_recovery_advice() -> None:
+def test_recovered_cluster_rejects_a_node_of_its_predecessor() -> None:
     ours = OURS._replace(cluster_id=new_successor_id(THEIRS.cluster_id))
     assert check_expected_node(ours, Greeting(THEIRS, Lane.FAST, "a lost server")) is None
     found = check_peer(ours, THEIRS, lane=Lane.FAST, expected="", removed=False)
     assert found is not None
     assert found[0] is RejectReason.CLUSTER
-    assert "empty data directory" in found[1]

@@ -2,7 +2,6 @@ import itertools
 import struct
 import tracemalloc
 
-import msgpack
 import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
@@ -188,10 +187,3 @@ def test_http_on_the_peer_port_gets_a_specific_error():
     ):
         with pytest.raises(RemoteProtocolError, match=why):
             list(FrameDecoder().feed(data))
-
-
-def test_data_after_a_frame_with_a_long_array_is_rejected():
-    frame = (framing.RAFT, (0,) * (framing.ARRAY_LEN_MAX + 1))
-    assert unpack_frame(msgpack.packb(frame)) == frame
-    with pytest.raises(RemoteProtocolError, match="trailing data"):
-        unpack_frame(msgpack.packb(frame) + b"\0")

@@ -10,7 +10,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvnode.errors import PeerUnreachable, RemoteProtocolError
-from kvnode.features import Feature
 from kvnode.net.addresses import parse_address
 from kvnode.raft.messages import Heartbeat
 from kvnode.transport import framing
@@ -78,9 +77,9 @@ async def test_messages_of_another_cluster_never_arrive(net):
     net.connect(a, b)
     await net.until(lambda: a.metrics.refused and b.metrics.refused)
     assert not any(a.connected().values())
-    assert a.recorder.hellos == b.recorder.hellos == []
     _, error = await net.request_address(a, b.address)
-    assert error.took_effect == "no"
+    assert error is None, "they may query each other, to decide which cluster continues"
+    assert a.recorder.hellos == b.recorder.hellos == []
 
 
 async def test_node_receives_no_raft_messages_until_it_has_joined_the_cluster(net):
@@ -168,8 +167,8 @@ async def test_removal_by_another_cluster_is_ignored(net, raw):
 
 async def test_removed_node_of_a_replaced_cluster_may_still_query(net):
     """RC-76: a recovered cluster removes the lost servers, which must learn that they were replaced."""
-    old = await net.start(hello=net.hello("old", "c", level=Feature.STANDINGS.level))
-    new = await net.start(hello=net.hello("new", "c+1", level=Feature.STANDINGS.level))
+    old = await net.start(hello=net.hello("old", "c"))
+    new = await net.start(hello=net.hello("new", "c+1"))
     new.recorder.is_removed = lambda node_id: node_id == "old"
     await old.dialer.dial([parse_address(new.address)], Lane.ASK, "")
     (accepted,) = new._connections

@@ -13,7 +13,6 @@ from kvnode.transport.codec import encode_meta
 from kvnode.transport.framing import HEADER_BYTES, pack_frame, unpack_frame
 from kvnode.transport.handshake import Lane, hello_frame
 from kvnode.transport.settings import TransportSettings
-from tests.support.transports import make_hello
 
 META = SnapshotMeta(LogId(42, 7), Membership(frozenset({"a"}), members=(Member("a", "n", "h:1"),)))
 
@@ -54,12 +53,8 @@ async def test_all_chunks_arrive_in_order_and_done_means_durable(net):
     assert (a.metrics.snapshots_sent, b.metrics.snapshots_received) == (1, 1)
 
 
-@pytest.mark.parametrize(
-    ("level", "is_slow", "deflated"), [(3, True, 8), (3, False, 0), (2, True, 0)]
-)
-async def test_chunks_are_compressed_only_on_a_slow_network(
-    net, monkeypatch, level, is_slow, deflated
-):
+@pytest.mark.parametrize(("is_slow", "deflated"), [(True, 8), (False, 0)])
+async def test_chunks_are_compressed_only_on_a_slow_network(net, monkeypatch, is_slow, deflated):
     inflate, calls = snapshot_stream._inflate, []
     monkeypatch.setattr(
         snapshot_stream, "_inflate", lambda *args: calls.append(1) or inflate(*args)
@@ -67,7 +62,6 @@ async def test_chunks_are_compressed_only_on_a_slow_network(
     if is_slow:
         monkeypatch.setattr(snapshot_stream, "BACKLOG_BYTES", 0)
     a, b = await net.pair()
-    b.hello = b.hello._replace(level=level)
     chunks = [*(bytes([n]) * 1000 for n in range(40)), random.Random(0).randbytes(1000)]
     assert await stream(a, "b", Source(chunks)) is None
     assert (b.recorder.chunks, len(calls)) == (chunks, deflated)
@@ -98,14 +92,9 @@ async def test_a_slow_receiver_holds_the_sender_back(net):
     assert len(b.recorder.chunks) == 100
 
 
-@pytest.mark.parametrize(
-    ("level", "chunk_bytes", "window"), [(0, 10, 4), (1, 10, 4), (2, 10, 64), (2, 1 << 20, 8)]
-)
-async def test_window_depends_on_the_receivers_level_and_the_chunk_size(
-    net, level, chunk_bytes, window
-):
-    """Released versions close a stream with more than four unacknowledged chunks."""
-    a, b = await net.start("a"), await net.start("b", hello=make_hello("b", level=level))
+@pytest.mark.parametrize(("chunk_bytes", "window"), [(10, 64), (1 << 20, 8)])
+async def test_window_depends_on_the_chunk_size(net, chunk_bytes, window):
+    a, b = await net.start("a"), await net.start("b")
     net.connect(a, b)
     await net.until(lambda: a.connected() == {"b": True})
     b.recorder.held_chunks = []

@@ -10,7 +10,7 @@ import pytest
 from kvnode.agent.checks import runner as runner_module
 from kvnode.agent.checks.prober import Prober
 from kvnode.agent.checks.runner import CheckRunner
-from kvnode.replica.clocks import check_timers, probers
+from kvnode.replica.clocks import check_timers
 from tests.agent.checks.targets import NODE, Target
 from tests.support.replicas import ObservedReplica
 
@@ -26,8 +26,7 @@ async def target() -> AsyncIterator[Target]:
 @pytest.fixture
 def deregister_s(monkeypatch: pytest.MonkeyPatch) -> float:
     """Shorten the time for which a critical service stays registered."""
-    for module in (check_timers, probers):
-        monkeypatch.setattr(module, "DEREGISTER_MIN_S", 12.0)
+    monkeypatch.setattr(check_timers, "DEREGISTER_MIN_S", 12.0)
     return 12.0
 
 

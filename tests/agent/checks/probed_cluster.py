@@ -26,12 +26,9 @@ TIMEOUT_S = 1
 class ProbedCluster:
     """Servers ``n0``, ``n1`` …, led by ``n0``. An instance, its check and its target have the same name."""
 
-    def __init__(self, count=3, *, old=(), probes_max=64):
-        """``old`` has the numbers of the servers that announce the feature level of 0.5.0."""
+    def __init__(self, count=3, *, probes_max=64):
         self.cluster = SimulatedCluster(count, world=LoopWorld())
         self.machines = self.cluster.machines
-        for number in old:
-            self.machines[number].level = 4
         self.cluster.found().led_by(0)
         self.runners = [CheckRunner(m.replica, m.name, probes_max) for m in self.machines]
         self.faults = {}

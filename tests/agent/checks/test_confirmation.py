@@ -22,10 +22,8 @@ async def servers(virtual_time):
 
 @on_each_role
 @pytest.mark.parametrize("fault", ["hangs", "refuses"])
-@pytest.mark.parametrize("old", [(), (1,)], ids=["finalized", "mixed"])
-async def test_short_loss_of_network_ends_no_session(sick, fault, old):
-    """A mixed cluster stores late results, so only the confirmation protects it."""
-    async with ProbedCluster(old=old) as servers:
+async def test_short_loss_of_network_ends_no_session(sick, fault):
+    async with ProbedCluster() as servers:
         sessions = [await servers.bind_session(await servers.register(sick)) for _ in range(10)]
         await asyncio.sleep(3)
         servers.blind[sick] = fault
@@ -101,24 +99,12 @@ async def test_responses_and_the_checks_of_a_node_are_not_confirmed(servers):
     assert set(servers.probes) == {(2, healthy), (2, erring), (2, own)}
 
 
-@pytest.mark.parametrize(
-    ("count", "old", "killed"), [(1, (), ()), (3, (1, 2), ()), (3, (1,), (2,))]
-)
-async def test_first_result_counts_without_a_second_server(count, old, killed):
-    async with ProbedCluster(count, old=old) as servers:
-        for number in killed:
-            servers.machines[number].kill()
+async def test_first_result_counts_without_a_second_server():
+    async with ProbedCluster(1) as servers:
         name = await servers.register(0)
         servers.faults[name] = "refuses"
         await until(lambda: servers.status(name) == "critical", timeout_s=8)
         assert set(servers.probes) == {(0, name)}
-
-
-async def test_upgraded_server_confirms_before_the_upgrade_is_finalized():
-    async with ProbedCluster(old=(0,)) as servers:
-        servers.blind[2] = "refuses"
-        name = await servers.register(2, "critical")
-        await until(lambda: servers.status(name) == "passing")
 
 
 @pytest.mark.parametrize("requests_max", [0, confirmation.REQUESTS_MAX])

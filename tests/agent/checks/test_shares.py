@@ -20,11 +20,9 @@ async def servers(virtual_time):
 
 
 @pytest.mark.parametrize("fault", ["full", "hung", "slow"])
-@pytest.mark.parametrize(
-    ("sick", "old"), [(0, ()), (2, ()), (2, (2,))], ids=["leader", "follower", "old"]
-)
-async def test_share_of_a_server_with_a_faulty_disk_moves(sick, old, fault):
-    async with ProbedCluster(old=old) as servers:
+@pytest.mark.parametrize("sick", [0, 2], ids=["leader", "follower"])
+async def test_share_of_a_server_with_a_faulty_disk_moves(sick, fault):
+    async with ProbedCluster() as servers:
         session = await servers.bind_session(await servers.register(sick))
         dead = await servers.register(sick)
         servers.break_disk(sick, fault)
@@ -72,9 +70,8 @@ async def test_server_that_stalls_again_waits_before_its_share_returns(servers):
     await until(lambda: "n2" in servers.probers, timeout_s=BACKOFF_MIN_S)
 
 
-@pytest.mark.parametrize("old", [(), (1, 2)], ids=["current", "old"])
-async def test_check_that_no_node_runs_is_reported_and_deregisters_nothing(deregister_s, old):
-    async with ProbedCluster(old=old) as servers:
+async def test_check_that_no_node_runs_is_reported_and_deregisters_nothing(deregister_s):
+    async with ProbedCluster() as servers:
         monitor = servers.machines[0].replica.timers.probers
         servers.break_disk(2, "hung")
         unknown = await servers.register(2, "critical", node="n2")

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from kvnode.errors import NoLeader, RemoteProtocolError
-from kvnode.features import Feature
 from kvnode.replica.clocks.check_timers import CheckTimers
 from kvnode.replica.clocks.heartbeats import MUST_WRITE, Heartbeats
 from kvnode.replica.clocks.leader_clock import LeaderClock
@@ -277,13 +276,6 @@ def test_heartbeats_do_not_advance_a_stopped_clock() -> None:
     cluster.free_space(leader)
     cluster.run(0.2)
     assert leader.replica.store.catalog().check("n0", "d").status == PASSING
-
-
-def test_older_leader_gets_an_ordinary_write() -> None:
-    cluster, leader = started(level=Feature.CHECK_RENEWALS.level - 1)
-    before = last_index(leader)
-    assert submit(cluster, cluster.machines[1], BEAT) is True
-    assert last_index(leader) == before + 1
 
 
 def test_stopping_node_fails_its_queued_heartbeats() -> None:

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from kvnode.catalog.serializers import as_reported
-from kvnode.feature_levels import LEVEL
 from kvnode.replica.clocks.check_timers import DEREGISTER_MIN_S, CheckTimers
 from kvnode.replica.clocks.deadlines import Deadlines
 from kvnode.replica.clocks.registrar import ROUND_S, SETTLED_S, STABLE_PER_ROUND, Registrar
@@ -237,15 +236,6 @@ def test_stopped_member_becomes_unhealthy_unless_it_is_a_pod(statefulset: str) -
     assert not is_unreachable(leader, "n2")
     cluster.run(5.0)
     assert (is_unreachable(leader, "n2"), status(leader, "n2")) == (not statefulset, "passing")
-
-
-def test_unreachable_check_is_not_used_before_the_upgrade_is_finalized() -> None:
-    cluster = SimulatedCluster(3, finalize_after_s=0).found(level=1)
-    leader = cluster.led_by(0)
-    assert leader.replica.store.level() < LEVEL
-    cluster.machines[2].kill()
-    cluster.run(7.0)
-    assert not is_unreachable(leader, "n2")
 
 
 def test_removed_member_is_deregistered_and_sessions_without_checks_survive() -> None:

@@ -31,14 +31,6 @@ def test_wrong_clock_is_reported_and_outvoted(count: int, wrong: int, error_s: i
     assert not cluster.machines[wrong].replica.status().reason
 
 
-def test_no_deadline_passes_while_older_members_report_no_time() -> None:
-    cluster = SimulatedCluster(3, level=2)
-    cluster.machines[0].level = 3
-    leader = cluster.found().led_by(0)
-    cluster.run(2)
-    assert not leader.replica.wall_clock.has_passed(0, 0)
-
-
 @fails_with(WallClock._steady_s, "self._steady_since = now", "pass")
 def test_single_node_measures_the_lifetime_again_after_a_jump() -> None:
     cluster = SimulatedCluster(1).found()

@@ -16,7 +16,7 @@ from kvnode.replica.requests.use import UseRecorder
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.sessions import KvPut
 from kvnode.store.encoding.catalog import Service
-from kvnode.transport.admission import BootTracker, obey_rejection
+from kvnode.transport.admission import BootTracker
 from tests.support.bystanders import staging, unrelated
 from tests.support.cluster import Completion, Machine, SimulatedCluster
 from tests.support.mistakes import (
@@ -94,17 +94,6 @@ def test_recovered_cluster_is_not_stopped_by_a_staging_copy_of_the_old_one() -> 
     cluster.network.heal()
     recover(n1)
     assert serving(cluster) == [n1, *others]
-
-
-@fails_with(obey_rejection, " and ours.cluster_level < Feature.STANDINGS.level", "")
-def test_old_copy_on_an_earlier_version_stops_no_server() -> None:
-    cluster = established(has_agent=True)
-    *servers, agent = cluster.machines
-    (copy,) = staging(servers[2], [], writes=1, is_forced=True)
-    cluster.network.heal()
-    copy.level = 2
-    copy.take_address_of(agent)
-    assert serving(cluster)[:3] == servers
 
 
 @fails_with(must_yield, "not theirs.is_serving_voter", "False")

@@ -16,7 +16,7 @@ from kvnode.replica.membership.joining.bootstrap import (
 )
 from kvnode.replica.membership.joining.invitations import Invitations
 from kvnode.replica.membership.joining.join_graph import JoinGraph
-from tests.support.builds import released
+from tests.support.builds import PREVIOUS_BUILD
 from tests.support.cluster import Completion, SimulatedCluster
 from tests.support.join_graphs import founders, is_complete, join_graph, start_empty
 from tests.support.planted import fails_with
@@ -150,14 +150,13 @@ def test_caller_that_has_stopped_is_no_obstacle() -> None:
     form(cluster)
 
 
-def test_released_node_prevents_a_bootstrap_from_learned_addresses() -> None:
-    """It does not report its join addresses, which may lead to a cluster."""
-    cluster = join_graph({"a": "b", "b": "", "c": "a"})
-    cluster.machines[1].build = build = released("0.4.0")
-    cluster.machines[1].level = build.level
+def test_node_below_the_floor_prevents_a_bootstrap_from_learned_addresses() -> None:
+    """The first node does not list it, and finds it only through the graph."""
+    cluster = join_graph({"a": "c", "b": "", "c": "b"})
+    cluster.machines[1].build, cluster.machines[1].level = PREVIOUS_BUILD, 3
     for machine in cluster.machines:
         machine.start()
-    assert "b runs a version that does not report" in reason_of_waiting(cluster)
+    assert "b runs kvnode 0.4.0, but its peers need" in reason_of_waiting(cluster)
 
 
 def test_wiped_server_without_join_addresses_rejoins() -> None:

@@ -48,11 +48,3 @@ def test_voter_stays_a_voter(is_wiped: bool) -> None:
     assert not voter.replica.node.is_read_replica
     assert not voter.events("joining_as_agent")
     assert "read replica" not in repr(voter.replica.status())
-
-
-def test_cluster_of_an_earlier_version_admits_a_server_as_before() -> None:
-    cluster = SimulatedCluster(1, level=3).found()
-    leader, node = cluster.led_by(0), cluster.add("new")
-    start_as_implied_agent(node)
-    cluster.until(lambda: len(leader.replica.raft.membership.voters) == 2)
-    assert node.events("joining_as_server")

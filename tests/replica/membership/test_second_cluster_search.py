@@ -21,6 +21,7 @@ from kvnode.replica.requests.service import PeerService
 from kvnode.replica.requests.use import is_tentative
 from kvnode.replica.subsystems.membership import Members
 from kvnode.transport.admission import removal_applies
+from tests.support.builds import CURRENT, PREVIOUS_BUILD
 from tests.support.cluster import CLUSTER, Completion, Machine, SimulatedCluster
 from tests.support.mistakes import (
     bootstrap_alone,
@@ -218,16 +219,6 @@ def test_replica_queries_only_listed_replicas_and_only_without_a_leader() -> Non
     assert search._unexplained_addresses() == s0.seeds
 
 
-def test_recovery_by_an_earlier_version_replaces_the_cluster() -> None:
-    cluster = established(level=2)
-    n0, n1, n2 = cluster.machines
-    kill(n0, n1)
-    recover(n2)
-    n0.level = n1.level = 3
-    restart(n0, n1)
-    assert serving(cluster) == [n2]
-
-
 @fails_with(yield_rule._are_configured_as_one, "one.has_peer_as_member", "False")
 def test_second_recovered_survivor_never_serves() -> None:
     cluster = established()
@@ -355,13 +346,17 @@ def test_follower_yields_only_to_another_cluster_that_its_leader_names(
 
 
 @pytest.mark.parametrize("has_written", [False, True])
-def test_recovered_node_of_an_earlier_version_is_tentative_until_a_client_writes(
+def test_node_recovered_from_old_data_is_tentative_until_a_client_writes(
     has_written: bool,
 ) -> None:
     """A tentative cluster yields to its predecessor, which discards its writes."""
-    cluster = established(level=2)
-    kill(*cluster.machines[1:])
-    survivor = cluster.machines[0]
+    cluster = SimulatedCluster(3, finalize_after_s=0)
+    for machine in cluster.machines:
+        machine.build = PREVIOUS_BUILD
+    survivor = cluster.found(level=2).led_by(0)
+    write_many(survivor, b"old", 1)
+    kill(*cluster.machines)
+    survivor.build = CURRENT
     recover(survivor)
     cluster.until(lambda: survivor.replica.is_leader)
     write_many(survivor, b"new", int(has_written))

@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import pytest
 
-from kvnode.feature_levels import LEVEL
 from kvnode.replica.membership.operation.unfit_leader import COOLDOWN_S
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Machine, SimulatedCluster
@@ -14,8 +13,8 @@ from tests.support.cluster import Machine, SimulatedCluster
 pytestmark = pytest.mark.slow
 
 
-def start(level: int = LEVEL) -> SimulatedCluster:
-    cluster = SimulatedCluster(3, level=level)
+def start() -> SimulatedCluster:
+    cluster = SimulatedCluster(3)
     cluster.found().led_by(0)
     return cluster
 
@@ -83,13 +82,6 @@ def test_slow_leader_does_not_transfer_to_a_voter_without_free_space() -> None:
     set_sync_time(cluster.machines[0], lambda: 0.5)
     write_for(cluster, 12.0)
     assert cluster.leader() is cluster.machines[2]
-
-
-def test_slow_leader_keeps_serving_among_nodes_that_cannot_report_free_space() -> None:
-    cluster = start(level=0)
-    set_sync_time(cluster.machines[0], lambda: 0.5)
-    write_for(cluster, 12.0)
-    assert transfers(cluster) == 0
 
 
 @pytest.mark.integration

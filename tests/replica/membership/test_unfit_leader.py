@@ -106,16 +106,14 @@ def test_full_leader_appends_no_entries_of_its_own() -> None:
     assert taken.value.index == end + 1
 
 
-def test_leadership_is_not_transferred_to_a_lagging_or_0_1_0_voter() -> None:
-    """A lagging voter could not take over in time, and 0.1.0 cannot report its free space."""
-    cluster = SimulatedCluster(3)
-    cluster.machines[2].level = 0
-    cluster.found()
-    leader, behind, _ = (cluster.led_by(0), *cluster.machines[1:])
+def test_leadership_is_not_transferred_to_a_lagging_voter() -> None:
+    """A lagging voter could not take over in time."""
+    cluster = SimulatedCluster(3).found()
+    leader, behind, full = (cluster.led_by(0), *cluster.machines[1:])
     behind.journal.hold = True
     kept = leader.write(b"k")
     cluster.until(lambda: kept.calls)
-    cluster.fill(leader)
+    cluster.fill(full, leader)
     cluster.run(5 * POLL_INTERVAL_S)
     assert leader.replica.is_leader
     behind.journal.hold = False

@@ -49,13 +49,6 @@ def test_only_larger_clusters_need_a_read_round(voters: int, expected: int, kind
 
 
 @pytest.mark.parametrize("kind", ["read", "renewal"])
-def test_older_leader_gets_requests_without_a_term(kind: str) -> None:
-    cluster = SimulatedCluster(3)
-    cluster.machines[0].level = 3
-    assert round_trips(started(cluster), cluster.machines[1], kind) == 2
-
-
-@pytest.mark.parametrize("kind", ["read", "renewal"])
 @fails_with(read_index.is_confirmed_by, "frozenset((core.id, follower))", "core.membership.voters")
 def test_leader_and_follower_in_a_minority_confirm_nothing(kind: str) -> None:
     cluster = started(SimulatedCluster(5))

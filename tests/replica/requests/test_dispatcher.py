@@ -6,11 +6,9 @@ from itertools import pairwise
 
 import pytest
 
-from kvnode.errors import LevelTooLow
 from kvnode.raft.types import EntryKind
 from kvnode.replica.codec import decode
 from kvnode.replica.facade import Consistency
-from kvnode.store.commands.handover import HandOver
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from tests.support.cluster import Completion, Machine, SimulatedCluster
@@ -141,13 +139,3 @@ def test_many_ready_reads_are_served_within_the_time_budget(consistency: Consist
     )
     assert max(after - before for before, after in pairwise(responded)) <= 16
     assert not any(each.error for each in reads)
-
-
-def test_timer_of_the_leader_appends_no_entry_above_the_feature_level() -> None:
-    cluster = SimulatedCluster(3, level=3).found()
-    leader = cluster.led_by(0)
-    last_index = leader.replica.raft.log.last_index
-    completion = Completion()
-    leader.replica.dispatch.dispatcher.propose_now(HandOver("n0"), completion)
-    assert isinstance(completion.error, LevelTooLow)
-    assert leader.replica.raft.log.last_index == last_index

@@ -21,7 +21,6 @@ from kvnode.errors import (
     RemoteProtocolError,
     Timeout,
 )
-from kvnode.feature_levels import LEVEL
 from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId
 from kvnode.replica.codec import encode
@@ -439,6 +438,7 @@ def test_write_without_a_result_is_not_retried_forever() -> None:
     """Otherwise its client would wait forever, and its idempotency key would eventually expire."""
     cluster = SimulatedCluster(3).found()
     leader = cluster.led_by(0)
+    cluster.until(lambda: all(machine.replica.store.level() for machine in cluster.machines))
     leader.replica.node.life.handle(Trigger.BEGIN_LOAD)
     last = leader.replica.raft.log.last_index
     waiting = []
@@ -559,6 +559,7 @@ def test_follower_read_does_not_wait_for_the_commit_index_broadcast() -> None:
     """Its read index comes from a round that may have involved only other followers."""
     cluster = SimulatedCluster(3, commit_spread_s=5.0, heartbeat_ms=500).found()
     leader = cluster.led_by(0)
+    cluster.until(lambda: all(machine.replica.store.level() for machine in cluster.machines))
     for number in range(6):
         write = leader.write(b"k%d" % number)
         cluster.until(partial(getattr, write, "calls"))
@@ -577,7 +578,7 @@ def test_leaders_error_without_a_code_is_retried_only_if_the_write_had_no_effect
 ) -> None:
     error = PeerUnreachable("broke", took_effect=effect)
     intake: Any = SimpleNamespace(write=lambda _command, done, **_options: done(None, error))
-    sender: Any = SimpleNamespace(level=LEVEL)
+    sender: Any = SimpleNamespace()
     data = encode(KvSet(b"k", b""))
     completion = setup.write(data)
     setup.flush()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import KvnodeError, Timeout
-from kvnode.feature_levels import LEVEL
 from kvnode.replica.requests import large_commands
+from kvnode.replica.requests.precomputer import PREPARE
 from kvnode.store import store as store_module
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.catalog import Deregister, Register
@@ -28,11 +28,13 @@ KEYS = 50
 SESSION = "0c4d4a44-8e0e-5d6f-3f1f-0a7700000001"
 
 
-def filled(*, level: int = LEVEL, **settings: int) -> tuple[SimulatedCluster, Machine]:
-    """Start a cluster with a large tree. At feature level 0, only the leader precomputes."""
+def filled(*, only_leader: bool = False, **settings: int) -> tuple[SimulatedCluster, Machine]:
+    """Start a cluster with a large tree. With ``only_leader``, the followers precompute nothing."""
     settings = {"precompute_keys_min": 10, "apply_steps_max": 5, **settings}
-    cluster = SimulatedCluster(3, level=level, **settings)
+    cluster = SimulatedCluster(3, **settings)
     leader = cluster.found().led_by(0)
+    for follower in cluster.machines[1:] if only_leader else ():
+        follower.replica.node.serve(PREPARE, lambda _sender, _payload, done: done(None, None))
     done = [leader.write(b"big/%d" % number) for number in range(KEYS)]
     cluster.until(lambda: all(completion.calls for completion in done))
     assert_identical(cluster)
@@ -65,7 +67,7 @@ def release(leader: Machine) -> None:
 
 @pytest.mark.parametrize("via", [0, 1])
 def test_other_writes_continue_while_a_delete_is_precomputed(used: list[bool], via: int) -> None:
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     completion = begin(cluster, leader, cluster.machines[via])
     others = [machine.write(b"big/new") for machine in cluster.machines]
     others += [leader.write(b"other"), leader.submit(KvDeleteTree(b"big/12"))]
@@ -145,7 +147,7 @@ def test_every_node_precomputes_the_removal_of_a_session_or_node(
 
 def test_busy_log_does_not_overshoot_the_reserved_index(used: list[bool]) -> None:
     """The delete is proposed at that index, and any remaining work is done at apply time."""
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     completion = begin(cluster, leader)
     others = []
     while leader.replica.store.precomputed and not leader.replica.store.precomputed.is_due:
@@ -198,7 +200,7 @@ def test_deposed_leader_requeues_its_deferred_deletes() -> None:
 
 
 def test_several_deletes_are_precomputed_in_sequence(used: list[bool]) -> None:
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     results = [leader.submit(KvDeleteTree(prefix)) for prefix in (b"big/1", b"big/2", b"big/")]
     cluster.until(lambda: all(completion.calls for completion in results))
     assert used == [True, True, True]
@@ -210,7 +212,7 @@ def test_delete_is_proposed_even_if_its_precomputation_is_abandoned(
     monkeypatch: pytest.MonkeyPatch, used: list[bool]
 ) -> None:
     """A large concurrent change invalidates the precomputation, so no empty entries are appended."""
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     completion = begin(cluster, leader)
     last = leader.replica.raft.log.last_index
     monkeypatch.setattr(store_module, "SMALL_BATCH_ROWS_MAX", 0)
@@ -229,7 +231,7 @@ def test_empty_entries_do_not_count_as_load(
     """Otherwise each delete would push the next one's reserved index further away."""
     monkeypatch.setattr(large_commands, "_S_PER_KEY", 0.01)
     monkeypatch.setattr(large_commands, "_RATE_MIN", 0)
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     cluster.run(1.0)
     last = leader.replica.raft.log.last_index
     for number in range(1, 5):
@@ -256,7 +258,7 @@ def test_a_small_tree_is_not_worth_thousands_of_empty_entries(
 ) -> None:
     """A busy log and many other keys put the reserved index far ahead."""
     monkeypatch.setattr(large_commands, "_S_PER_KEY", 100)
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     while leader.replica.dispatch.large_commands._rate < 1:
         leader.write(b"other")
         cluster.run(0.01)
@@ -272,7 +274,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
 ) -> None:
     """Empty entries are appended in steps, the last one ahead of writes that would overshoot the index."""
     monkeypatch.setattr(large_commands, "FILL_BATCH_ENTRIES", 5)
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     completion = begin(cluster, leader)
     others = []
 
@@ -289,7 +291,7 @@ def test_precomputation_is_used_despite_writes_in_every_cycle(
 
 
 def test_writes_proposed_on_a_tick_do_not_overshoot_the_reserved_index(used: list[bool]) -> None:
-    cluster, leader = filled(level=0)
+    cluster, leader = filled(only_leader=True)
     completion = begin(cluster, leader)
     replica = leader.replica
     prepared = replica.store.precomputed
@@ -360,10 +362,9 @@ def test_forwarded_delete_waits_alone_and_gets_the_extended_timeout() -> None:
     assert_identical(cluster)
 
 
-@pytest.mark.parametrize("level", [0, 1])
-def test_delete_that_a_follower_considered_small_delays_no_other_write(level: int) -> None:
+def test_delete_that_a_follower_considered_small_delays_no_other_write() -> None:
     """The follower's copy of the tree is outdated, and all writes in a batch share one response."""
-    cluster = SimulatedCluster(3, level=level, precompute_keys_min=10, apply_steps_max=5)
+    cluster = SimulatedCluster(3, precompute_keys_min=10, apply_steps_max=5)
     leader, behind = cluster.found().led_by(0), cluster.machines[1]
     cluster.run(0.5)
     behind.journal.hold = True
@@ -382,15 +383,14 @@ def test_delete_that_a_follower_considered_small_delays_no_other_write(level: in
     assert_identical(cluster)
 
 
-@pytest.mark.parametrize(("level", "timeouts"), [(0, 1), (1, 12)])
-def test_delete_that_waits_too_long_times_out_without_effect(level: int, timeouts: int) -> None:
-    """The error does not blame the leader, and nothing is deleted after a 0.1.0 peer has given up."""
-    cluster, leader = filled(level=level, request_timeout_s=1)
+def test_delete_that_waits_too_long_times_out_without_effect() -> None:
+    """The error does not blame the leader."""
+    cluster, leader = filled(request_timeout_s=1)
     before = [begin(cluster, leader), leader.submit(KvDeleteTree(b"big/"))]
     began = cluster.world.now
     last = cluster.machines[1].submit(KvDeleteTree(b"big/"))
     cluster.until(lambda: last.calls)
-    assert timeouts <= cluster.world.now - began < timeouts + 0.5
+    assert 12 <= cluster.world.now - began < 12.5
     assert isinstance(last.error, Timeout)
     assert last.effect == "no"
     assert "leader" not in str(last.error)

@@ -52,7 +52,7 @@ def test_node_that_has_not_joined_keeps_the_message_of_consul() -> None:
     cluster = SimulatedCluster(3).found()
     cluster.led_by(0)
     new = cluster.add("new")
-    new.level = 0
+    new.seeds = []
     new.start()
     assert messages(cluster, new) == {"No cluster leader"}
 

@@ -9,7 +9,6 @@ import pytest
 
 from kvnode.disk.quarantine import MARK_NAME
 from kvnode.errors import CorruptLog, Removed, StateDiverged
-from kvnode.feature_levels import LEVEL
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.state import fork_check
@@ -52,8 +51,8 @@ def assert_only_the_minority_stops(cluster: SimulatedCluster, ahead: Machine) ->
 
 
 @fails_with(ForkCheck.is_verified, "peer not in self._unverified", "True")
-def test_follower_that_is_ahead_of_a_leader_of_an_earlier_version_serves_no_read() -> None:
-    cluster, ahead = rolled_back(elections=1, new_writes=1, level=2)
+def test_follower_that_is_ahead_of_a_leader_serves_no_read() -> None:
+    cluster, ahead = rolled_back(elections=1, new_writes=1)
     with mock.patch.object(ForkCheck, "poll"):  # the client is faster than the check
         ahead.start()
         assert ahead not in serving(cluster, 0.5)
@@ -84,10 +83,13 @@ def test_undone_entries_that_the_node_had_not_applied_are_noticed() -> None:
 
 @fails_with(ForkCheck.screen, "message.term >= term", "True")
 def test_minority_with_a_higher_term_does_not_depose_the_leader() -> None:
-    cluster, ahead = rolled_back(elections=3, new_writes=1, level=2)
+    cluster, ahead = rolled_back(elections=3, new_writes=1)
     n0 = cluster.machines[0]
     term = n0.replica.raft.term
-    cluster.network.clogs["n1", "n0"] = cluster.world.now + 0.5  # delays the leader's read round
+    with mock.patch.object(ForkCheck, "poll"):  # the heartbeats are faster than the check
+        ahead.start()
+        cluster.run(0.5)
+    kill(ahead)
     assert_only_the_minority_stops(cluster, ahead)
     assert n0.replica.raft.term == term
 
@@ -152,7 +154,7 @@ def test_follower_serves_no_read_while_the_leader_gives_no_verdict() -> None:
 
 
 @pytest.mark.parametrize("restarted", ["follower", "majority"])
-@fails_with(ForkCheck.screen, "HAS_ENTRY.is_known_to(sender)", "False")
+@fails_with(ForkCheck.screen, "not isinstance(message, AppendEntries)", "True")
 def test_restart_before_a_delayed_verdict_does_not_hide_the_fork(restarted: str) -> None:
     cluster, ahead = rolled_back(elections=1, new_writes=40, compare_interval_s=3600.0)
     majority = cluster.machines[:2]
@@ -165,9 +167,8 @@ def test_restart_before_a_delayed_verdict_does_not_hide_the_fork(restarted: str)
     assert ahead.replica.store.get(b"new") is None
 
 
-@pytest.mark.parametrize("level", [2, LEVEL])
-def test_leader_that_needs_a_restarted_follower_commits_after_a_delayed_verdict(level: int) -> None:
-    cluster = established(level=level)
+def test_leader_that_needs_a_restarted_follower_commits_after_a_delayed_verdict() -> None:
+    cluster = established()
     n0, n1, n2 = cluster.machines
     kill(n2)
     with mock.patch.object(ForkCheck, "poll"):

@@ -36,10 +36,9 @@ def test_number_of_changes_is_limited_on_every_node() -> None:
 def test_every_node_has_the_leaders_time_of_a_change() -> None:
     cluster = SimulatedCluster(3)
     for machine in cluster.machines:
-        machine.level = 2
         machine.start()
     node = cluster.machines[0]
-    cluster.until(lambda: node.replica.store.level() == 2)
+    cluster.until(lambda: node.replica.store.level())
     began = node.replica.node.scheduler.time()
     fill(cluster, cluster.machines[1], 1)
     ended = node.replica.node.scheduler.time()

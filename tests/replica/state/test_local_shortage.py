@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from kvnode.errors import DiskNearlyFull
-from kvnode.feature_levels import LEVEL
 from kvnode.replica.listener import TransportListener
 from kvnode.replica.membership.operation.unfit_leader import (
     HISTORY_PATIENCE_S,
@@ -51,9 +50,9 @@ def write_tree(cluster: SmallCluster, prefix: bytes, share: float) -> None:
         cluster.run(0.1)
 
 
-def unequal(*, small: int = 1, level: int = LEVEL) -> tuple[SmallCluster, Machine]:
+def unequal(*, small: int = 1) -> tuple[SmallCluster, Machine]:
     """Return a cluster and its last voter. All but the last ``small`` volumes have three times the size."""
-    cluster = SmallCluster(0.1, level=level)
+    cluster = SmallCluster(0.1)
     for machine in cluster.machines[:-small]:
         machine.reserve_bytes = machine.thresholds.reserve
         machine.disk.capacity = 3 * CAPACITY
@@ -159,10 +158,9 @@ def test_history_is_trimmed_further_if_the_shortage_grows_and_is_recorded_again_
 # -- a small follower -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("level", [4, LEVEL])
 @fails_with(SnapshotSpace.request_snapshot, "now >= self._request_at", "False")
-def test_small_follower_heals_once_the_data_fits_again(level: int) -> None:
-    cluster, small = unequal(level=level)
+def test_small_follower_heals_once_the_data_fits_again() -> None:
+    cluster, small = unequal()
     write_tree(cluster, b"excess/", 0.85)
     small.leave_free(min(small.free_bytes(), small.thresholds.full // 2))
     write_tree(cluster, b"excess/more/", 0.15)

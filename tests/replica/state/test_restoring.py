@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.errors import DiskFull, DiskNearlyFull, KvnodeError
+from kvnode.errors import DiskFull, DiskNearlyFull
 from kvnode.raft.types import Index, LogId, SnapshotMeta
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Trigger
@@ -405,7 +405,7 @@ def test_restore_aborts_an_outgoing_snapshot_which_is_then_retried() -> None:
     assert_converged(cluster)
 
 
-def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
+def test_snapshot_is_rejected_during_a_rebuild() -> None:
     """Otherwise two states would replace the store concurrently."""
     cluster, _leader, _finish = staged()
     follower = cluster.machines[1]
@@ -414,15 +414,13 @@ def test_snapshot_that_completes_during_a_rebuild_is_rejected() -> None:
     log = follower.replica.raft.log
     last = LogId(Index(log.last_index + 50), follower.replica.raft.term)
     meta = SnapshotMeta(last, log.membership_at(log.commit_index))
-    assert receiver.begin(hello, follower.replica.raft.term, meta)
+    offer = (last.term, *last, 1)
+    accepted = follower.serve(hello, "offer_snapshot", offer)
+    cluster.until(lambda: accepted.calls)
+    assert accepted.error is None
     follower.replica.node.life.handle(Trigger.BEGIN_RESTORE)
-    received: list[KvnodeError | None] = []
-    receiver.end(hello, True, received.append)
-    cluster.run(0.2)
-    assert len(received) == 1
-    assert received[0] is not None
-    assert not follower.replica.node.life.is_loading
-    assert not receiver.begin(hello, follower.replica.raft.term, meta), "no new stream is accepted"
+    assert not receiver.begin(hello, last.term, meta)
+    assert follower.serve(hello, "offer_snapshot", offer).error is not None
 
 
 def test_leader_drops_an_idle_restore() -> None:
@@ -506,22 +504,6 @@ def test_final_entry_waits_until_the_voters_have_prepared(slow: int, recovers: b
     cluster.until(lambda: completion.calls, 0.5 if recovers else 1.5)
     cluster.run(3.0)
     assert (completion.calls, completion.error) == (1, None)
-
-
-@pytest.mark.parametrize(("count", "is_rejected"), [(3, False), (40, True)])
-def test_a_voter_without_space_is_reported_before_the_final_entry(
-    count: int, is_rejected: bool
-) -> None:
-    """A few pieces fit into the reserve, so a small archive can still free a nearly full volume."""
-    cluster = SimulatedCluster(3, level=1)  # from level 2 on, such a voter defers the keys instead
-    leader = cluster.found().led_by(0)
-    cluster.fill(cluster.machines[2])
-    submit(cluster, leader, pieces([key_row(b"%02d" % number) for number in range(count)], 1)[:-1])
-    completion = Completion()
-    leader.replica.await_restore_prepared(3.0, completion)
-    cluster.run(4.0)
-    assert completion.calls == 1
-    assert isinstance(completion.error, DiskNearlyFull) == is_rejected
 
 
 def staged_pieces(machine: Machine) -> int:

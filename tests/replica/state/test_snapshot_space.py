@@ -186,10 +186,9 @@ def test_power_loss_after_any_job_of_the_installation_is_recovered() -> None:
     assert jobs > 6
 
 
-@pytest.mark.parametrize("level", [2, 3])
 @fails_with(LearnerProgress.promotable, "state.has_applied and ", "")
-def test_learner_is_not_promoted_before_it_has_loaded_its_snapshot(level: int) -> None:
-    cluster, leader, _ = behind(level=level)
+def test_learner_is_not_promoted_before_it_has_loaded_its_snapshot() -> None:
+    cluster, leader, _ = behind()
     new = cluster.add("n9")
     new.start()
     cluster.until(new.snapshots.complete)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -22,9 +24,13 @@ from kvnode.raft.messages import Heartbeat, InstallSnapshot
 from kvnode.raft.types import HardState, Index, LogId, Member, NodeId, SnapshotMeta, Term
 from kvnode.replica.facade import Consistency
 from kvnode.replica.lifecycle import Trigger
+from kvnode.replica.state.incoming_snapshot import IncomingSnapshot
+from kvnode.store.commands.kv import KvSet
 from kvnode.store.engine import Track
+from kvnode.store.store import Store
+from tests.store.memory import MemoryEngine
 from tests.support.cluster import Completion, Machine, SimulatedCluster
-from tests.support.followers import behind, caught_up, store_snapshot
+from tests.support.followers import behind, caught_up
 
 
 class SnapshotSteps:
@@ -61,14 +67,11 @@ def until_loading(cluster: SimulatedCluster, late: Machine) -> None:
     cluster.run(0.2)
 
 
-@pytest.mark.parametrize(("level", "writes"), [(2, 2), (3, 1)], ids=["whole stream", "marker"])
-def test_follower_behind_the_log_catches_up_by_snapshot(
-    steps: SnapshotSteps, level: int, writes: int
-) -> None:
-    cluster, leader, late = behind(level=level)
+def test_follower_behind_the_log_catches_up_by_snapshot(steps: SnapshotSteps) -> None:
+    cluster, leader, late = behind()
     cluster.network.heal()
     cluster.until(lambda: caught_up(leader, late))
-    assert steps.log == ["begin", *["write"] * writes, "commit", "discard"]
+    assert steps.log == ["begin", "write", "commit", "discard"]
     completion = late.write(b"after")
     cluster.until(lambda: completion.calls)
     assert completion.error is None
@@ -152,13 +155,14 @@ def test_a_leader_that_loads_a_snapshot_has_none_to_send() -> None:
     assert not late.replica.storage.sender.is_sending_to(NodeId("n1"))
 
 
-@pytest.mark.parametrize("step", ["begin", "write", "commit"])
+@pytest.mark.interpreted
+@pytest.mark.parametrize("step", ["write", "commit"])
 def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(
-    steps: SnapshotSteps, step: str
+    monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     """RC-70: there is no crash loop. The leader retries after a pause."""
-    cluster, leader, late = behind(level=2)
-    steps.fail[step] = DiskFull("no space left")
+    cluster, leader, late = behind()
+    monkeypatch.setattr(IncomingSnapshot, step, Mock(side_effect=DiskFull("no space left")))
     cluster.network.heal()
     began, requested = cluster.world.now, len(leader.events("snapshot_needed"))
     cluster.until(lambda: len(leader.events("snapshot_send_failed")) >= 3)
@@ -169,7 +173,7 @@ def test_snapshot_that_does_not_fit_is_dropped_without_stopping_the_node(
     completion = leader.write(b"more")
     cluster.until(lambda: completion.calls)
     assert completion.error is None
-    steps.fail.clear()
+    monkeypatch.undo()
     cluster.until(lambda: caught_up(leader, late))
 
 
@@ -190,16 +194,6 @@ def test_rejected_worker_job_ends_only_the_stream() -> None:
     cluster.until(lambda: leader.events("snapshot_send_failed"))
     assert late.fatal is None
     late.worker.submit_error = None
-    cluster.until(lambda: caught_up(leader, late))
-
-
-def test_nearly_full_node_rejects_a_snapshot_of_unknown_size(steps: SnapshotSteps) -> None:
-    cluster, leader, late = behind(level=2)
-    cluster.fill(late)
-    cluster.network.heal()
-    cluster.until(lambda: leader.events("snapshot_send_failed"))
-    assert steps.log == []
-    cluster.free_space(late)
     cluster.until(lambda: caught_up(leader, late))
 
 
@@ -317,9 +311,23 @@ class Receiving:
         self.meta = SnapshotMeta(LogId(Index(50), self.term), raft.membership)
         self.hellos = [machine.transport.hello for machine in self.cluster.machines]
 
-    def chunk(self, sender: int, chunk: bytes = b"x") -> KvnodeError | None:
+    def begin(self, sender: int, term: int, meta: SnapshotMeta) -> bool:
+        """Offer a snapshot, and return whether its stream is accepted."""
+        self.node.serve(self.hellos[sender], "offer_snapshot", (term, *meta.last, 1))
+        self.cluster.run(0.01)
+        self._chunks = self._dump()
+        return self.receiver.begin(self.hellos[sender], term, meta)
+
+    def _dump(self) -> Iterator[bytes]:
+        store = Store(MemoryEngine())
+        store.apply_batch(
+            [(index, KvSet(b"k", b"v")) for index in range(1, self.meta.last.index + 1)]
+        )
+        return store.dump()
+
+    def chunk(self, sender: int) -> KvnodeError | None:
         completions: list[KvnodeError | None] = []
-        self.receiver.chunk(self.hellos[sender], chunk, completions.append)
+        self.receiver.chunk(self.hellos[sender], next(self._chunks, b""), completions.append)
         self.cluster.run(0.01)
         assert len(completions) == 1
         return completions[0]
@@ -337,50 +345,45 @@ def receiving() -> Receiving:
     return Receiving()
 
 
-def test_a_newer_leaders_stream_replaces_an_older_ones(
-    steps: SnapshotSteps, receiving: Receiving
-) -> None:
+def test_only_one_offered_stream_is_accepted_at_a_time(receiving: Receiving) -> None:
     r = receiving
-    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
+    assert not r.receiver.begin(r.hellos[0], r.term, r.meta), "it was not offered"
+    assert r.begin(0, r.term, r.meta)
+    assert not r.receiver.begin(r.hellos[1], r.term, r.meta)
+    assert isinstance(r.end(1, ok=False), PeerUnreachable), "another node cannot end the stream"
     assert r.chunk(0) is None
-    assert not r.receiver.begin(r.hellos[1], r.term, r.meta), "one at a time in one term"
-    assert r.receiver.begin(r.hellos[1], r.term + 1, r.meta)
-    assert isinstance(r.chunk(0), PeerUnreachable), "the old sender gets an error"
-    assert isinstance(r.end(0, ok=False), PeerUnreachable), "it cannot end the new stream"
-    assert r.chunk(1) is None
-    assert steps.log == ["begin", "write", "abort", "begin", "abort", "write"]  # begin aborts again
 
 
 def test_stream_of_an_old_term_fails_at_its_next_chunk(
     receiving: Receiving,
 ) -> None:
     r = receiving
-    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
+    assert r.begin(0, r.term, r.meta)
     raft = r.node.replica.raft
     raft.step(Heartbeat(NodeId("n1"), raft.id, Term(r.term + 1), Index(0), 0))
     assert isinstance(r.chunk(0), PeerUnreachable)
     assert r.end(0, ok=False) is None
-    assert not r.receiver.begin(r.hellos[0], r.term, r.meta)
-    assert r.receiver.begin(r.hellos[1], r.term + 1, r.meta)
+    assert not r.begin(0, r.term, r.meta)
+    assert r.begin(1, r.term + 1, r.meta)
 
 
 def test_aborted_stream_is_discarded_and_the_next_is_accepted(
     receiving: Receiving,
 ) -> None:
     r = receiving
-    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
+    assert r.begin(0, r.term, r.meta)
     assert r.chunk(0) is None
     assert r.end(0, ok=False) is None
     assert isinstance(r.chunk(0), PeerUnreachable)
-    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
+    assert r.begin(0, r.term, r.meta)
 
 
 def test_outdated_snapshot_is_rejected(receiving: Receiving) -> None:
     r = receiving
     commit = r.node.replica.raft.log.commit_index
     held = SnapshotMeta(LogId(commit, r.term), r.meta.membership)
-    assert not r.receiver.begin(r.hellos[0], r.term, held)
-    assert not r.receiver.begin(r.hellos[0], r.term - 1, r.meta)
+    assert not r.begin(0, r.term, held)
+    assert not r.begin(0, r.term - 1, r.meta)
 
 
 def test_snapshot_that_the_core_no_longer_needs_is_dropped(
@@ -388,8 +391,8 @@ def test_snapshot_that_the_core_no_longer_needs_is_dropped(
 ) -> None:
     """The term ends while the file is synced. ``loading`` must be reset."""
     r = receiving
-    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
-    assert r.chunk(0) is None
+    assert r.begin(0, r.term, r.meta)
+    assert r.chunk(0) is r.chunk(0) is None
     r.node.worker.hold = True
     completions: list[KvnodeError | None] = []
     r.receiver.end(r.hellos[0], True, completions.append)
@@ -439,18 +442,6 @@ def test_writes_skipped_by_a_snapshot_have_an_unknown_outcome() -> None:
     assert committed.effect == "unknown"
 
 
-def test_snapshot_with_a_wrong_index_stops_the_node() -> None:
-    cluster, leader, late = behind(level=2)
-    cluster.network.heal()
-    cluster.until(lambda: late.snapshots.complete())
-    assert late.snapshots.complete() is not None
-    meta, handle = late.snapshots.complete()
-    store_snapshot(late, meta, list(late.snapshots.read(handle))[:-1])
-    cluster.until(lambda: late.fatal)
-    assert isinstance(late.fatal, CorruptLog | InvariantBroken)
-    assert leader.fatal is None
-
-
 def test_a_learner_gets_its_first_state_by_a_snapshot() -> None:
     cluster, leader, _ = behind()
     new = cluster.add("n9")
@@ -460,25 +451,21 @@ def test_a_learner_gets_its_first_state_by_a_snapshot() -> None:
     assert leader.replica.raft.membership.member(NodeId("n9")) == Member(NodeId("n9"), "n9", "n9:1")
 
 
-def test_status_reports_the_progress_of_a_snapshot() -> None:
+def test_status_reports_the_progress_of_a_snapshot(receiving: Receiving) -> None:
     """A transfer may take minutes, during which the node would otherwise appear stuck."""
-    cluster = SimulatedCluster(2).found()
-    cluster.led_by(0)
-    replica, sender = cluster.machines[1].replica, cluster.machines[0].transport.hello
+    r, replica = receiving, receiving.node.replica
     assert replica.status().reason == ""
-    meta = SnapshotMeta(LogId(Index(1000), Term(9)), replica.raft.membership)
-    assert replica.storage.receiver.begin(sender, 9, meta)
-    completions = []
-    replica.storage.receiver.chunk(sender, b"x" * (3 << 20), completions.append)
+    assert r.begin(0, r.term, r.meta)
+    r.node.worker.hold = True
+    r.receiver.chunk(r.hellos[0], b"x" * (3 << 20), lambda _error: None)
     assert replica.status().reason == "copying the data of n0: 3 MiB so far"
-    replica.storage.receiver.end(sender, ok=False, done=completions.append)
-    cluster.run(0.1)
+    r.receiver.end(r.hellos[0], ok=False, done=lambda _error: None)
     assert replica.status().reason == ""
 
 
 def test_silent_stream_of_a_deposed_leader_is_dropped(receiving: Receiving) -> None:
     r = receiving
-    assert r.receiver.begin(r.hellos[0], r.term, r.meta)
+    assert r.begin(0, r.term, r.meta)
     r.cluster.run(0.5)
     assert r.chunk(0) is None, "the stream of the current leader is kept"
     raft = r.node.replica.raft
@@ -505,9 +492,8 @@ def test_suspended_node_neither_begins_nor_installs_a_snapshot() -> None:
 
 
 @pytest.mark.interpreted
-@pytest.mark.parametrize("level", [2, 3], ids=["spooled", "direct"])
-def test_snapshot_with_another_index_than_announced_stops_the_node(level: int) -> None:
-    cluster, _, late = behind(level=level)
+def test_snapshot_with_another_index_than_announced_stops_the_node() -> None:
+    cluster, _, late = behind()
     begin = late.transport.handler.on_snapshot_begin
 
     def misannounced(sender: Hello, term: int, meta: SnapshotMeta) -> bool:
@@ -518,12 +504,3 @@ def test_snapshot_with_another_index_than_announced_stops_the_node(level: int) -
     cluster.until(lambda: late.fatal)
     assert isinstance(late.fatal, InvariantBroken)
     assert "at index" in str(late.fatal)
-
-
-def test_snapshot_file_that_disappears_before_it_is_loaded_stops_the_node() -> None:
-    cluster, _, late = behind(level=2)
-    late.replica.node.events.snapshot_received.insert(0, lambda _: late.snapshots.discard())
-    cluster.network.heal()
-    cluster.until(lambda: late.fatal)
-    assert isinstance(late.fatal, InvariantBroken)
-    assert "snapshot is gone" in str(late.fatal)

@@ -121,9 +121,8 @@ def replica(node: Target) -> ObservedReplica:
 
 
 @pytest.fixture
-async def ours(request: pytest.FixtureRequest) -> AsyncIterator[Wire]:
-    marker = request.node.get_closest_marker("feature_level")
-    replica = ObservedReplica(level=marker.args[0]) if marker else ObservedReplica()
+async def ours() -> AsyncIterator[Wire]:
+    replica = ObservedReplica()
     async with HttpNode(replica, node_name=NODE_NAME) as started:
         wire = OlderWire("127.0.0.1", started.server.port)
         wire.replica = replica

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import pytest
 
+from kvnode.feature_levels import LEVEL
+from kvnode.features import Feature
 from tests.suites.conformance.comparison import synchronised
 from tests.suites.conformance.random_catalog import (
     agent_requests,
@@ -21,11 +23,14 @@ from tests.support.tiers import soak
 
 pytestmark = pytest.mark.integration
 
-CONSULS_INDEXES = pytest.mark.feature_level(3)
-"""From level 4 on, a service that loses a check to another one gets a new index, unlike in Consul."""
+
+@pytest.fixture
+def consuls_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Turn off a deliberate difference: a service that loses a check to another one gets a new index."""
+    monkeypatch.setattr(Feature.FORMER_OWNER_INDEX, "level", LEVEL + 1)
 
 
-@CONSULS_INDEXES
+@pytest.mark.usefixtures("consuls_indexes")
 @pytest.mark.parametrize("seed", [0, 1, *soak(*range(2, 4))])
 async def test_random_registrations_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int
@@ -43,7 +48,7 @@ async def test_random_registrations_get_the_same_responses(
     assert not differences, f"{len(differences)} differences\n" + "\n".join(differences[:5])
 
 
-@CONSULS_INDEXES
+@pytest.mark.usefixtures("consuls_indexes")
 @pytest.mark.parametrize("seed", range(2))
 async def test_random_transactions_get_the_same_responses(
     consul: Wire, ours: Wire, seed: int

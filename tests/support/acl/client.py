@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import json
-from functools import partial
 
 import pytest
 
-from kvnode.feature_levels import LEVEL
-from kvnode.replica.futures import wait_for
-from kvnode.store.commands.cluster import RaiseLevel
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import HttpNode, Start
 
@@ -47,10 +43,6 @@ async def start_with_acls(start: Start, **settings: object) -> AclClient:
     node = await start(acls=True, **settings)
     node.token = ""  # requests that bypass the client are anonymous
     return AclClient(node)
-
-
-async def finalize_upgrade(acl_client: AclClient) -> None:
-    await wait_for(partial(acl_client.node.replica.write, RaiseLevel(LEVEL)))
 
 
 async def secret_for(acl_client: AclClient, rules: str) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from contextlib import closing
 
+from kvnode.scheduling.steps import finish
 from kvnode.store.encoding.records import (
     HELD,
     KV,
@@ -37,12 +38,7 @@ def list_keys(store: Store, prefix: bytes = b"") -> list[bytes]:
 def prefix_index(store: Store, prefix: bytes) -> int:
     """The index of a read of everything under a prefix."""
     with closing(store.view()) as view:
-        steps, last = view.walk(prefix, lambda _raw, _record: None), 0
-        try:
-            while True:
-                last = next(steps)
-        except StopIteration as end:
-            return last if end.value is None else end.value  # version 0.1.0 yields the index last
+        return finish(view.walk(prefix, lambda _raw, _record: None))
 
 
 def list_held(store: Store, session_id: str) -> list[bytes]:

@@ -164,7 +164,9 @@ class Upgrade:
         """
         if type(command) is RaiseLevel:
             needed = command.level
-            rejected = reader is None and needed > LEVEL_FLOOR and bool(self._too_old(needed))
+            rejected = needed > LEVEL_FLOOR and bool(self._too_old(needed))
+            if reader is not None:
+                rejected = needed > self._level_of(reader)
         else:
             known = self._node.store.level() if reader is None else self._level_of(reader)
             needed = level_of(command) if known < LEVEL else 0  # slow: inspects each operation

@@ -121,17 +121,6 @@ def test_follower_can_forward_the_lifting_of_a_name_that_is_too_long() -> None:
     assert decode_foreign(encode(command), 1000) == command
 
 
-@pytest.mark.real_time
-@pytest.mark.feature_level(6)
-async def test_no_limit_is_stored_before_the_upgrade(node: HttpNode) -> None:
-    assert (await node.request("PUT", f"{LIMIT}?rate=1")).status == 409
-    async with HttpNode() as upgraded:
-        await upgraded.request_json("PUT", f"{LIMIT}?rate=1")
-        archive = (await upgraded.request("GET", "/v1/snapshot")).body
-    assert (await node.request("PUT", "/v1/snapshot", archive)).status == 200
-    assert await node.request_json("GET", "/limits") == []
-
-
 @pytest.mark.parametrize(
     "limits",
     [

@@ -15,19 +15,14 @@ import pytest
 
 from kvnode.backup.archive import open_container
 from kvnode.client import KvnodeClient
-from kvnode.errors import DiskNearlyFull, KvnodeError, LeadershipLost, NoLeader
-from kvnode.feature_levels import LEVEL
+from kvnode.errors import BadRequest, KvnodeError, LeadershipLost, NoLeader
 from kvnode.http.routes.operations import snapshot
 from kvnode.replica.facade import Consistency, ReadView
-from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster import RecordBackup
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
-from kvnode.store.commands.txn import Txn
-from kvnode.store.encoding.catalog import Service
 from tests.support.archives import ID, archive, key, state
 from tests.support.http.wire import Wire
-from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
 from tests.support.waiting import until
 
@@ -62,13 +57,7 @@ async def test_restore_replaces_the_state_and_returns_an_empty_body(node: HttpNo
     assert (lock.json[0]["Session"], lock.json[0]["LockIndex"]) == (ID, 1)
 
 
-@pytest.mark.parametrize("level", [1, LEVEL])
-async def test_external_nodes_are_restored_with_their_services_and_checks(
-    start: Start, level: int
-) -> None:
-    """Below feature level 2, existing registrations stay unchanged."""
-    node = await start(replica=ObservedReplica(level=level))
-
+async def test_external_nodes_are_restored_with_their_services_and_checks(node: HttpNode) -> None:
     async def register(**more: Any) -> None:
         body = {"Node": "db-1", "Address": "10.0.0.7", "NodeMeta": {"a": "b"}} | more
         response = await node.request("PUT", "/v1/catalog/register", json.dumps(body))
@@ -84,10 +73,9 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(
     address = {"lan": {"Address": "h", "Port": 1}}
     service = {"ID": "pg-1", "Service": "pg", "Tags": ["x"], "Port": 5432}
     looks = {"HTTP": "http://h/", "Interval": "5s", "Header": {"X": ["1"]}, "TCP": "h:1"}
-    if level >= 2:
-        looks |= {"DisableRedirects": True, "TLSServerName": "n", "TCPUseTLS": True}
-        looks |= {"UDP": "h:2", "GRPC": "h:3", "GRPCUseTLS": True, "AliasNode": "a"}
-        looks |= {"H2PING": "h:4", "H2PingUseTLS": True, "AliasService": "s"}
+    looks |= {"DisableRedirects": True, "TLSServerName": "n", "TCPUseTLS": True}
+    looks |= {"UDP": "h:2", "GRPC": "h:3", "GRPCUseTLS": True, "AliasNode": "a"}
+    looks |= {"H2PING": "h:4", "H2PingUseTLS": True, "AliasService": "s"}
     check = {"CheckID": "c", "Name": "c", "ServiceID": "pg-1", "Definition": looks}
     await register(Service=service | {"TaggedAddresses": address}, Check=check)
     await register(Check={"CheckID": "n", "Name": "n", "Status": "passing"})
@@ -98,9 +86,9 @@ async def test_external_nodes_are_restored_with_their_services_and_checks(
     assert await registered() == before
     assert list((await node.request("GET", "/v1/catalog/services")).json) == ["consul", "pg"]
     await register(Service=service | {"Port": 1}, Check={"CheckID": "n", "Name": "new"})
-    changed = await registered()
+    assert await registered() != before
     assert (await node.request("PUT", PATH, archive)).status == 200
-    assert await registered() == (changed if level < 2 else before)
+    assert await registered() == before
 
 
 async def test_restore_with_once_writes_the_marker_key(node: HttpNode) -> None:
@@ -118,66 +106,17 @@ async def test_restore_with_once_writes_the_marker_key(node: HttpNode) -> None:
     assert node.replica.store.staging() is None
 
 
-@pytest.mark.feature_level(1)
 async def test_restore_with_once_fails_if_a_key_is_written_meanwhile(node: HttpNode) -> None:
     write = node.replica.write
 
     def intrude(command: Any, done: Any) -> None:
-        if isinstance(command, RestorePiece) and command.number == 1:
+        if isinstance(command, RestorePiece) and command.number == 0:
             write(KvSet(b"new", b"1"), lambda _result, _error: None)
         write(command, done)
 
     node.replica.write = intrude  # type: ignore[method-assign]
     assert (await node.request("PUT", PATH + "?once=a", archive())).status == 409
     assert (await node.request("GET", "/v1/kv/new")).status == 200
-
-
-@pytest.mark.feature_level(1)
-async def test_registration_during_a_restore_is_kept(node: HttpNode) -> None:
-    body = {"Node": "db-1", "Address": "10.0.0.7", "Service": {"Service": "pg", "Port": 1}}
-    await node.request("PUT", "/v1/catalog/register", json.dumps(body))
-    archive = (await node.request("GET", PATH)).body
-    await node.request("PUT", "/v1/catalog/deregister", b'{"Node":"db-1"}')
-    write = node.replica.write
-
-    def register_first(command: Any, done: Any) -> None:
-        if isinstance(command, Txn) and isinstance(command.ops[0].record.one, Service):
-            write(Register("db-1", service=Service("db-1", "pg", "pg", port=2)), lambda *_: None)
-        write(command, done)
-
-    node.replica.write = register_first  # type: ignore[method-assign]
-    assert (await node.request("PUT", PATH, archive)).status == 200
-    found = (await node.request("GET", "/v1/catalog/service/pg")).json
-    assert [instance["ServicePort"] for instance in found] == [2]
-
-
-@pytest.mark.feature_level(1)
-async def test_missing_prepared_queries_are_restored(node: HttpNode) -> None:
-    """Below feature level 2, existing queries stay unchanged and keep their names."""
-
-    async def create(name: str, service: str) -> str:
-        body = json.dumps({"Name": name, "Service": {"Service": service}, "DNS": {"TTL": "9s"}})
-        created: str = (await node.request("POST", "/v1/query", body)).json["ID"]
-        return created
-
-    async def listed() -> Any:
-        found = (await node.request("GET", "/v1/query")).json
-        for query in found:
-            del query["CreateIndex"], query["ModifyIndex"]
-        return sorted(found, key=lambda query: query["Name"])
-
-    one, _, three = [await create(name, "old") for name in ("One", "two", "three")]
-    before = await listed()
-    archive = (await node.request("GET", PATH)).body
-    for query_id in (one, three):
-        await node.request("DELETE", f"/v1/query/{query_id}")
-    await create("THREE", "new")
-    assert (await node.request("PUT", PATH, archive)).status == 200
-    found = await listed()
-    assert [query["Name"] for query in found] == ["One", "THREE", "two"]
-    assert [query for query in found if query["Name"] != "THREE"] == [
-        query for query in before if query["Name"] != "three"
-    ]
 
 
 async def test_unsupported_consul_query_is_skipped(node: HttpNode) -> None:
@@ -203,22 +142,6 @@ async def test_every_read_index_is_at_least_the_restore_index(node: HttpNode) ->
     for path in ("lock", "nothing", "?recurse", "?keys", "a/?recurse", "a/?keys", "lock?raw"):
         assert (await node.request("GET", f"/v1/kv/{path}")).index == index, path
     assert (await node.request("GET", "/v1/session/list")).index == index
-
-
-@pytest.mark.feature_level(1)
-async def test_keys_from_another_cluster_get_an_unused_index(node: HttpNode) -> None:
-    """So no ``?cas`` with an index from before the restore can match."""
-    await node.request("PUT", "/v1/kv/a", b"1")
-    before = node.replica.store.data_index
-    foreign = key(b"a", CreateIndex=10**8, ModifyIndex=10**9)
-    response = await node.request("PUT", PATH, archive(state([foreign])))
-    found = (await node.request("GET", "/v1/kv/a")).json[0]
-    assert (
-        before
-        < found["CreateIndex"]
-        == found["ModifyIndex"]
-        < int(response.headers["x-kvnode-index"])
-    )
 
 
 async def test_restore_wakes_all_blocking_queries(node: HttpNode) -> None:
@@ -388,35 +311,11 @@ async def test_steps_are_retried_after_lost_responses(node: HttpNode) -> None:
     assert node.replica.store.staging() is None
 
 
-@pytest.mark.feature_level(1)
-async def test_check_is_registered_after_its_service(node: HttpNode) -> None:
-    """This also holds if the first attempt to register the service fails."""
-    write, rejected = node.replica.write, []
-
-    def refuse_once(command: Any, done: Any) -> None:
-        record = command.ops[0].record if isinstance(command, Txn) else None
-        if record is not None and isinstance(record.one, Service) and not rejected:
-            rejected.append(command)
-            done(None, NoLeader("No cluster leader"))
-        else:
-            write(command, done)
-
-    node.replica.write = refuse_once  # type: ignore[method-assign]
-    head = {b"Node": b"db-1", b"Address": b"10.0.0.7"}
-    service = {b"ID": b"pg-1", b"Service": b"pg"}
-    check = {b"CheckID": b"c", b"ServiceID": b"pg-1"}
-    content = state([(0, head), (0, head | {b"Service": service}), (0, head | {b"Check": check})])
-    assert (await node.request("PUT", PATH, archive(content))).status == 200
-    assert rejected
-    assert len((await node.request("GET", "/v1/health/checks/pg")).json) == 1
-
-
-@pytest.mark.feature_level(1)
 async def test_restore_is_dropped_after_a_permanent_error(node: HttpNode) -> None:
-    node.replica.write_error = DiskNearlyFull("the volume is nearly full")
+    node.replica.write_error = BadRequest("the piece is invalid")
     response = await node.request("PUT", PATH, archive())
-    assert response.status == 500
-    assert "nearly full" in response.text
+    assert response.status == 400
+    assert "piece is invalid" in response.text
     kinds = [type(command) for command in node.replica.commands]
     assert kinds == [RestorePiece, RestoreDrop]
 

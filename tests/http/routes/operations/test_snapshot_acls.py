@@ -8,9 +8,8 @@ import pytest
 
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.backup.archive.state import ACL_AUTH_METHOD, ACL_POLICY, ACL_TOKEN
-from kvnode.store.commands.cluster import RaiseLevel
 from tests.support.acl.client import AclClient
-from tests.support.acl.teams import define, link, status_of, token_of
+from tests.support.acl.teams import define, link, status_of
 from tests.support.archives import archive, state
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.server import Start
@@ -75,24 +74,6 @@ async def test_templates_are_restored_with_their_links(acl_client: AclClient, st
         ).json
     for key, status in (("red/a", 200), ("blue/a", 200), ("red/locked/a", 403), ("green/a", 403)):
         assert await status_of(other, token["SecretID"], f"teams/{key}") == status
-
-
-@pytest.mark.feature_level(3)
-async def test_templates_are_not_restored_before_the_upgrade_is_finalized(
-    acl_client: AclClient, start: Start
-) -> None:
-    """After a rollback, the earlier release would ignore their denies."""
-    newer = await cluster(start)
-    newer.node.replica.apply(RaiseLevel(4))
-    await define(newer)
-    await token_of(newer, "red")
-    saved = (await newer.request("GET", PATH)).body
-    assert "feature level 4" in (await acl_client.request("PUT", PATH, saved)).text
-    await acl_client.token(RULES)
-    assert (
-        "feature level 4" in (await acl_client.request("PUT", PATH + "?acls=replace", saved)).text
-    )
-    assert (await acl_client.request("PUT", PATH, saved)).status == 200, "it keeps its own ACLs"
 
 
 async def test_bootstrap_token_does_not_prevent_restoring_acls(

@@ -7,16 +7,20 @@ import asyncio
 import pytest
 
 from kvnode.errors import LevelTooLow
-from kvnode.feature_levels import LEVEL
+from tests.support.next_level import NEW, OLD, next_level
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
 
-TOO_OLD = "this needs kvnode 0.2.0 or newer on all members: kvnode-1 runs kvnode 0.1.0"
+__all__ = ["next_level"]
+
+pytestmark = pytest.mark.interpreted
+
+TOO_OLD = "this needs kvnode 9.9.9 or newer on all members: kvnode-1 runs kvnode 0.8.0"
 
 
 @pytest.fixture
-async def node(start: Start) -> HttpNode:
-    return await start(replica=ObservedReplica(3, level=0, finalize_after_s=90))
+async def node(start: Start, next_level: None) -> HttpNode:
+    return await start(replica=ObservedReplica(3, level=NEW, finalize_after_s=90))
 
 
 async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
@@ -27,26 +31,26 @@ async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
         members=tuple(
             member._replace(version=version, level=level)
             for member, version, level in zip(
-                node.replica.status().members, ("0.2.0", "0.1.0"), (1, 0), strict=False
+                node.replica.status().members, ("9.9.9", "0.8.0"), (NEW, OLD), strict=False
             )
         )
     )
     found = await node.request_json("GET", "/upgrade")
     members = found.pop("members")
     assert found == {
-        "level": 0,
-        "next_level": LEVEL,
+        "level": OLD,
+        "next_level": NEW,
         "waiting_for": "kvnode-1 is unreachable",
         "remaining_s": None,
     }
     assert [(one["name"], one["version"], one["level"]) for one in members] == [
-        ("kvnode-0", "0.2.0", 1),
-        ("kvnode-1", "0.1.0", 0),
+        ("kvnode-0", "9.9.9", NEW),
+        ("kvnode-1", "0.8.0", OLD),
     ]
 
 
 async def test_finalize_returns_the_level(node: HttpNode) -> None:
-    assert await node.request_json("POST", "/upgrade/finalize") == {"level": LEVEL}
+    assert await node.request_json("POST", "/upgrade/finalize") == {"level": NEW}
 
 
 async def test_finalize_needs_all_members_and_a_leader(node: HttpNode) -> None:
@@ -80,4 +84,4 @@ async def test_members_and_metrics_report_versions(node: HttpNode) -> None:
     assert "kvnode_version" not in members[1]["Tags"]
     metrics = (await node.request("GET", "/metrics")).body.decode()
     assert 'kvnode_member_feature_level{member="kvnode-0",version="0.2.0"} 1.0' in metrics
-    assert "kvnode_feature_level 0.0" in metrics
+    assert f"kvnode_feature_level {OLD}.0" in metrics
