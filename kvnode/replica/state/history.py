@@ -99,7 +99,7 @@ class HistoryTrimmer:
 
     def _may_trim(self) -> bool:
         node = self._node
-        if node.stopped or node.is_volume_full:
+        if node.stopped or node.is_volume_full or node.is_below_floor:
             return False
         return node.raft.role is Role.LEADER and not node.raft.is_transferring
 
@@ -140,11 +140,12 @@ class HistoryTrimmer:
         recording = bool(rows_max and bytes_max and lowered != 0)
         if not recording:
             rows_max = bytes_max = 0
-        state = read_retention(store.engine.get)  # None below feature level 4
+        state = read_retention(store.engine.get)
+        assert state is not None, "every level from the floor on has it"
         share = Share.of_limits(rows_max, bytes_max) if settings.history_keep_s else Share(0, 0)
         # Retained changes above their share are evicted, and do not shorten the window.
-        rows = meta.history_rows + (min(sum(state.rows), share.rows) if state else 0) - rows_max
-        size = meta.history_bytes + (min(sum(state.sizes), share.size) if state else 0) - bytes_max
+        rows = meta.history_rows + min(sum(state.rows), share.rows) - rows_max
+        size = meta.history_bytes + min(sum(state.sizes), share.size) - bytes_max
         is_over = rows > rows_max >> SLACK_SHIFT or size > bytes_max >> SLACK_SHIFT
         if lowered is not None and meta.history_bytes > lowered:
             # Retained changes are older than the window, so it shrinks only if evicting them is not enough.
@@ -156,16 +157,14 @@ class HistoryTrimmer:
         if not (
             oldest
             or is_changed
-            or (state and excess > 0)
-            or (state and self._policy.needs_eviction(store.engine, state, share))
+            or excess > 0
+            or self._policy.needs_eviction(store.engine, state, share)
         ):
             self._checked = self._state()
             return None
-        plan = None
-        if state is not None:
-            plan = yield from self._policy.plan(
-                store.engine, state, oldest, share, self._is_old, excess
-            )
+        plan = yield from self._policy.plan(
+            store.engine, state, oldest, share, self._is_old, excess
+        )
         return TrimHistory(trim_bound(oldest), recording, settings.history_bytes_max, plan)
 
     def _is_old(self, time_us: int) -> bool:
