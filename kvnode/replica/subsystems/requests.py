@@ -10,11 +10,11 @@ from kvnode.replica import pods
 from kvnode.replica.first_catch_up import FirstCatchUp
 from kvnode.replica.last_contact import LeaderContact
 from kvnode.replica.lease import LeaderLease
+from kvnode.replica.membership.operation.level_floor import LevelFloor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.confirmations import Confirmations
 from kvnode.replica.requests.forwarding import WRITE, serve_writes
 from kvnode.replica.requests.intake import Intake
-from kvnode.replica.requests.level_floor import LevelFloor
 from kvnode.replica.subsystems.foundation import Foundation
 
 

@@ -14,7 +14,7 @@ from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.session_timers import SessionTimers
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.membership.joining.rollback import RollbackDetector
-from kvnode.replica.requests.level_floor import LevelFloor
+from kvnode.replica.membership.operation.level_floor import LevelFloor
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
 from kvnode.store.cache.watches import RowWatches

@@ -9,4 +9,5 @@
   the leader's volume is nearly full or its disk is slow (``slow_disk``).
 - ``lag``: detects members that do not catch up. ``outage`` logs a long absence of a leader.
 - ``upgrade``: the cluster's feature level.
+- ``level_floor``: raises the data of an older release to the lowest level at which this version serves.
 """
