@@ -46,15 +46,13 @@ class ClientTls:
         try:
             context = trusting_context(self.ca_file)
         except (OSError, ssl.SSLError) as error:
-            raise BadRequest(
-                f"{self.ca_file}: no CA certificates: {_describe(error, self.ca_file)}"
-            ) from error
+            raise BadRequest(f"{self.ca_file}: no CA certificates: {_describe(error)}") from error
         if self.cert_file:
             try:
                 context.load_cert_chain(self.cert_file, self.key_file or None, _no_password)
             except (OSError, ssl.SSLError) as error:
                 files = [name for name in (self.cert_file, self.key_file) if name]
-                why = f"{', '.join(files)}: no certificate with its key: {_describe(error, *files)}"
+                why = f"{', '.join(files)}: no certificate with its key: {_describe(error)}"
                 raise BadRequest(why) from error
         if not self.verify:
             context.check_hostname = False
@@ -108,12 +106,8 @@ def _no_password() -> str:
     raise BadRequest("the client key is encrypted; use one without a passphrase")
 
 
-def _describe(error: OSError, *files: str) -> str:
-    from kvnode.tls.pem import detect_non_pem_format
-    from kvnode.tls.ssl_context import describe_error
+def _describe(error: OSError) -> str:
+    from kvnode.tls.ssl_context import PEM_ADVICE, describe_error
 
-    if isinstance(error, ssl.SSLError):
-        for file in files:
-            if file_format := detect_non_pem_format(file):
-                return f"{file} is {file_format}, which OpenSSL does not read as PEM"
-    return describe_error(error)
+    is_format_error = isinstance(error, ssl.SSLError) and error.reason != "KEY_VALUES_MISMATCH"
+    return f"{describe_error(error)}; {PEM_ADVICE}" if is_format_error else describe_error(error)

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import errno
 import json
-import re
 import stat
-import unicodedata
 from pathlib import Path
 from typing import Any
 
@@ -17,9 +15,6 @@ from kvnode.errors import SettingError
 from kvnode.text.decoding import decode_text
 from kvnode.text.toml import parse_toml
 
-_AT_LINE = re.compile(r"line (\d+)")
-_LOOKALIKE_CATEGORIES = frozenset({"Zs", "Pi", "Pf", "Cf"})
-"""Unicode categories of the typographic spaces, quotes and invisible characters in pasted text."""
 _FORMATS = {".toml": "toml", ".json": "json", ".hcl": "hcl"}
 
 
@@ -83,30 +78,16 @@ def parse_document(content: bytes, where: str, form: str) -> dict[str, Any]:
     Raises:
         SettingError: The content is invalid.
     """
-    text = ""
     try:
         text = decode_text(content).replace("\r\n", "\n").replace("\r", "\n")
         if not text.strip():
             return {}
         document = _parse(text, form)
     except (ValueError, RecursionError) as error:
-        shown = f"{error}{_lookalike_hint(text, str(error))}"
-        raise SettingError(f"{where}: cannot be read: {shown}") from error
+        raise SettingError(f"{where}: cannot be read: {error}") from error
     if not isinstance(document, dict):
         raise SettingError(f"{where}: expected an object at the top level")
     return document
-
-
-def _lookalike_hint(text: str, problem: str) -> str:
-    """Return a hint that names a typographic quote or space on the line of a parse error, if it has one."""
-    at = _AT_LINE.search(problem)
-    line = "".join(text.split("\n")[int(at[1]) - 1 : int(at[1])]) if at else ""
-    lookalike = next(
-        (c for c in line if unicodedata.category(c) in _LOOKALIKE_CATEGORIES and c != " "), ""
-    )
-    if not lookalike:
-        return ""
-    return f"; the line has a {unicodedata.name(lookalike, 'character').lower()}, U+{ord(lookalike):04X}"
 
 
 def _parse(text: str, form: str) -> Any:

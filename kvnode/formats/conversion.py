@@ -88,7 +88,7 @@ def read(
         return consul.parse(content)
     is_tree = form in TREE_FORMATS
     form = form or _format_of(PurePath(name).name.lower())
-    text = properties.decode(content) if form is FileFormat.properties else decode_text(content)
+    text = decode_text(content)
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     if form in (None, FileFormat.json) and not text.strip():
         raise ValueError("the input is empty")  # more likely a failed export than a configuration

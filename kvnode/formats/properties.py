@@ -9,28 +9,12 @@ from typing import Final
 from kvnode.formats.items import Item, text_item
 from kvnode.formats.names import escape, unescape
 from kvnode.formats.options import ReadOptions
-from kvnode.text.decoding import decode_text
 
 _SEPARATOR: Final = re.compile(r"[#!]---\s*")
 _PROFILE: Final = re.compile(
     r"^[ \t]*spring\.(config\.activate\.|profiles[ \t]*[=:])", re.MULTILINE
 )
 _ASSIGNMENT: Final = re.compile(r"[ \t\f]*+(?:\\.|[^\\\s=:])++[ \t\f]*+[=:]")
-_NOT_LATIN_1: Final = re.compile(rb"[\x00\x80-\x9f]|\A\xef\xbb\xbf")
-
-
-def decode(content: bytes) -> str:
-    """Decode a file as Unicode, or else as Latin-1, as Java's resource bundles do.
-
-    Raises:
-        ValueError: The file has another encoding, such as Windows-1252 with its own characters.
-    """
-    try:
-        return decode_text(content)
-    except ValueError:
-        if _NOT_LATIN_1.search(content):
-            raise
-        return content.decode("latin-1")
 
 
 def load(text: str, options: ReadOptions, *, require_separator: bool = False) -> list[Item]:

@@ -6,18 +6,11 @@ line endings around a value. None of these are part of the value.
 
 from __future__ import annotations
 
-import codecs
+import json
 import re
 from typing import Final
 
 BYTE_ORDER_MARK: Final = "\ufeff"
-_MARKS: Final = (  # UTF-32 first: its little-endian mark starts with that of UTF-16
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-    (codecs.BOM_UTF8, "utf-8-sig"),
-)
 _QUOTES: Final = ("'", '"')
 _UNITS: Final = ((r"sec(ond)?s?", "s"), (r"min(ute)?s?", "m"), (r"h(ou)?rs?", "h"))
 """Common spellings of time units, and the Go unit for each."""
@@ -31,21 +24,11 @@ def decode_text(content: bytes) -> str:
         ValueError: The encoding is invalid. The message names the line but does not quote the content.
     """
     try:
-        return content.decode(_encoding(content))
+        return content.decode(json.detect_encoding(content))
     except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
+        line = error.object[: error.start].decode(error.encoding).count("\n") + 1
     # Not chained, because the decoder's exception holds the content, which may be a secret.
     raise ValueError(f"line {line} is neither UTF-8 nor UTF-16; save the file as UTF-8")
-
-
-def _encoding(content: bytes) -> str:
-    for mark, encoding in _MARKS:
-        if content.startswith(mark):
-            return encoding
-    # There is no mark. Assume that the first character is ASCII, which includes a zero byte in UTF-16.
-    if content[:1] == b"\0":
-        return "utf-16-be"
-    return "utf-16-le" if content[1:2] == b"\0" else "utf-8"
 
 
 def trim(value: str) -> str:

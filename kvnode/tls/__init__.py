@@ -11,7 +11,7 @@ Modules:
 - ``reloader``: rebuilds the contexts when the files change. ``expiry`` warns about their dates.
 - ``listener``, ``handshake``, ``transport``: accept and encrypt connections. ``plain`` listens on a port
   without TLS.
-- ``names``: matches host names. ``pem`` recognizes files that are mistaken for PEM.
+- ``names``: matches host names.
 - ``authority``: creates CAs and certificates for ``kvnode tls`` and ``kvnode dev --tls``.
 
 Terms:

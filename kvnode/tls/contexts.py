@@ -5,12 +5,12 @@ from __future__ import annotations
 import ssl
 from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from kvnode.errors import SettingError
 from kvnode.tls.names import Certificate, certificate_names, matches
-from kvnode.tls.pem import detect_non_pem_format
-from kvnode.tls.ssl_context import client_context, server_context
+from kvnode.tls.ssl_context import PEM_ADVICE, client_context, server_context
 
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the ``ssl`` module does not export."""
@@ -102,13 +102,9 @@ def _check_readable(files: TlsFiles) -> None:
         if not path and flag == "--tls-ca-file":
             continue
         try:
-            file_format = detect_non_pem_format(path)
+            Path(path).open("rb").close()
         except OSError as error:
             raise SettingError(f"{flag}: cannot read {path}: {error.strerror}") from error
-        if file_format:
-            raise SettingError(
-                f"{flag}: {path} is {file_format}, which OpenSSL does not read as PEM"
-            )
 
 
 def _server(files: TlsFiles, *, verify: bool) -> ssl.SSLContext:
@@ -152,7 +148,7 @@ def _load_certificate(context: ssl.SSLContext, files: TlsFiles) -> None:
         else:
             text = (
                 f"--tls-cert-file, --tls-key-file: no PEM certificate and key in {files.cert}, "
-                f"{files.key}: {error.reason or error}"
+                f"{files.key}: {error.reason or error}; {PEM_ADVICE}"
             )
         raise SettingError(text) from error
 
@@ -167,7 +163,7 @@ def _trust(context: ssl.SSLContext, path: str) -> None:
         context.load_verify_locations(path)
     except ssl.SSLError as error:
         raise SettingError(
-            f"--tls-ca-file: no PEM certificate in {path}: {error.reason or error}"
+            f"--tls-ca-file: no PEM certificate in {path}: {error.reason or error}; {PEM_ADVICE}"
         ) from error
 
 

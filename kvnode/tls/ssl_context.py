@@ -14,6 +14,9 @@ The chain, validity dates and host names are always verified.
 from __future__ import annotations
 
 import ssl
+from typing import Final
+
+PEM_ADVICE: Final = "use the PEM format, and save the file as UTF-8"
 
 
 def server_context() -> ssl.SSLContext:

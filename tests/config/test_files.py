@@ -199,17 +199,17 @@ def test_client_certificates_disable_dns_by_default(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "text", "odd"),
+    ("name", "text"),
     [
-        ("c.toml", "a = 1\nnode_name =\u00a0'n1'", "no-break space, U\\+00A0"),
-        ("c.json", "{\n\u201cnode_name\u201d: 1}", "left double quotation mark, U\\+201C"),
-        ("c.hcl", "node_name = \u201cn1\u201d", "left double quotation mark, U\\+201C"),
+        ("c.toml", "a = 1\nnode_name =\u00a0'n1'"),
+        ("c.json", "{\n\u201cnode_name\u201d: 1}"),
+        ("c.hcl", "a = 1\nnode_name = \u201cn1\u201d"),
     ],
 )
-def test_typographic_quotes_and_spaces_are_named_in_the_error(
-    name: str, text: str, odd: str, tmp_path: Path
+def test_typographic_quotes_and_spaces_are_rejected_with_their_line(
+    name: str, text: str, tmp_path: Path
 ) -> None:
-    with pytest.raises(SettingError, match=odd):
+    with pytest.raises(SettingError, match=f"{name}: .*line 2"):
         read(tmp_path / name, text)
 
 

@@ -13,8 +13,8 @@ def load(content: bytes, documents: str = "") -> dict[str, str]:
     return {item.key: item.value.decode() for item in items}
 
 
-def test_every_separator_and_latin_1_are_accepted() -> None:
-    assert load(b"a b\nflag\nc=gr\xfc\xdf\n/d:1") == {
+def test_every_separator_is_accepted() -> None:
+    assert load("a b\nflag\nc=grüß\n/d:1".encode()) == {
         "a": "b",
         "flag": "",
         "c": "grüß",
@@ -23,7 +23,11 @@ def test_every_separator_and_latin_1_are_accepted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "why"), [(b"b=1\na=C:\\users\\x", "line 2: .u is not"), (b"a=5\x80", "as UTF-8")]
+    ("content", "why"),
+    [
+        (b"b=1\na=C:\\users\\x", "line 2: .u is not"),
+        ("b=1\na=grüß".encode("latin-1"), "line 2 .*save the file as UTF-8"),
+    ],
 )
 def test_invalid_escape_or_encoding_is_rejected(content: bytes, why: str) -> None:
     with pytest.raises(ValueError, match=why):

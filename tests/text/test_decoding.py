@@ -27,6 +27,14 @@ def test_legacy_code_page_is_rejected_with_the_line_number():
 
 
 @pytest.mark.parametrize(
+    "content", [b"\xef\xbb\xbfa\n\xfc", "\u010a\n\ud800a".encode("utf-16", "surrogatepass")]
+)
+def test_line_number_counts_characters_and_not_bytes(content):
+    with pytest.raises(ValueError, match=r"line 2 .*save the file as UTF-8"):
+        decode_text(content)
+
+
+@pytest.mark.parametrize(
     ("typed", "meant"),
     [
         (" n1\r\n", "n1"), ("\ufeffn1", "n1"), ('"n1"', "n1"), ("'n1' ", "n1"), ('" n1"\r', "n1"),

@@ -2,6 +2,7 @@
 
 import ssl
 import time
+from base64 import b64decode
 from pathlib import Path
 
 import pytest
@@ -60,16 +61,20 @@ def test_error_names_the_missing_file(files):
     assert build_error(files).startswith(f"--tls-key-file: cannot read {files.key}: No such file")
 
 
-def test_error_names_the_format_of_a_file_that_is_not_pem(files):
-    pem = Path(files.cert).read_text()
-    for content, form in (
-        (b"\xef\xbb\xbf" + pem.encode(), "text with a byte-order mark"),
-        (pem.encode("utf-16"), "UTF-16 text"),
-        (ssl.PEM_cert_to_DER_cert(pem[: pem.index("-----END") + 25]), "binary"),
-    ):
-        Path(files.cert).write_bytes(content)
-        assert build_error(files).startswith(f"--tls-cert-file: {files.cert} is {form}")
-    Path(files.cert).write_bytes(pem.replace("\n", "\r\n").encode())
+@pytest.mark.parametrize("part", ["cert", "key", "ca"])
+def test_error_names_a_file_that_is_not_pem(files, part, tmp_path):
+    pem, path = Path(getattr(files, part)).read_text(), tmp_path / "other"
+    for content in (pem.encode("utf-16"), b64decode(pem.split("-----")[2])):
+        path.write_bytes(content)
+        error = build_error(files, **{part: str(path)})
+        assert str(path) in error
+        assert error.endswith("use the PEM format, and save the file as UTF-8")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_pem_files_saved_on_windows_are_loaded(files, encoding):
+    for path in map(Path, (files.cert, files.key, files.ca)):
+        path.write_text(path.read_text(), encoding, newline="\r\n")
     build(plan(files))
 
 

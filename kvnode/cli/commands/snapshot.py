@@ -6,7 +6,6 @@ import os
 import shutil
 import sys
 import tempfile
-from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
@@ -460,21 +459,7 @@ def _summarize_or_exit(archive: IO[bytes], file: str) -> ArchiveSummary:
         return summarize_archive(archive)
     except BadArchive as error:
         shown = "standard input" if file == "-" else file
-        fail(f"{shown}: {error}{_corruption_hint(archive)}")
-
-
-def _corruption_hint(archive: IO[bytes]) -> str:
-    """Return a hint if the archive was recognizably altered by another program."""
-    archive.seek(0)
-    start = archive.read(512)
-    if start.startswith((BOM_UTF8, BOM_UTF16_LE, BOM_UTF16_BE)):
-        return (
-            "; it was saved as text, as PowerShell's > does: pass the file name to kvnode "
-            "snapshot save"
-        )
-    return (
-        "; it was decompressed: compress it again with gzip" if start[257:262] == b"ustar" else ""
-    )
+        fail(f"{shown}: {error}")
 
 
 @contextmanager

@@ -60,16 +60,14 @@ def test_inspect_prints_a_table_or_json(run: Run, file: Path) -> None:
     assert sum(row["count"] for row in document["records"]) == len(CONSUL)
 
 
-def test_decompressed_or_reencoded_archive_gets_a_hint(file: Path) -> None:
-    for content, cause in (
-        (gzip.decompress(archive()), "it was decompressed"),
-        (archive().decode("cp437").encode("utf-16"), "it was saved as text"),
-    ):
+def test_decompressed_or_reencoded_archive_is_rejected(file: Path) -> None:
+    for content in (gzip.decompress(archive()), archive().decode("cp437").encode("utf-16")):
         file.write_bytes(content)
         for command in ("inspect", "restore"):
             failure = CliRunner().invoke(app, ["snapshot", command, str(file)])
             assert failure.exit_code == 1
-            assert cause in failure.stderr
+            assert str(file) in failure.stderr
+            assert "gzip" in failure.stderr
 
 
 def test_save_and_restore_print_json(run: Run, file: Path) -> None:

@@ -151,7 +151,7 @@ def test_utf16_pem_file_is_named_in_the_error(part: str, tmp_path: Path) -> None
     paths = {f"{name}_file": str(tmp_path / name) for name in files}
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)
-    with pytest.raises(BadRequest, match=f"{tmp_path / part} is UTF-16 text"):
+    with pytest.raises(BadRequest, match=f"{tmp_path / part}.*save the file as UTF-8"):
         ClientTls(**paths).context()  # type: ignore[arg-type]
 
 
