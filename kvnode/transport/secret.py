@@ -18,9 +18,8 @@ Secrets are read from a file, one per line. The first is used for proofs and all
 listener responds with the one that the dialer used. The line ``allow-none`` stands for no secret, which
 lets a cluster enable or disable the secret one node at a time (``docs/operations/tls.md``).
 
-Version 0.1.0 treats a byte-order mark and quotes as part of the secret. A node therefore proves with
-the line exactly as written, which a 0.1.0 node with the same file accepts, and itself accepts every
-variant.
+A byte-order mark and quotes are not part of a secret, so a node proves with the bare one. Nodes up to 0.9.0
+accept that, but prove with the line as it is written. A listener therefore accepts those ``spellings`` too.
 
 Without TLS the secret protects only the handshake. An attacker who can modify packets can still alter
 later frames.
@@ -40,10 +39,6 @@ from kvnode.transport import framing
 ALLOW_NONE: Final = "allow-none"
 SECRET_CHARS_MIN: Final = 16
 SECRET_CHARS_MAX: Final = 1024
-BOM_COMMENT: Final = BYTE_ORDER_MARK + "#"
-"""The prefix of a comment line after a byte-order mark. Version 0.1.0 reads such a line as a secret if
-it is long enough, so this version accepts it too.
-"""
 SECRETS_MAX: Final = 16
 """Maximum number of secrets. The limit exists because every proof is checked against all of them."""
 NONCE_BYTES: Final = 32
@@ -85,11 +80,8 @@ def parse_secrets(text: str, where: str) -> PeerSecrets:
         SettingError: There is no secret, there are too many, or one has an invalid length. The message
             never contains a secret.
     """
-    lines = [line.strip() for line in text.splitlines()]
-    lines = [ALLOW_NONE if line == BYTE_ORDER_MARK + ALLOW_NONE else line for line in lines]
-    lines = [
-        line for line in lines if line and not line.startswith("#") and not _is_short_comment(line)
-    ]
+    lines = [line.removeprefix(BYTE_ORDER_MARK).strip() for line in text.splitlines()]
+    lines = [line for line in lines if line and not line.startswith("#")]
     if not any(line != ALLOW_NONE for line in lines):
         raise SettingError(f"{where}: no secret found; create one with `kvnode tls secret`")
     if len(lines) > SECRETS_MAX:
@@ -100,23 +92,18 @@ def parse_secrets(text: str, where: str) -> PeerSecrets:
                 f"{where}: secret {number} has {len(line)} characters; "
                 f"{SECRET_CHARS_MIN} to {SECRET_CHARS_MAX} are needed"
             )
-    first = next((line for line in lines if not line.startswith(BOM_COMMENT)), lines[0])
     return PeerSecrets(
-        proving=None if first == ALLOW_NONE else first.encode(),
+        proving=None if lines[0] == ALLOW_NONE else trim(lines[0]).encode(),
         accepted=tuple(line.encode() for line in lines if line != ALLOW_NONE),
         none_accepted=ALLOW_NONE in lines,
     )
 
 
-def _is_short_comment(line: str) -> bool:
-    return line.startswith(BOM_COMMENT) and len(line) < SECRET_CHARS_MIN
-
-
 def spellings(secret: bytes) -> tuple[bytes, ...]:
-    """Return the accepted variants of a secret: as written, bare, with a byte-order mark, and quoted."""
+    """Return a secret as written, bare and quoted, each with and without a byte-order mark."""
     bare = trim(secret.decode()).encode()
-    mark = BYTE_ORDER_MARK.encode()
-    return tuple(dict.fromkeys((secret, bare, mark + bare, b'"%b"' % bare, b"'%b'" % bare)))
+    forms = dict.fromkeys((secret, bare, b'"%b"' % bare, b"'%b'" % bare))
+    return (*forms, *(BYTE_ORDER_MARK.encode() + form for form in forms))
 
 
 def challenge_frame(nonce: bytes) -> tuple[Any, ...]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 import time
-from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -23,14 +22,14 @@ from kvnode.config import Config
 from kvnode.config.listeners import wants_https
 from kvnode.errors import SettingError
 from kvnode.net.cluster_hosts import listed_hosts
-from kvnode.text.decoding import BYTE_ORDER_MARK, decode_text
+from kvnode.text.decoding import decode_text
 from kvnode.tls.contexts import Contexts, LeafCertificate, TlsFiles, build
 from kvnode.tls.expiry import RENEW, expiry_warning, format_time, warning_period_s
 from kvnode.tls.listener import HandshakeRejection
 from kvnode.tls.reloader import Reloader
 from kvnode.transport.metrics import LogLimiter
 from kvnode.transport.peer_tls import PeerTls
-from kvnode.transport.secret import BOM_COMMENT, PeerSecrets, parse_secrets
+from kvnode.transport.secret import PeerSecrets, parse_secrets
 
 _LOG = structlog.get_logger("kvnode.tls")
 
@@ -303,17 +302,9 @@ def read_secrets(config: Config) -> PeerSecrets:
         return parse_secrets(config.peer_secret, "--peer-secret")
     try:
         with Path(path).open("rb") as file:
-            content = file.read(_SECRET_BYTES_MAX)
-        text = decode_text(content)
+            text = decode_text(file.read(_SECRET_BYTES_MAX))
     except OSError as error:
         raise SettingError(f"--peer-secret-file: cannot read {path}: {error.strerror}") from error
     except ValueError as error:
         raise SettingError(f"--peer-secret-file: {path}: {error}") from error
-    if content.startswith(BOM_UTF8):
-        text = BYTE_ORDER_MARK + text  # version 0.1.0 treats the mark as part of the first secret
-        if text.startswith(BOM_COMMENT):
-            advice = (
-                "save it without its byte-order mark: version 0.1.0 takes the comment for a secret"
-            )
-            _LOG.warning("peer_secret_file_doubted", path=path, advice=advice)
     return parse_secrets(text, f"--peer-secret-file: {path}")
