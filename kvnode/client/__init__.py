@@ -48,8 +48,6 @@ sockets and imported files.
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-import kvnode.errors  # noqa: F401  (in 0.1.0, importing this package also imported it)
-
 if TYPE_CHECKING:
     from kvnode.client.acl import AclKind as AclKind
     from kvnode.client.applying import Applied as Applied
@@ -121,15 +119,10 @@ _MODULES = {
 """The public names of each module. Modules are imported on first use."""
 _MODULE_OF = {name: module for module, names in _MODULES.items() for name in names.split()}
 
-_SUBMODULES = {"client", "events", "failures", "feed", "locks", "results", "snapshots", "tls"}
-"""Submodules that ``import kvnode.client`` made available in 0.1.0, and still must."""
-
 if not TYPE_CHECKING:  # a type checker would otherwise accept any attribute
     __all__ = sorted(_MODULE_OF)
 
     def __getattr__(name: str) -> Any:
-        if name in _SUBMODULES:
-            return import_module(f"{__name__}.{name}")
         if name not in __all__:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         found = globals()[name] = getattr(import_module(f"{__name__}.{_MODULE_OF[name]}"), name)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import concurrent.futures
 import os
 import threading
 from collections.abc import Coroutine
@@ -15,10 +14,6 @@ from kvnode.client.network.requester import Requester
 from kvnode.errors import ClientClosed
 
 T = TypeVar("T")
-
-
-class _Interrupted(ClientClosed, concurrent.futures.CancelledError):
-    """Ends a pending call. Programs written for 0.3.0 catch the second base class."""
 
 
 class Calls:
@@ -54,7 +49,7 @@ class Calls:
                 )
             return scope.run(work)
         except asyncio.CancelledError:
-            raise _Interrupted(
+            raise ClientClosed(
                 "the client was closed during the call, which may have taken effect"
             ) from None
         finally:

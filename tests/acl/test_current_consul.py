@@ -84,7 +84,8 @@ async def test_monitor_needs_agent_read_and_its_audit_events_operator_read(start
     acl_client = await start_with_acls(start, context={"follow_log": follow})
     for rules, body in (
         ('agent "kvnode-0" { policy = "read" }', b"plain"),
-        ('operator = "read"', b"audit"),
+        ('agent "kvnode-0" { policy = "read" } operator = "read"', b"audit"),
+        ('operator = "read"', b"Permission denied"),
         ('agent "other" { policy = "read" }', b"Permission denied"),
     ):
         secret = await secret_for(acl_client, rules)

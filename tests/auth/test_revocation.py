@@ -21,7 +21,7 @@ from tests.support.http.endpoint import MANAGEMENT
 from tests.support.store.applying import apply
 from tests.support.waiting import HANG_S, until
 
-RULES = 'operator = "read" key_prefix "" { policy = "read" }'
+RULES = 'agent_prefix "" { policy = "read" } operator = "read" key_prefix "" { policy = "read" }'
 
 
 class Log:

@@ -1,7 +1,4 @@
-"""Reads the keys under a prefix out of an archive, without restoring it.
-
-The manuals of earlier releases recommend ``read_source``, so its path and signature must stay.
-"""
+"""Reads the keys under a prefix out of an archive, without restoring it."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -11,9 +11,6 @@ from kvnode.cli.acl.reconciler import ObjectChange, Reconciler, is_owner_name
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
 from kvnode.client import KvnodeClient
-
-_OUTCOMES: Final = {"created": "made", "updated": "kept", "unchanged": "kept", "deleted": "deleted"}
-"""The values of the JSON field ``outcome`` of release 0.2.0, for each ``action``."""
 
 
 def apply(
@@ -84,5 +81,4 @@ def _as_text(change: ObjectChange, *, dry_run: bool) -> str:
 
 
 def _as_json(change: ObjectChange) -> dict[str, object]:
-    fields = {name: value for name, value in change._asdict().items() if value or name == "name"}
-    return fields | {"outcome": _OUTCOMES[change.action]}
+    return {name: value for name, value in change._asdict().items() if value or name == "name"}

@@ -290,10 +290,6 @@ class Requester:
                     raise
                 query = _shorten_wait(first_query, wait_s, time.monotonic() - started)
 
-    async def ask(self, *args: Any, missing_is_an_answer: bool = False, **options: Any) -> Reply:
-        """Call ``request`` under its name in version 0.2.0, which had no ``KvnodeClient.request``."""
-        return await self.request(*args, allow_missing=missing_is_an_answer, **options)
-
     def _note_success(self, number: int, reply: Reply) -> None:
         if reply.headers.get("X-Consul-KnownLeader") == "false":
             self._fail_over(number)  # the node may be cut off from the others

@@ -91,7 +91,7 @@ def test_chart_tokens_have_only_the_permissions_they_need(url: str, tmp_path: Pa
     again = run(url, MANAGEMENT, "acl", "apply", str(file), "--output", "json")
     assert again.exit_code == 0, again.output
     reported = json.loads(again.stdout)["items"]
-    assert {(item["action"], item["outcome"]) for item in reported} == {("unchanged", "kept")}
+    assert {item["action"] for item in reported} == {"unchanged"}
 
     jobs, metrics = TOKENS["jobs"], TOKENS["metrics"]
     assert run(url, jobs, "kv", "put", "helm-test/a", "b").exit_code == 0

@@ -103,11 +103,8 @@ class AgentRoutes:
         write = partial(route, "PUT", needs=route_permissions.agent(Access.WRITE, node))
         status = partial(read, needs=no_permission, priority=Priority.ESSENTIAL)
         scrape = partial(read, priority=Priority.METRICS, consul_path=agent + "metrics")
-        # Version 0.2.0 required operator:read for the log.
-        follows = Permission("agent", Access.READ, node.encode(), alternative=("operator", b""))
         partition = frozenset({"partition"})
         members = read(agent + "members", self.members, (_WAN, _SEGMENT, FILTER), rejects=partition)
-        monitor = read(agent + "monitor", self.monitor, (_RECENT, _LEVEL, _JSON))
         force_leave = write(agent + "force-leave/", self.force_leave, (_PRUNE,), before_acls=False)
         return (
             status("/v1/status/leader", self.leader, (DC,)),
@@ -117,7 +114,7 @@ class AgentRoutes:
             read(agent + "metrics", self.metrics, (_FORMAT,)),
             read(agent + "host", self.host, needs=OPERATOR_READ),
             read(agent + "version", self.version),
-            monitor._replace(needs=lambda *_: (follows,)),
+            read(agent + "monitor", self.monitor, (_RECENT, _LEVEL, _JSON)),
             write(agent + "reload", self.reload),
             write(agent + "leave", self.leave, rejects=SELECTORS),
             write(agent + "join/", self.join, (_JOIN_WAN,), rejects=partition),
