@@ -22,13 +22,11 @@ async def may_hide_sessions(kv: KvnodeClient) -> bool:
             return value == "true"
     if await is_unrestricted(kv.requester):
         return False
-    for reads_all in (_reads_all_in_consul, _reads_all_in_earlier_release):
-        try:
-            with expecting("a list of permissions", b"", is_shown=False):
-                return not await reads_all(kv)
-        except BadRequest:
-            continue  # the server lacks this route
-    return True
+    try:
+        with expecting("a list of permissions", b"", is_shown=False):
+            return not await _reads_all_in_consul(kv)
+    except BadRequest:  # the server lacks the route
+        return True
 
 
 async def _reads_all_in_consul(kv: KvnodeClient) -> bool:
@@ -47,11 +45,6 @@ async def _may_read(kv: KvnodeClient, resource: str, names: list[str]) -> bool:
         if not all(decision["Allow"] for decision in decisions):
             return False
     return True
-
-
-async def _reads_all_in_earlier_release(kv: KvnodeClient) -> bool:
-    response = await _request(kv, "POST", "/ui/api/permissions", ["session:read:all:"])
-    return all(response["Allowed"])
 
 
 async def _request(kv: KvnodeClient, method: str, path: str, document: object = None) -> Any:

@@ -89,7 +89,7 @@ def read_creators(cluster: ClusterAccess) -> list[CreatedSession]:
     except PermissionDenied as error:
         raise BadRequest(f"the creators of sessions require operator:read: {error}") from error
     if items is None:
-        raise BadRequest("the creators of sessions require a server with kvnode 0.8.0 or newer")
+        raise BadRequest("the creators of sessions require a kvnode server")
     with expecting("the creators of sessions", b"", is_shown=False):
         return [
             CreatedSession(

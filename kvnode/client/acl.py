@@ -94,9 +94,7 @@ class Acl:
             return await self._object("PUT", _path(kind, object_id), fields)
         except BadRequest as error:
             if kind == "templated-policy" and error.reason == Reason.METHOD_NOT_ALLOWED:
-                raise BadRequest(
-                    "defining a template requires kvnode 0.5.0 or newer on the server"
-                ) from error
+                raise BadRequest("defining a template requires a kvnode server") from error
             raise
 
     async def acl_delete(self, kind: AclKind, object_id: str) -> None:

@@ -1,6 +1,6 @@
 """Applies a ``Plan`` with compare-and-set, in as few writes as the server allows.
 
-A small plan is one transaction. A larger one, or one with TTLs, uses ``/batch``. A server without that route
+A small plan is one transaction. A larger one, or one with TTLs, uses ``/batch``. Consul lacks that route, and
 gets several transactions, and a request for each key with a TTL.
 """
 
@@ -140,9 +140,10 @@ class PlanWriter:
 
     async def _batch_limits(self) -> _Limits | None:
         match await read_optional(self._requester, "/batch"):
-            case {"Keys": int(keys), "Bytes": int(size)} if keys:
+            case {"Keys": int(keys), "Bytes": int(size)}:
                 return _Limits(keys, size, is_batch=True)
-        return None
+            case _:
+                return None
 
     async def _send(self, group: Sequence[Difference]) -> Reply:
         """Write a group atomically. Raise ``TransactionFailed`` if a key has changed."""

@@ -195,7 +195,7 @@ def _classify(url: URL, reply: Reply, reason: Reason | None) -> KvnodeError:
         return LeadershipLost(text)
     if code in _BY_CODE:
         return _BY_CODE[code](text)
-    # Consul and older versions of kvnode send no error code.
+    # Consul sends no error code.
     if reason in LEADERLESS:
         return NoLeader(text)
     if reason == Reason.LEADERSHIP_LOST:

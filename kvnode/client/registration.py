@@ -345,7 +345,7 @@ class RegistrationRequests:
             ]
             try:
                 await self._put("/v1/txn", operations, is_urgent=False)
-            except BadRequest as error:  # feature level 0 has no such transactions
+            except BadRequest as error:  # ACLs or a proxy may reject the transaction
                 if isinstance(error, TransactionFailed) and is_record_missing(str(error)):
                     return
             else:

@@ -66,7 +66,7 @@ class Snapshots:
         """Report that an archive was stored, which sets ``kvnode_backup_last_success_timestamp_seconds``.
 
         Raises:
-            BadRequest: The server is Consul, or kvnode before 0.3.0, which do not have this metric.
+            BadRequest: The server is Consul, which does not have this metric.
         """
         await self.requester.request("PUT", "/v1/snapshot/confirm", safe=True)
 
@@ -189,8 +189,8 @@ def _read_report(body: bytes) -> RestoreReport:
 
 
 def _without_report(index: int, options: tuple[str, ...]) -> RestoreReport:
-    """Describe a restore by Consul or by kvnode before 0.3.0, which ignore parameters that they lack."""
-    ignored = Skipped("option", "the server requires kvnode 0.3.0 for it", len(options), options)
+    """Describe a restore by Consul, which ignores the parameters that it lacks."""
+    ignored = Skipped("option", "it requires a kvnode server", len(options), options)
     warning = "the server does not report what it restored or skipped"
     return RestoreReport(index, None, "unknown", (ignored,) if options else (), (warning,))
 

@@ -12,7 +12,6 @@ from kvnode.client.durations import Moment, moment_parameter
 from kvnode.client.network.requester import Requester
 from kvnode.client.results import expecting, parse_time
 from kvnode.client.routes import kv_path, make_query, next_after
-from kvnode.errors import BadRequest
 
 _PAGE: Final = 5000
 
@@ -72,10 +71,6 @@ class WriteLog:
     """The time from which on the history has every change under the prefix."""
 
 
-class FilterUnsupported(BadRequest):
-    """The server has ignored a filter of the log, because it runs an older version."""
-
-
 async def read_log(
     requester: Requester,
     prefix: str,
@@ -88,7 +83,7 @@ async def read_log(
 ) -> WriteLog:
     """Return up to ``limit`` writes after ``since`` and below the index ``before``.
 
-    ``filters`` are query parameters. An older server ignores ``fold``, and lists every write.
+    ``filters`` are query parameters.
     """
     await requester.require_kvnode("the log of writes")
     writes, is_complete = list[Write](), True
@@ -100,12 +95,6 @@ async def read_log(
         query = make_query(since=start, after=after, limit=int(min(_PAGE, limit - len(writes))))
         query += make_query(fold=fold, **(filters or {}))
         reply = await requester.request("GET", kv_path(prefix, "/log/"), query, safe=True)
-        # Each page is checked, because during an upgrade it may come from another version.
-        for name in reply.headers.get("X-Kvnode-Ignored-Parameters", "").split(", "):
-            if name in (filters or ()):
-                raise FilterUnsupported(
-                    f"the server is too old to filter the log by {name}; upgrade it, or omit the filter"
-                )
         with expecting("a list of writes", reply.body):
             page, after = json.loads(reply.body), next_after(reply)
             writes += map(_write, page["Writes"])

@@ -3,12 +3,12 @@
 Everything else branches on an error's class or ``reason``. A message has to stand in for the reason where
 none is transmitted:
 
-- Consul, and kvnode before 0.6.0, send no ``X-Kvnode-Error-Reason``.
-- An error between nodes consists of a class name and a message, in every version.
+- Consul sends no ``X-Kvnode-Error-Reason``, and a proxy may remove it.
+- An error between nodes consists of a class name and a message.
 - A node's reports, such as ``/pods`` and the readiness probe, describe failures in words.
 
-These messages are therefore part of the protocol: add a pattern when one is reworded, and never remove one.
-``ui/reasons.js`` has the few that the web UI needs.
+These messages are therefore part of the protocol: add a pattern when one is reworded, and keep the old one
+while the previous release sends it.
 
 A message may quote a client's key, value or name, which must not decide anything. Quotations are therefore
 emptied first, and patterns match from the start unless Consul is known to put other words before them.

@@ -129,13 +129,13 @@ async def test_lock_without_a_wait_succeeds_only_if_it_is_free(start, name, valu
 
 
 @pytest.fixture
-def earlier_server(monkeypatch) -> None:
-    """Make the server ignore ``queue``."""
+def server_without_queues(monkeypatch) -> None:
+    """Make the server ignore ``queue``, as Consul does if a client's addresses include it."""
     monkeypatch.setattr("kvnode.http.routes.keys.kv_parameters.queued", lambda write, *_: write)
 
 
 @pytest.mark.interpreted
-@pytest.mark.usefixtures("earlier_server")
+@pytest.mark.usefixtures("server_without_queues")
 async def test_last_attempt_holds_the_lock_although_its_response_was_lost(start) -> None:
     node = await start()
 
@@ -154,8 +154,8 @@ async def test_last_attempt_holds_the_lock_although_its_response_was_lost(start)
 
 
 @pytest.mark.interpreted
-@pytest.mark.usefixtures("earlier_server")
-async def test_waiter_writes_to_an_earlier_server_only_once(start) -> None:
+@pytest.mark.usefixtures("server_without_queues")
+async def test_waiter_writes_to_a_server_without_queues_only_once(start) -> None:
     node = await start()
     async with KvnodeClient([node.url]) as kv, kv.lock("job"):
         node.replica.commands.clear()
@@ -207,7 +207,7 @@ async def test_queue_is_no_slower_than_a_race_if_callers_give_up(
 
     monkeypatch.setattr(Requester, "_once", send_from_afar)
     queued, is_patient_served = await rush(node, "queued", rate, wait_s, cancels)
-    monkeypatch.setattr(Mutex, "_may_queue", False)  # as in 0.6.0
+    monkeypatch.setattr(Mutex, "_may_queue", False)  # as Consul's clients do
     raced, _ = await rush(node, "raced", rate, wait_s, cancels)
     assert queued >= raced
     assert is_patient_served

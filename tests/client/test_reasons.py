@@ -21,7 +21,7 @@ def operation(verb: str, key: str, **fields: Any) -> bytes:
     return json.dumps([{"KV": {"Verb": verb, "Key": key, **fields}}]).encode()
 
 
-@pytest.mark.parametrize("has_header", [True, False], ids=["current", "older"])
+@pytest.mark.parametrize("has_header", [True, False], ids=["header", "message"])
 @pytest.mark.parametrize(
     ("request_line", "body", "reason"),
     [

@@ -55,7 +55,7 @@ class Nodes:
                 self.stalled.append(request)
                 raise Timeout("no response in time", took_effect="unknown")
             if fault == "rejects transactions" and request.url.name == "txn":
-                return Reply(400, {"X-Kvnode-Node": SECOND}, b"the feature level is too low")
+                return Reply(400, {"X-Kvnode-Node": SECOND}, b"transactions are not allowed")
             is_exempt = not {"renew", "update", "destroy", "leader"}.isdisjoint(request.url.parts)
             is_removal = request.url.name in ("txn", "deregister")
             if {"frozen": True, "limited": not is_exempt, "delays removals": is_removal}.get(fault):

@@ -307,16 +307,3 @@ async def test_one_failed_request_does_not_cost_a_plan_its_atomicity(
     failures = {"/batch": Reply(502, {}, b"")}
     intercept_attempts(kv, monkeypatch, lambda url: failures.pop(url.path, None))
     assert len((await fill(kv, 130)).indexes) == 1
-
-
-async def test_filter_that_an_older_server_ignores_is_an_error(
-    kv: KvnodeClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    await kv.put("old", "1")
-    before = await last_write(kv)
-    await kv.move("old", "new")
-    ignored = Reply(200, {"X-Kvnode-Node": "old", "X-Kvnode-Ignored-Parameters": "fold, kind"}, b"")
-    intercept_attempts(kv, monkeypatch, lambda url: ignored if "kind" in url.query else None)
-    with pytest.raises(BadRequest, match="too old to filter the log by kind"):
-        await kv.log(kind="delete", fold=True)
-    assert (await kv.plan_roll_back("new", before)).split_moves == (await last_write(kv),)

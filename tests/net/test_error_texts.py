@@ -1,4 +1,4 @@
-"""Reasons are derived from the messages of Consul and of released versions, but not from their quotations."""
+"""Reasons are derived from the messages of Consul and of kvnode, but not from their quotations."""
 
 from __future__ import annotations
 
@@ -35,12 +35,11 @@ MESSAGES = [
      Reason.INVALID_SESSION_TTL),
     ("Client sent an HTTP request to an HTTPS server.\n", Reason.HTTPS_REQUIRED),
     ('Value for key "a" is too large (9 > 8 bytes)', Reason.VALUE_TOO_LARGE),
-    # kvnode 0.1.0
+    # kvnode
     ("there is no other voter to hand leadership to", Reason.NO_OTHER_VOTER),
     ('nothing was changed: a session holds the key "a", so it is not moved', Reason.SOURCE_LOCKED),
     ("a client certificate is required, of the CA in this node's --tls-ca-file; nothing was stored\n",
      Reason.CLIENT_CERTIFICATE_REQUIRED),
-    # kvnode 0.5.0
     ('nothing was changed: the write would exceed the quota of 9 keys on the prefix "a/"; delete keys',
      Reason.QUOTA_EXCEEDED),
     ('this node is shutting down; retry on another node, as after "No cluster leader"',
@@ -50,7 +49,7 @@ MESSAGES = [
 
 
 @pytest.mark.parametrize(("message", "reason"), MESSAGES)
-def test_released_message_has_its_reason(message: str, reason: Reason) -> None:
+def test_message_has_its_reason(message: str, reason: Reason) -> None:
     assert reason_of_response({}, message.encode()) == reason
 
 

@@ -1,7 +1,7 @@
 """Predicts the writes of ``kvnode acl apply``, for ``--dry-run``.
 
 It runs the server's own validation on a copy of the ACL objects in memory, so a role can link a policy that
-the file has yet to create. A parameter on the write routes would be unsafe, because an older server would
+the file has yet to create. A parameter on the write routes would be unsafe, because Consul would
 ignore it and write.
 """
 

@@ -41,7 +41,7 @@ async def warn_about_provider(kv: KvnodeClient, method: Item) -> None:
         problem = parse_object(reply.body).get("Error")
     except PermissionDenied:
         print_message(f"{start}: its provider was not checked, which requires acl:write")
-    except KvnodeError:  # the check is only advice, and Consul and earlier releases lack it
+    except KvnodeError:  # the check is only advice, and Consul lacks it
         print_message(f"{start}: the server did not check its provider")
     else:
         if problem:

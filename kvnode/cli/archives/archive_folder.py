@@ -1,9 +1,8 @@
 """Names the archives in an S3 folder, and decides which one to restore and which ones to delete.
 
 Several clusters may share a folder, so a name can include the archive's source: ``kvnode-TIME.SOURCE.snap``.
-An *anonymous* archive, ``kvnode-TIME.snap``, could be from any cluster. Version 0.2.0 writes and reads only
-those. So that it does not restore an outdated one after a rollback, the newest archive of a source can have
-an anonymous *copy*, which is recognized by its equal time and size.
+An *anonymous* archive, ``kvnode-TIME.snap``, could be from any cluster. Releases up to 0.9.0 may have left an
+anonymous *copy* of a source's newest archive, which is recognized by its equal time and size.
 """
 
 from __future__ import annotations
@@ -52,8 +51,6 @@ class ArchiveFolder:
             for name, size in sizes.items()
             if (match := _NAME.fullmatch(name))
         }
-        self.anonymous = {archive for archive in found if not archive.source}
-        """The archives that version 0.2.0 sees, including the copies."""
         self._copies = {
             Archive(archive.time): archive.source
             for archive, size in found.items()

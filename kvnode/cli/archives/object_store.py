@@ -112,27 +112,15 @@ class Archives:
         return self._path + archive.name if self.is_folder else self._path
 
     def put(self, file: IO[bytes]) -> Archive:
-        """Upload an archive atomically, and its anonymous copy if one is needed. This deletes nothing."""
+        """Upload an archive atomically. This deletes nothing."""
         saved = Archive(timestamp(), self._source)
-        self._upload(file, saved)
-        if saved.source and self._needs_copy(copy := Archive(saved.time)):
-            self._upload(file, copy)
-        return saved
 
-    def _upload(self, file: IO[bytes], archive: Archive) -> None:
         def upload() -> None:
             file.seek(0)
-            self._api.put(self._store, self._path_of(archive), file)
+            self._api.put(self._store, self._path_of(saved), file)
 
         self._call(upload)
-
-    def _needs_copy(self, copy: Archive) -> bool:
-        """Return whether version 0.2.0 might restore an older archive unless ``copy`` is uploaded."""
-        try:
-            anonymous = self._folder().anonymous
-        except ObjectStoreFailed:  # the credentials may allow only uploads
-            return True
-        return bool(anonymous) and copy not in anonymous
+        return saved
 
     def get(self, into: IO[bytes]) -> str:
         """Download an archive into a file, and return its URL.

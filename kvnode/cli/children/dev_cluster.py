@@ -38,7 +38,7 @@ _TLS_DAYS = 3650
 _STOP_S = 30.0
 """How long nodes have to stop before they are killed. It is above the agent's ``--shutdown-s``."""
 _WAKE = signal.SIGCONT
-"""Wakes the supervisor. SIGCONT is harmless to a supervisor of an older version."""
+"""Wakes the supervisor. SIGCONT is harmless to a process that has no handler for it."""
 
 
 class AlreadyRunning(KvnodeError):

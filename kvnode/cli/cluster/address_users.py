@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvnode.cli.cluster.clients import (
-    SERVER_TOO_OLD,
+    REQUIRES_KVNODE,
     address_table,
     cluster_usage,
     missing_members,
@@ -40,7 +40,7 @@ def _describe_users(cluster: ClusterAccess, address: str) -> list[str]:
     except NotNow as error:
         return [f"{unknown}: {error}"]
     if usage is None:
-        return [f"{unknown}: {SERVER_TOO_OLD}"]
+        return [f"{unknown}: {REQUIRES_KVNODE}"]
     warnings = [f"Warning: {warning}" for warning in missing_members(usage).values()]
     if not usage["Addresses"]:
         return [f"No member that responded has seen {address} recently.", *warnings]

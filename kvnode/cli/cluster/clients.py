@@ -17,9 +17,7 @@ from kvnode.net.documents.usage import (
     LoadJson,
 )
 
-SERVER_TOO_OLD: Final = (
-    "the clients of the whole cluster require a server with kvnode 0.8.0 or newer"
-)
+REQUIRES_KVNODE: Final = "a report of usage requires a kvnode server"
 _LOAD: Final[dict[str, Callable[[LoadJson], float]]] = {
     "cost": lambda load: load["Cost"],
     "reads/s": lambda load: load["ReadsPerSecond"],
@@ -32,7 +30,7 @@ _LOAD: Final[dict[str, Callable[[LoadJson], float]]] = {
 
 
 def fetch(cluster: ClusterAccess, path: str, **parameters: object) -> Any:
-    """Return a route's JSON document, or None if the server's version lacks the route."""
+    """Return a route's JSON document, or None if the server lacks the route, as Consul does."""
 
     async def get(kv: KvnodeClient) -> Any:
         query = [(name, str(value)) for name, value in parameters.items()]
@@ -47,7 +45,7 @@ def fetch(cluster: ClusterAccess, path: str, **parameters: object) -> Any:
 
 
 def cluster_usage(cluster: ClusterAccess, **parameters: object) -> ClusterUsageJson | None:
-    """Return the clients of all members, or None if the server is too old to report them."""
+    """Return the clients of all members, or None if the server is not kvnode."""
     usage: ClusterUsageJson | None = fetch(cluster, "/usage/cluster", **parameters)
     return usage
 

@@ -56,5 +56,5 @@ async def _request(kv: KvnodeClient, method: str, path: str, *query: tuple[str, 
     except PermissionDenied:
         raise  # the common handler names the missing permission
     except BadRequest as error:
-        is_old = error.reason == Reason.UNKNOWN_ROUTE
-        fail("limits require a server with kvnode 0.8.0 or newer" if is_old else str(error))
+        lacks_route = error.reason == Reason.UNKNOWN_ROUTE
+        fail("limits require a kvnode server" if lacks_route else str(error))

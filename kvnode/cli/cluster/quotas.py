@@ -90,7 +90,5 @@ async def _request(
         return json.loads((await kv.requester.request(method, path, query, safe=True)).body)
     except BadRequest as error:
         fail(
-            "quotas require a server with kvnode 0.4.0 or newer"
-            if error.reason == Reason.UNKNOWN_ROUTE
-            else str(error)
+            "quotas require a kvnode server" if error.reason == Reason.UNKNOWN_ROUTE else str(error)
         )

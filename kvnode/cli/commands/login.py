@@ -103,7 +103,7 @@ def login(
         print_message(
             f"  export KVNODE_HTTP_TOKEN_FILE={shlex.quote(str(token_sink_file.absolute()))}"
         )
-        if "WritablePrefixes" in token:  # earlier releases do not report them
+        if "WritablePrefixes" in token:  # a token that is denied altogether has none
             print_message(f"you may write {format_prefixes(token['WritablePrefixes'])}")
 
 

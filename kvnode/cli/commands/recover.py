@@ -158,5 +158,4 @@ Next steps:
 1. Start {found.name} {flags if found.is_read_replica else "with its usual settings"}.
 2. Start the other servers with empty data directories. If one will not come back under its name:
    kvnode operator raft remove-peer --name NAME
-3. Agents and read replicas rejoin by themselves and keep their services. Those of a version before 0.3.0
-   need a restart with an empty data directory."""
+3. Agents and read replicas rejoin by themselves and keep their services."""

@@ -222,7 +222,7 @@ def _confirm(cluster: ClusterAccess) -> None:
         replace(cluster, timeout_s=_CONFIRM_S).call(lambda kv: kv.confirm_snapshot())
     except KvnodeError as error:
         if type(error) is BadRequest:
-            return  # Consul and older releases do not have the route
+            return  # Consul does not have the route
         print_message(
             f"Warning: the snapshot was saved, but its time was not recorded for monitoring: {error}"
         )
@@ -382,9 +382,6 @@ def restore(
                 )
             )
     (report,) = reports
-    if report.atomic is None:  # an older server, which skips at least these records
-        known = tuple(Skipped(*one) for one in loaded.omissions)
-        report = replace(report, skipped=report.skipped + known)
     if output is Output.json:
         emit_json(asdict(report) | {"keys": loaded.keys, "sessions": loaded.sessions})
     else:

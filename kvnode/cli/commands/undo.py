@@ -251,5 +251,5 @@ def _check_for_folder(
 async def _has_changed(kv: KvnodeClient, prefix: str, since: int | datetime) -> bool:
     try:
         return bool((await kv.log(prefix, since=since, limit=1)).writes)
-    except BadRequest:  # an older version, or a token for only the key
+    except BadRequest:  # a proxy that blocks /log/, or a token for only the key
         return False

@@ -10,9 +10,8 @@ from urllib.parse import quote
 import typer
 
 from kvnode.cli.cluster.clients import (
-    SERVER_TOO_OLD,
+    REQUIRES_KVNODE,
     address_table,
-    cluster_usage,
     fetch,
     missing_members,
     token_table,
@@ -117,14 +116,11 @@ def usage(
 
 def _cell(row: _Row, field: str) -> object:
     """Return a value or a dash, because an empty cell would shift the later columns for a script."""
-    value = row.get(field, "")
-    return "-" if value == "" else value
+    return "-" if row[field] == "" else row[field]
 
 
 def _show_totals(cluster: ClusterAccess, limit: int, output: Output) -> None:
-    combined = cluster_usage(cluster, limit=limit)
-    if combined is None:
-        fail(f"{SERVER_TOO_OLD}; omit --clients to list those of the nodes in --http-addr")
+    combined: ClusterUsageJson = _get(cluster, "/usage/cluster", limit=limit)
     if output is Output.json:
         emit_json(combined)
     else:
@@ -138,7 +134,7 @@ def _show_totals(cluster: ClusterAccess, limit: int, output: Output) -> None:
 
 
 def _addressed_nodes(cluster: ClusterAccess, limit: int) -> list[NodeUsageJson]:
-    """Return the clients of each node in ``--http-addr``. Earlier versions report them only in this way."""
+    """Return the clients of each node in ``--http-addr``, which needs no other member."""
     nodes = []
     for address in cluster.addresses:
         try:
@@ -152,13 +148,10 @@ def _all_members(
     cluster: ClusterAccess, limit: int, addressed: set[str]
 ) -> ClusterUsageJson | None:
     """Return the clients of the whole cluster, or None. Warn about the members that are missing."""
-    reason = SERVER_TOO_OLD
     try:
-        combined = cluster_usage(cluster, limit=limit)
+        combined: ClusterUsageJson = _get(cluster, "/usage/cluster", limit=limit)
     except NotNow as error:
-        combined, reason = None, str(error)
-    if combined is None:
-        _warn(f"only the nodes in --http-addr are shown: {reason}")
+        _warn(f"only the nodes in --http-addr are shown: {error}")
         return None
     for name, warning in missing_members(combined).items():
         if name not in addressed:
@@ -184,7 +177,7 @@ def _rows_by_node(
 def _get(cluster: ClusterAccess, path: str, **parameters: object) -> Any:
     document = fetch(cluster, path, **parameters)
     if document is None:
-        fail("kvnode usage requires a server with kvnode 0.4.0 or newer")
+        fail(REQUIRES_KVNODE)
     return document
 
 

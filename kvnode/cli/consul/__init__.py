@@ -2,7 +2,7 @@
 
 A command line that Consul accepts has Consul's meaning. Any other one, such as a line with an option that
 only kvnode has, runs as it does under the name ``kvnode``. Messages on stderr are always kvnode's.
-An invalid or denied request exits with 2 instead of Consul's 1, because earlier releases documented that.
+An invalid or denied request exits with 2, as under the name ``kvnode``, instead of Consul's 1.
 
 - ``main.py`` finds the command, and ``flags.py`` parses its flags as Go does.
 - ``kv.py``, ``lock.py``, ``watch.py``, ``cluster.py``, ``files.py`` and ``tls.py`` have the commands whose

@@ -48,7 +48,7 @@ def undo_if_many(reply: Reply, effect: Effect | None, prefix: str) -> str:
 async def effect_of(kv: KvnodeClient, reply: Reply, prefix: str = "") -> Effect | None:
     """Look up the effect of a successful write on a prefix in the history.
 
-    Returns None if that is unknown, as on Consul, on an older version or with the history off. If the
+    Returns None if that is unknown, as on Consul or with the history off. If the
     history does not keep the write, a warning also reports that it cannot be undone.
     """
     index = index_of(reply)

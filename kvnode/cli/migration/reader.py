@@ -290,7 +290,7 @@ async def _read_settings(reader: _InventoryReader, kvnode: KvnodeInventory) -> N
         members = await reader.get("/settings")
         kvnode.quotas = list(await reader.get("/quotas"))
     except KvnodeError as error:  # the other subjects can still be compared
-        reason = f"they require the routes /settings and /quotas of version 0.8.0: {error}"
+        reason = f"they require the routes /settings and /quotas: {error}"
         kvnode.members = [Member("kvnode", True, {}, reason)]
     else:
         kvnode.members = [

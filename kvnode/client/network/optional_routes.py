@@ -16,7 +16,7 @@ async def read_optional(
 ) -> dict[str, Any]:
     """Return a route's JSON object, or an empty one if the route is unavailable.
 
-    Consul and older versions lack such routes. A proxy that passes only ``/v1/`` may respond with any
+    Consul lacks such routes. A proxy that passes only ``/v1/`` may respond with any
     status or body, or close the connection, so the usual retries would only use up the timeout.
 
     Raises:

@@ -7,7 +7,6 @@ import math
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.client.differences import (
@@ -34,7 +33,7 @@ from kvnode.client.planning.sources import (
 )
 from kvnode.client.results import KVPair, expecting, parse_pair, parse_revisions
 from kvnode.client.routes import kv_path, make_query, next_after
-from kvnode.client.write_log import FilterUnsupported, Write, read_log
+from kvnode.client.write_log import Write, read_log
 from kvnode.errors import BadRequest
 
 _PAGE: Final = 5000
@@ -102,11 +101,10 @@ class RevertPlanner:
         """Return writes that include the later moves, as far as the log has them."""
         if not await read_log_page(self._requester, self._prefix, limit=0):
             return ()  # a rollback also works through a proxy that passes only /v1/
-        read = partial(read_log, self._requester, self._prefix, since, math.inf)
-        try:
-            return (await read(filters={"kind": "move"})).writes
-        except FilterUnsupported:
-            return (await read()).writes
+        moves = {"kind": "move"}
+        return (
+            await read_log(self._requester, self._prefix, since, math.inf, filters=moves)
+        ).writes
 
     async def _read_moves(self, writes: Iterable[Write], plan: Plan) -> None:
         """Record the moves among some writes that may concern a plan."""

@@ -101,7 +101,7 @@ async def sees_all(requester: Requester, prefix: str) -> bool:
     """Whether the token can certainly read every key under a prefix."""
     if log := await read_log_page(requester, prefix, limit=0):
         return log.get("IsFiltered") is False
-    # Consul and older versions of kvnode filter lists without reporting it.
+    # Consul filters lists without reporting it.
     return await is_unrestricted(requester)
 
 

@@ -26,7 +26,7 @@ if sys.platform != "win32":
 
 _RECORD_BYTES: Final = 4096
 _TOKEN_BYTES: Final = 32
-"""The token follows the record, where version 0.4.0 ignores it."""
+"""The token follows the record in the file."""
 _JOIN_S: Final = 10.0
 """How long to wait for a process that is deregistering the instance."""
 

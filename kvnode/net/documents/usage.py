@@ -65,7 +65,7 @@ class TokenLoadJson(LoadJson):
 
 
 class NodeUsageJson(TypedDict):
-    """The response of ``GET /usage/clients``. Before 0.8.0, its rows lack some fields."""
+    """The response of ``GET /usage/clients``."""
 
     Node: str
     Connections: int

@@ -123,25 +123,24 @@ def test_clusters_that_share_a_folder_keep_their_own_archives(
 
 
 @pytest.mark.parametrize("keep", ["0", "5"])
-def test_older_versions_find_a_copy_of_the_newest_archive(
+def test_save_deletes_an_anonymous_copy_and_keeps_an_anonymous_archive(
     run: Run, storage: tuple[str, Path], keep: str
 ) -> None:
-    """Version 0.2.0 ignores names with a source, so it would restore its own last archive."""
     folder = storage[1] / f"rollback{keep}"
     folder.mkdir()
     (folder / "kvnode-20200101T000000Z.snap").write_text("from 0.2.0")
     for name in ("kvnode-20200102T000000Z.a.snap", "kvnode-20200102T000000Z.snap"):
         (folder / name).write_text("from yesterday")
     assert run("save", "--keep", keep, "--source=a", f"s3://backups/{folder.name}/").exit_code == 0
-    *old, new, copy = sorted(folder.iterdir())
+    *old, new = sorted(folder.iterdir())
     assert [file.read_text() for file in old] == ["from 0.2.0", "from yesterday"]
-    assert (copy.name, copy.read_bytes()) == (new.name.replace(".a.", "."), new.read_bytes())
+    assert new.name.endswith(".a.snap")
 
 
 def test_encrypted_archives_expire_without_a_key_and_are_restored_with_one(
     run: Run, storage: tuple[str, Path], tmp_path: Path
 ) -> None:
-    """Archives from before the encryption expire too, and the anonymous copy is also encrypted."""
+    """Archives from before the encryption expire too."""
     folder, url, key = storage[1] / "age", "s3://backups/age/", key_file(tmp_path)
     folder.mkdir()
     (folder / "kvnode-20200101T000000Z.snap").write_text("plaintext")
@@ -149,8 +148,7 @@ def test_encrypted_archives_expire_without_a_key_and_are_restored_with_one(
     CliRunner().invoke(app, ["kv", "put", "s3/a", "before"])
     saved = run("save", "--keep=1", "--source=a", "--recipient", key.public, url)
     assert saved.exit_code == 0, saved.output
-    new, copy = sorted(folder.iterdir())
-    assert new.read_bytes() == copy.read_bytes()
+    (new,) = folder.iterdir()
     assert new.read_bytes().startswith(b"age-encryption.org/v1\n-> ")
     CliRunner().invoke(app, ["kv", "put", "s3/a", "after"])
     assert "the archive is encrypted" in run("restore", url).stderr

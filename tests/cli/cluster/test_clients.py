@@ -17,7 +17,6 @@ from kvnode.cli.cluster.address_users import confirm_address
 from kvnode.cli.connection import ClusterAccess
 from kvnode.client.tls import ClientTls
 from tests.cli.shared_nodes import MANAGEMENT, Run
-from tests.support import released
 from tests.support.processes import Node, cluster_nodes, running, running_cluster
 from tests.support.waiting import HANG_S
 
@@ -74,19 +73,6 @@ async def test_agent_sees_the_clients_of_another_agent(tmp_path: Path) -> None:
             return agents[1].name in (await usage(agents[0])).stdout
 
         await cluster.until(shows_the_other_agent, "the other agent reports its clients")
-
-
-@pytest.mark.integration
-async def test_member_of_an_earlier_release_is_named(tmp_path: Path) -> None:
-    new, old = nodes = cluster_nodes(tmp_path, 2)
-    old.environment = released.environment("0.7.0")
-    async with running(nodes) as cluster:
-        await cluster.ready()
-        assert f"the version of {old.name} does not support" in (await usage(new)).stderr
-        done = await usage(old)
-        assert old.name in done.stdout
-        assert "only the nodes in --http-addr are shown" in done.stderr
-        assert (await usage(old, "--clients")).exit_code == 1
 
 
 @pytest.mark.parametrize(

@@ -57,7 +57,7 @@ def test_summary_describes_the_upgrade_state(found: tuple[Any, ...], expected: s
 
 
 class _FailingNode(BaseHTTPRequestHandler):
-    """Responds like an old node to GET, and like a cluster with an old member to POST."""
+    """Responds like a server without the route to GET, and like a cluster with an old member to POST."""
 
     def do_GET(self) -> None:
         self._respond(
@@ -79,7 +79,7 @@ class _FailingNode(BaseHTTPRequestHandler):
 
 
 @pytest.mark.parametrize(
-    ("word", "expected"), [("status", "too old to report upgrades"), ("finalize", "n2 runs kvnode")]
+    ("word", "expected"), [("status", "requires a kvnode server"), ("finalize", "n2 runs kvnode")]
 )
 def test_server_error_is_printed_and_exits_with_1(word: str, expected: str) -> None:
     with HTTPServer(("127.0.0.1", 0), _FailingNode) as server:

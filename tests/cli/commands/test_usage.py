@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator
 
 import pytest
@@ -113,7 +114,7 @@ def test_clients_are_shown_without_keys(admin: Run) -> None:
 
 
 def test_empty_cells_do_not_shift_the_columns(admin: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    unknown = {"Node": "solo", "Accessor": "", "Connections": 0, "Description": ""}
+    unknown = defaultdict(str, Node="solo", Connections="0")
     monkeypatch.setattr("kvnode.cli.commands.usage._rows_by_node", lambda *_: [unknown])
     assert rows(admin("usage").stdout.split("\n\n")[1]) == [["solo", "-", "0", *["-"] * 10]]
 
