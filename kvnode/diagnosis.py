@@ -9,18 +9,13 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Final, NamedTuple
 
-from kvnode.conditions import READ_THE_LOG, Severity, declare
+from kvnode.conditions import Severity
 from kvnode.net.documents.pods import ConditionJson, PodJson
 from kvnode.net.documents.usage import LimitJson, QuotaJson
-from kvnode.net.error_texts import (
-    ContactFailure,
-    condition_code_of,
-    contact_failure,
-)
+from kvnode.net.error_texts import ContactFailure, contact_failure
 
 _YIELDED: Final = "cluster_yielded"
 _SECOND_CLUSTER: Final = "second_cluster"
-_SPACE_SHORT: Final = "space_short"
 _REPORT_MISSING: Final = "report_missing"
 UNRELIABLE_VOTER_CODES: Final = frozenset(
     {
@@ -29,7 +24,7 @@ UNRELIABLE_VOTER_CODES: Final = frozenset(
         "lagging",
         "out_of_service",
         _REPORT_MISSING,
-        _SPACE_SHORT,
+        "space_short",
         _YIELDED,
     }
 )
@@ -37,8 +32,6 @@ UNRELIABLE_VOTER_CODES: Final = frozenset(
 _NAMES_MAX: Final = 7
 _POD_ADDRESS: Final = re.compile(r"\.svc[.:]")
 _LAG_MAX: Final = 1000
-_FREE_FRACTION_MIN: Final = 0.1
-_FREE_BYTES_ENOUGH: Final = 10 * 2**30
 
 
 class Problem(NamedTuple):
@@ -86,7 +79,7 @@ class Diagnosis:
     @property
     def last_backup(self) -> float | None:
         """The Unix time of the last backup, 0 if there was none, or None if no member reports it."""
-        times = [node.get("last_backup") for node in self.nodes if node.get("membership")]
+        times = [node.get("last_backup") for node in self.nodes if node["membership"]]
         return max((each for each in times if each is not None), default=None)
 
     def notes(self, now: float) -> list[str]:
@@ -113,21 +106,7 @@ class _ProbeCause(NamedTuple):
     """Whether the error proves that a process listens at the address."""
 
 
-FREE_SPACE: Final = (
-    "Grow the volume, or remove other programs' files from it. Deleting keys also helps while the volume has "
-    "some space left. No restart is needed; see docs/operations/disk-space.md."
-)
-SPACE_LOW_MESSAGE: Final = f"less than {_FREE_FRACTION_MIN:.0%} of its volume free"
-SPACE_LOW: Final = declare(
-    "space_low",
-    Severity.PROBLEM,
-    meaning=f"The volume has less than {_FREE_FRACTION_MIN:.0%} and less than {_FREE_BYTES_ENOUGH >> 30} GiB "
-    "free. No write is rejected until `space_short` replaces this condition.",
-    remedy="Grow it, or delete data.",
-    urgency=-10,
-)
-"""It is declared here, because the diagnosis also applies it to nodes that are too old to report it."""
-_EXPLAINED_SEPARATELY: Final = (_YIELDED, _SECOND_CLUSTER, SPACE_LOW.code)
+_EXPLAINED_SEPARATELY: Final = (_YIELDED, _SECOND_CLUSTER)
 _REPLACE_PODS: Final = (
     "If the pods crash or cannot pull their image, an upgrade replaces only one of them. Only if they have "
     "persistent volumes: upgrade with the correction, delete the broken pods together, keep their claims, "
@@ -164,7 +143,7 @@ def analyze(pods: Sequence[PodJson]) -> Diagnosis:
     # An unreachable address without a name is a leftover in --retry-join or DNS, which does no harm.
     nodes = [pod for pod in pods if pod["name"] or not total]
     nodes.sort(key=lambda pod: (not pod["name"], pod["name"], pod["address"]))
-    members = [node for node in nodes if node.get("membership", "voter")]
+    members = [node for node in nodes if node["membership"]]
     voters = [node for node in members if is_voter(node)]
     leaders = [node for node in voters if node["role"] == "leader"]
     newest = max(leaders, key=lambda node: node["term"], default=None)
@@ -185,35 +164,21 @@ def analyze(pods: Sequence[PodJson]) -> Diagnosis:
 
 def voter_count(pods: Sequence[PodJson]) -> int:
     """Return the number of voters. One whose address a new node has taken is not among ``pods``."""
-    return int(pods[0].get("voters", sum(map(is_voter, pods))))
+    return pods[0]["voters"]
 
 
 def is_voter(node: PodJson) -> bool:
     """Whether a node counts toward the quorum."""
-    default = "" if node["role"] == "read-replica" else "voter"
-    return node.get("membership", default) == "voter"
+    return node["membership"] == "voter"
 
 
 def is_up(node: PodJson) -> bool:
     """Whether a node takes part in the cluster. Raft's view takes precedence over the probe."""
-    return bool(node["contact"] != "silent" if node.get("contact") else node["reachable"])
-
-
-def is_space_low(free: int | None, size: int, *, is_short: bool) -> bool:
-    """Whether ``SPACE_LOW`` holds.
-
-    Args:
-        free: The volume's free bytes, or None if they are unknown.
-        size: The volume's size in bytes, or 0 if it is unknown.
-        is_short: Whether the node reports ``space_short``, which replaces this condition.
-    """
-    if free is None or is_short:
-        return False
-    return free < min(size * _FREE_FRACTION_MIN, _FREE_BYTES_ENOUGH)
+    return node["contact"] != "silent" if node["contact"] else node["reachable"]
 
 
 def _codes_of(node: PodJson) -> set[str]:
-    return {each["code"] for each in (*node.get("conditions", ()), *_problems_of(node))}
+    return {each["code"] for each in node["conditions"]}
 
 
 def _acknowledges_writes(voter: PodJson) -> bool:
@@ -256,7 +221,7 @@ def _link_problems(voters: list[PodJson]) -> Iterator[Problem]:
 def _is_too_old_to_check(node: PodJson) -> bool:
     """Whether a member has responded without the fields of 0.9.0, or the queried node has dropped them."""
     has_responded = node["reachable"] and _REPORT_MISSING not in _codes_of(node)
-    is_member = bool(node.get("membership", "voter"))
+    is_member = bool(node["membership"])
     return is_member and has_responded and node.get("disconnected") is None
 
 
@@ -269,19 +234,14 @@ def _age(seconds: float) -> str:
 
 def _warnings_of(node: PodJson) -> Iterator[str]:
     """Yield a node's warnings, which are conditions and findings about its clients."""
-    remedies = {each["message"]: each["remedy"] for each in node.get("conditions", ())}
-    for line in node.get("warning", "").splitlines():
+    remedies = {each["message"]: each["remedy"] for each in node["conditions"]}
+    for line in node["warning"].splitlines():
         yield f"{node['name']}: {line}. {remedies.get(line, '')}".rstrip()
 
 
 def _problems_of(node: PodJson) -> list[ConditionJson]:
-    """Return a node's conditions, except warnings. An earlier release reports only the message of one."""
-    message = node.get("problem", "")
-    if node.get("conditions") or not message:
-        return [each for each in node.get("conditions", ()) if each["severity"] != Severity.WARNING]
-    code = condition_code_of(message)
-    remedy = FREE_SPACE if code == _SPACE_SHORT else READ_THE_LOG
-    return [{"code": code, "severity": Severity.PROBLEM, "message": message, "remedy": remedy}]
+    """Return a node's conditions, except warnings."""
+    return [each for each in node["conditions"] if each["severity"] != Severity.WARNING]
 
 
 def _message_of(node: PodJson, code: str) -> str:
@@ -293,7 +253,7 @@ def _second_cluster(nodes: list[PodJson]) -> Problem | None:
     """Explain that the nodes form several clusters, or that some have yielded to another cluster."""
     clusters: dict[str, list[PodJson]] = {}
     for node in nodes:
-        if node.get("cluster_id"):
+        if node["cluster_id"]:
             clusters.setdefault(node["cluster_id"], []).append(node)
     yielded = ", ".join(node["name"] for node in nodes if _message_of(node, _YIELDED))
     reported = [message for node in nodes if (message := _message_of(node, _SECOND_CLUSTER))]
@@ -335,7 +295,7 @@ def _cause(node: PodJson) -> _ProbeCause:
 
 def _has_quorum(total: int, voters: list[PodJson], leader: PodJson | None) -> bool:
     """Whether a majority works together. A failed probe alone does not show that a voter is down."""
-    if leader is None or leader.get("contact"):
+    if leader is None or leader["contact"]:
         return 2 * sum(map(is_up, voters)) > total
     # Its view is unavailable, but a leader steps down without a quorum (RC-17).
     return 2 * sum(node["reachable"] or _cause(node) is not _STOPPED for node in voters) > total
@@ -364,7 +324,7 @@ def _quorum_problems(
             "Start all --bootstrap-expect nodes. If they run, the log event cluster_awaited says why. "
             "Check --retry-join, the peer port, and that they share the CA and the peer secret."
         )
-        if _has_stopped_pod(nodes) and not any(node.get("cluster_id") for node in nodes):
+        if _has_stopped_pod(nodes) and not any(node["cluster_id"] for node in nodes):
             action += f" {_REPLACE_PODS}"
     elif up >= quorum:
         summary = "There is no leader, although a majority of the voters is reachable."
@@ -413,7 +373,7 @@ def _failed_probe(node: PodJson, *, has_quorum: bool) -> Problem:
 
 def _node_problems(node: PodJson, is_formed: bool, *, has_quorum: bool) -> Iterator[Problem]:
     name = node["name"] or node["address"]
-    is_member = bool(node.get("membership", "voter"))
+    is_member = bool(node["membership"])
     if not node["reachable"]:
         yield _failed_probe(node, has_quorum=has_quorum)
         return
@@ -425,20 +385,12 @@ def _node_problems(node: PodJson, is_formed: bool, *, has_quorum: bool) -> Itera
         if each["code"] not in _EXPLAINED_SEPARATELY:
             is_outage = each["severity"] == Severity.OUTAGE
             yield Problem(f"{name}: {each['message'].rstrip('.')}.", each["remedy"], is_outage)
-    if _has_space_low(node):
-        yield Problem(f"{name} has {SPACE_LOW_MESSAGE}.", SPACE_LOW.remedy)
     if is_formed and not is_member:
         action = "It may be joining. If this persists, its log gives the reason."
         yield Problem(f"{name} is running but is not a member of this cluster.", action)
     elif node["lag"] > _LAG_MAX:
         action = "It may be catching up. If the lag does not fall, check its disk and network."
         yield Problem(f"{name} is {node['lag']} entries behind.", action)
-
-
-def _has_space_low(node: PodJson) -> bool:
-    """Whether ``SPACE_LOW`` holds on a node, judging by the figures that nodes before 0.8.0 report too."""
-    is_short = bool(_message_of(node, _SPACE_SHORT))
-    return is_space_low(node.get("free_bytes"), node.get("volume_bytes", 0), is_short=is_short)
 
 
 def _differences(reachable: list[PodJson]) -> Iterator[Problem]:
@@ -448,7 +400,7 @@ def _differences(reachable: list[PodJson]) -> Iterator[Problem]:
             "Save a snapshot, and compare the digests in /pods. Restart the node that differs with an "
             "empty data directory, and keep its old one for a bug report.",
         )
-    versions = sorted({node["version"] for node in reachable if node.get("version")})
+    versions = sorted({node["version"] for node in reachable if node["version"]})
     if len(versions) > 1:
         yield Problem(
             f"The nodes run different versions: {', '.join(versions)}.",

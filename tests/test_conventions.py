@@ -210,7 +210,6 @@ def test_web_ui_does_not_branch_on_the_message_of_an_error() -> None:
 SPACE_READERS = {
     "space/": "the policy",
     "disk/": "guards below the policy",
-    "diagnosis.py": "earlier releases report only their free bytes",
     "cli/commands/status.py": "chooses a unit",
     "dns/truncation.py": "the free bytes of a packet",
 }

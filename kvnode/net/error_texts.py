@@ -194,17 +194,6 @@ def reports_yield(problem: str) -> bool:
     return "in favor of a second cluster" in problem
 
 
-def condition_code_of(problem: str) -> str:
-    """Return the code for the problem of a node before 0.7.0, if its diagnosis depends on the code."""
-    if problem.startswith("its data is corrupt"):  # the message contains a path
-        return "data_corrupt"
-    if reports_yield(problem):
-        return "cluster_yielded"
-    if "a second cluster runs on" in problem:
-        return "second_cluster"
-    return "space_short" if "volume" in problem else ""
-
-
 class Readiness(NamedTuple):
     """The content of a readiness probe's report."""
 

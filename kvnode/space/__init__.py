@@ -2,6 +2,7 @@
 
 - ``policy`` has the states, and decides what a node may do at each level of free space. Start there.
 - ``thresholds`` derives those levels, and the related amounts, from the reserve.
+- ``low_space`` declares the earlier notice to the operator.
 - ``monitor`` measures the free space, and tracks the state.
 - ``window`` limits the accepted entries that a measurement does not show yet.
 - ``strain`` detects a follower that receives more data than it has space to compact.

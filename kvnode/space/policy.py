@@ -3,7 +3,7 @@
 A failed write terminates the process (RC-8), and freeing space takes space: a delete is logged, and a
 compaction writes its output before it removes its input. A node therefore keeps a *reserve*, a quarter of its
 volume and at most 256 MiB. ``thresholds`` derives all levels from it. Other packages never read those levels;
-they call the methods of ``SpacePolicy``. The earlier notice to the operator, ``diagnosis.SPACE_LOW``,
+they call the methods of ``SpacePolicy``. The earlier notice to the operator, ``low_space.SPACE_LOW``,
 restricts nothing.
 
 Invariant: as space runs out, a node first gives up optional work, then writes that add data, and last the log

@@ -71,7 +71,7 @@ async def _view(cluster: ClusterAccess) -> Diagnosis:
         try:
             diagnosis = analyze(pods.json())
         except (ValueError, KeyError, TypeError):
-            pods = KvnodeError("the response is not from kvnode")
+            pods = KvnodeError("the response is not from a supported version of kvnode")
         else:
             return await _with_limits(cluster, diagnosis)
     if not isinstance(pods, KvnodeError):

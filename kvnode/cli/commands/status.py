@@ -80,11 +80,11 @@ async def _watch(cluster: ClusterAccess, interval_s: float, output: Output) -> N
 
 def traffic(before: Diagnosis, after: Diagnosis, elapsed_s: float) -> Traffic:
     """Return the traffic between two samples. A node that restarted in between is omitted."""
-    earlier = {node["node_id"]: node for node in before.nodes if node.get("latency")}
+    earlier = {node["node_id"]: node for node in before.nodes if node["latency"]}
     found: Traffic = {}
     for node in after.nodes:
         old = earlier.get(node["node_id"])
-        if old is None or not node.get("latency") or any(node[n] < old[n] for n in _COUNTERS):
+        if old is None or not node["latency"] or any(node[n] < old[n] for n in _COUNTERS):
             continue
         buckets = [
             (bound, count - old_count)
@@ -124,12 +124,12 @@ def as_text(found: Diagnosis, rates: Traffic | None = None) -> str:
             "voter": lambda node: str(is_voter(node)).lower(),
             "lag": lambda node: node["lag"] if node["reachable"] else _MISSING,
             "disk_free": _disk,
-            "version": lambda node: node.get("version") or _MISSING,
+            "version": lambda node: node["version"] or _MISSING,
         }
         if rates is not None:
             del columns["address"], columns["voter"]
-        elif any(node.get("build") for node in found.nodes):
-            columns["build"] = lambda node: node.get("build") or _MISSING
+        elif any(node["build"] for node in found.nodes):
+            columns["build"] = lambda node: node["build"] or _MISSING
         extra = [] if rates is None else [*(f"{name}/s" for name in _COUNTERS), *_QUANTILES]
         rows = [
             [cell(node) for cell in columns.values()]
@@ -180,8 +180,8 @@ def _role(node: PodJson) -> str:
 
 
 def _disk(node: PodJson) -> str:
-    free, size = node.get("free_bytes"), node.get("volume_bytes")
-    if free is None or not size:
+    free, size = node["free_bytes"], node["volume_bytes"]
+    if not size:
         return _MISSING
     amount = f"{free / 2**30:.1f} GiB" if free >= 2**30 else f"{free >> 20} MiB"
     return f"{amount} ({free / size:.0%})"

@@ -14,7 +14,7 @@ class ConditionJson(TypedDict):
 
 
 class PodJson(TypedDict):
-    """One node. ``replica.facade.PodStatus`` explains the fields. Earlier versions omit the optional ones."""
+    """One node. ``replica.facade.PodStatus`` explains the fields. Optional ones are absent if unknown."""
 
     address: str
     reachable: bool
@@ -29,20 +29,20 @@ class PodJson(TypedDict):
     keys: int
     digest_index: int
     digest: str
-    version: NotRequired[str]
-    level: NotRequired[int]
-    membership: NotRequired[str]
-    voters: NotRequired[int]
-    problem: NotRequired[str]
-    free_bytes: NotRequired[int]
-    volume_bytes: NotRequired[int]
-    reads: NotRequired[int]
-    writes: NotRequired[int]
-    errors: NotRequired[int]
-    latency: NotRequired[Sequence[tuple[float, int]]]
-    warning: NotRequired[str]
-    contact: NotRequired[str]
-    conditions: NotRequired[list[ConditionJson]]
-    build: NotRequired[str]
+    version: str
+    level: int
+    membership: str
+    voters: int
+    problem: str
+    free_bytes: int
+    volume_bytes: int
+    reads: int
+    writes: int
+    errors: int
+    latency: Sequence[tuple[float, int]]
+    warning: str
+    contact: str
+    conditions: list[ConditionJson]
+    build: str
     disconnected: NotRequired[Sequence[str]]
     last_backup: NotRequired[float]

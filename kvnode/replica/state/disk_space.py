@@ -8,7 +8,6 @@ from functools import partial
 from typing import Final
 
 from kvnode.conditions import Severity, declare
-from kvnode.diagnosis import FREE_SPACE, SPACE_LOW, SPACE_LOW_MESSAGE, is_space_low
 from kvnode.errors import KvnodeError
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
@@ -20,6 +19,7 @@ from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
 from kvnode.scheduling.steps import Job
 from kvnode.space.file_merger import FileMerger
+from kvnode.space.low_space import FREE_SPACE, SPACE_LOW, SPACE_LOW_MESSAGE, is_space_low
 from kvnode.space.monitor import DiskSpaceMonitor
 from kvnode.space.quarantine_cleanup import CommittedEntry, QuarantineCleaner
 from kvnode.space.reclaimer import Reclaimer, StoreUsage

@@ -28,6 +28,12 @@ CAUSES = {
 }
 
 
+def reporting(code: str) -> dict[str, Any]:
+    """Return the change that gives a node a problem."""
+    texts = {"message": "its message", "remedy": "Its remedy."}
+    return {"conditions": [{"code": code, "severity": "problem", **texts}]}
+
+
 def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
     """Return three healthy voters, of which n0 leads, with one set of changes each."""
     healthy = UNREACHABLE._replace(
@@ -52,10 +58,8 @@ def pods(*changes: dict[str, Any]) -> list[dict[str, Any]]:
         (pods({"role": "pre_candidate"}), "UNAVAILABLE", "although a majority"),
         (pods({"membership": "", "voters": 0})[:1], "UNAVAILABLE", "does not belong to a cluster"),
         (pods({}, {"lag": 5000}), "DEGRADED", "n1 is 5000 entries behind"),
-        (pods({"free_bytes": 2**20}), "DEGRADED", "less than 10%"),
-        (pods({"problem": "the volume is nearly full"}), "DEGRADED", "Grow the volume"),
+        (pods(reporting("space_low")), "DEGRADED", "n0: its message.\n  Its remedy."),
         (pods({"digest": "b"}), "DEGRADED", "data differs"),
-        (pods({"problem": "its data is corrupt (/volume/1.sst)"}), "DEGRADED", "Read its log"),
         (pods({"version": "2"}), "DEGRADED", "different versions: 1, 2"),
     ],
 )
@@ -80,7 +84,7 @@ def test_failed_probes_do_not_hide_a_working_quorum(error: str, advice: str) -> 
 @pytest.mark.parametrize(("error", "advice"), CAUSES.items())
 @pytest.mark.parametrize("role", ["leader", "pre_candidate"])
 def test_recovery_is_not_advised_if_the_others_may_run(error: str, advice: str, role: str) -> None:
-    """An earlier release, or a node without a leader, cannot report the leader's view."""
+    """A node without a leader cannot report the leader's view."""
     failed = DOWN | {"error": error}
     diagnosis = analyze(pods({"role": role}, failed, failed))
     assert bool(diagnosis.leader) == (role == "leader")
@@ -130,8 +134,8 @@ def test_voter_that_the_leader_does_not_hear_gives_no_tolerance() -> None:
         ({"disconnected": ["a removed voter"]}, 1),
         ({"lag": 5000}, 0),
         ({"lag": 500}, 1),
-        ({"problem": "the volume is full"}, 0),
-        ({"free_bytes": 2**20}, 1),
+        (reporting("space_short"), 0),
+        (reporting("space_low"), 1),
     ],
 )
 def test_only_connected_voters_that_store_entries_count(change, tolerance: int) -> None:
@@ -164,12 +168,6 @@ def test_build_column_appears_only_if_a_node_runs_an_image() -> None:
     headline, _, *rows = as_text(analyze(pods({"build": "abc"}, {"build": "def"}))).splitlines()
     assert headline.startswith("Healthy")
     assert [row.split()[-1] for row in rows] == ["build", "abc", "def", "-"]
-
-
-def test_nodes_of_an_earlier_release_are_shown_without_their_reports() -> None:
-    new = {"membership", "voters", "problem", "free_bytes", "volume_bytes", "latency", "contact"}
-    old = [{name: pod[name] for name in pod.keys() - new} for pod in pods()]
-    assert as_text(analyze(old)).startswith("Healthy: n0 is the leader, and 1 voter can fail")
 
 
 @pytest.mark.parametrize(

@@ -2,26 +2,17 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
-
 import pytest
 
-from kvnode.diagnosis import Problem, analyze, is_space_low
+from kvnode.diagnosis import Problem, analyze
 from kvnode.http.routes.operations.pods import as_document
+from kvnode.space.low_space import is_space_low
 from kvnode.store.commands.kv import KvSet
-from tests.support import released
 from tests.support.cluster import Completion, SimulatedCluster
 
 GIB = 1 << 30
 VOLUME = 20 * GIB
-LOW = Problem("n0 has less than 10% of its volume free.", "Grow it, or delete data.")
-HAS_PROBLEMS = """
-import json, sys
-from kvnode.diagnosis import analyze
-print(bool(analyze(json.load(sys.stdin)).problems))
-"""
+LOW = Problem("n0: it has less than 10% of its volume free.", "Grow it, or delete data.")
 
 
 @pytest.fixture
@@ -94,23 +85,3 @@ def test_shortage_replaces_low_space(cluster) -> None:
 def test_low_space_does_not_displace_another_problem(cluster) -> None:
     cluster.machines[0].replica.node.note_corruption("1.sst")
     assert "corrupt" in pods_with_free(cluster, GIB)[0]["problem"]
-
-
-def test_low_space_is_found_on_a_node_that_does_not_report_the_condition(cluster) -> None:
-    pods = [pod | {"conditions": [], "problem": ""} for pod in pods_with_free(cluster, GIB)]
-    assert analyze(pods).problems == [LOW]
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("free", "has_problems"), [(GIB, True), (3 * GIB, False)])
-def test_condition_does_not_change_the_verdict_of_0_7_0(cluster, free, has_problems) -> None:
-    new = pods_with_free(cluster, free)
-    old = [pod | {"conditions": [], "problem": ""} for pod in new]
-    for pods in (old, new):
-        verdict = subprocess.check_output(
-            [sys.executable, "-c", HAS_PROBLEMS],
-            input=json.dumps(pods),
-            env=released.ambient("0.7.0"),
-            text=True,
-        )
-        assert verdict == f"{has_problems}\n"
