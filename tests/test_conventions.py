@@ -201,7 +201,6 @@ def test_no_branch_on_the_message_of_an_error() -> None:
 def test_web_ui_does_not_branch_on_the_message_of_an_error() -> None:
     """``reasons.js`` gives each error a reason."""
     scripts = [path for path in (PACKAGE / "ui").glob("*.js") if ".min." not in path.name]
-    scripts.remove(PACKAGE / "ui/reasons.js")
     search = r"\b(message|What)\.(includes|startsWith|endsWith|match)\((?!\"\{\")"
     test = r"\.(test|exec)\([\w.]*(message|What)\)|\b(message|What) [!=]== \""
     assert found(f"{search}|{test}", scripts) == []

@@ -125,7 +125,7 @@ export async function apiRequest(method, path, { body, signal, token = secret(),
   if (node) $("node").textContent = `served by ${node}`;
   if (!response.ok && response.status !== 404) {
     const text = (await response.text()).trim() || response.headers.get("X-Kvnode-Reason") || "";
-    const reason = reasonOf(response, text);
+    const reason = reasonOf(response);
     if (isRead && (reason === "no_leader" || reason === "out_of_service")) drawStale(true);
     const lacks = response.status === 403 && response.headers.get("X-Kvnode-Lacks");
     const message = lacks ? `${text}: your token lacks ${lacks}.` : text || `The node returned HTTP ${response.status}.`;
@@ -139,7 +139,7 @@ export async function apiRequest(method, path, { body, signal, token = secret(),
 export async function getJson(path, query, token) {
   const response = await apiRequest(query ? "POST" : "GET", path, { body: JSON.stringify(query), token, isRead: true });
   if (response.ok) return response.json();
-  throw new Error("Not found. It may have been deleted, or the node may be running an older version.");
+  throw new Error("Not found. It may have been deleted.");
 }
 
 // --- keys -------------------------------------------------------------------------------------------

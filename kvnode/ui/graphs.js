@@ -88,9 +88,7 @@ export async function loadGraphs() {
   }
   try {
     const response = await apiRequest("GET", "api/activity");
-    if (!response.ok) {
-      throw new Error("This node's version does not keep them.");
-    }
+    if (!response.ok) throw new Error("The route was not found. A proxy may block it.");
     record(response.headers.get("X-Kvnode-Node") ?? "", await response.json());
     draw();
   } catch (error) {

@@ -11,18 +11,16 @@ export async function readCluster() {
   // Unlike the Raft configuration, this route is served however long the cluster has been without a leader.
   const { members, problems, warnings = [], notes = [], tolerance, leader: leaderName } = await getJson("api/cluster");
   for (const member of members) {
-    member.membership ??= member.role === "read-replica" ? "" : "voter"; // older versions omit it
     member.isVoter = member.membership === "voter";
-    member.up ??= member.reachable;
     if (!member.role) member.role = member.up ? "connected" : "unreachable";
     else if (member.membership === "learner") member.role = "learner";
     else member.role = ROLES[member.role] ?? member.role;
     member.name ||= member.address;
   }
-  const leader = members.find(({ role, name }) => role === "leader" && name === (leaderName ?? name));
+  const leader = members.find(({ role, name }) => role === "leader" && name === leaderName);
   const reachable = members.filter((member) => member.reachable);
   const up = members.filter((member) => member.up || member.reachable);
-  const voters = members[0]?.voters ?? members.filter(({ isVoter }) => isVoter).length;
+  const voters = members[0]?.voters ?? 0;
   const quorum = Math.floor(voters / 2) + 1;
   return {
     members,
@@ -33,7 +31,7 @@ export async function readCluster() {
     up,
     leader,
     quorum,
-    tolerance: tolerance ?? members.filter((member) => member.isVoter && member.up).length - quorum, // older versions omit it
+    tolerance: tolerance ?? members.filter((member) => member.isVoter && member.up).length - quorum, // 0.8.0 omits it
     differs: new Set(reachable.map(({ digest }) => digest).filter(Boolean)).size > 1,
   };
 }

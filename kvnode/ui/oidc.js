@@ -16,7 +16,7 @@ function take(name) {
 // The tab's old token may have expired, so these requests have none.
 async function post(route, fields) {
   const response = await apiRequest("POST", `../v1/acl/oidc/${route}`, { body: JSON.stringify(fields), token: "" });
-  if (!response.ok) throw new Error("this node runs an older version.");
+  if (!response.ok) throw new Error("the route was not found. A proxy may block it.");
   return response.json();
 }
 

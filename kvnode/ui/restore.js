@@ -1,7 +1,7 @@
 // @ts-check
 // Reads the steps of an undo, and writes them with compare-and-set. See also `undo-plan.js`.
 
-import { apiRequest, canBeWritten, keyPath } from "./api.js";
+import { apiRequest, canBeWritten, getJson, keyPath } from "./api.js";
 import { counted } from "./dom.js";
 import { decodeBase64 } from "./encoding.js";
 import { allowed } from "./permissions.js";
@@ -21,7 +21,6 @@ import { failureOf, pagesOfChanges } from "./writes.js";
  * @property {string} problem The error that ended the work, or empty.
  */
 
-export const TRANSACTION = { Keys: 128, Bytes: 512 * 1024 }; // the default limits
 const ITEM_BYTES = 120; // the JSON around a key and its value
 
 let running = 0;
@@ -87,19 +86,13 @@ export async function readUndo(prefix, index, { progress, signal } = {}) {
 }
 
 /**
- * Returns the limits of one atomic write. Until an upgrade is finalized, transactions stand in for
- * batches.
+ * Returns the limits of one atomic write.
  * @returns {Promise<Limits>}
  */
-export async function readLimits() {
-  const response = await apiRequest("GET", "../batch");
-  const limits = response.ok && (await response.json());
-  return limits?.Keys ? limits : TRANSACTION;
-}
+export const readLimits = () => getJson("../batch");
 
 /**
- * Groups steps into requests, in their order. Transactions have no TTLs, so a key with one is then
- * written alone.
+ * Groups steps into requests, in their order.
  * @param {Step[]} steps
  * @param {Limits} limits
  */
@@ -108,10 +101,7 @@ export function batchesOf(steps, limits) {
   const batches = [];
   let freeBytes = 0;
   for (const step of steps) {
-    const isAlone = step.before?.TTL && limits === TRANSACTION;
-    const bytes = isAlone
-      ? Infinity
-      : ITEM_BYTES + 3 * step.key.length + (step.before?.Value?.length ?? 0);
+    const bytes = ITEM_BYTES + 3 * step.key.length + (step.before?.Value?.length ?? 0);
     const batch = batches.at(-1);
     if (batch && batch.length < limits.Keys && bytes <= freeBytes) batch.push(step);
     else {
@@ -141,39 +131,27 @@ async function writeOne(step) {
   return (await response.text()).trim() === "true";
 }
 
-/**
- * @param {Step} step
- * @param {boolean} isTransaction
- */
-function itemOf(step, isTransaction) {
+/** @param {Step} step */
+function itemOf(step) {
   const { key, before } = step;
-  const item = {
-    Key: key,
-    Index: indexOf(step),
-    ...(before && { Value: before.Value ?? "", Flags: before.Flags, TTL: before.TTL || undefined }),
-  };
-  return isTransaction
-    ? { KV: { ...item, Verb: before ? "cas" : "delete-cas" } }
-    : { ...item, ...(!before && { Delete: true }) };
+  const item = { Key: key, Index: indexOf(step) };
+  if (!before) return { ...item, Delete: true };
+  return { ...item, Value: before.Value ?? "", Flags: before.Flags, TTL: before.TTL || undefined };
 }
 
 /**
  * Writes a batch atomically. If keys have changed concurrently, it writes nothing and returns their
  * steps.
  * @param {Step[]} batch
- * @param {boolean} isTransaction
  */
-async function write(batch, isTransaction) {
+async function write(batch) {
   if (batch.length === 1 && canBeWritten(batch[0].key)) {
     return (await writeOne(batch[0])) ? [] : batch;
   }
-  const body = JSON.stringify(batch.map((step) => itemOf(step, isTransaction))).replace(
-    /"Flags":"(\d+)"/g,
-    '"Flags":$1',
-  );
+  const body = JSON.stringify(batch.map(itemOf)).replace(/"Flags":"(\d+)"/g, '"Flags":$1');
   try {
-    const { ok } = await apiRequest("PUT", isTransaction ? "../v1/txn" : "../batch", { body });
-    if (!ok) throw new Error("The node is running an older version. Try again.");
+    const { ok } = await apiRequest("PUT", "../batch", { body });
+    if (!ok) throw new Error("/batch was not found. A proxy may block it.");
     return [];
   } catch (error) {
     const { status, message, reason } = failureOf(error);
@@ -201,17 +179,13 @@ export async function applySteps(steps, limits, { skipsRaces, progress, signal }
     const batch = waiting.pop();
     if (!batch) break;
     try {
-      const raced = new Set(await write(batch, limits === TRANSACTION));
+      const raced = new Set(await write(batch));
       effect.raced.push(...raced);
       if (!raced.size) for (const { before } of batch) effect[before ? "restored" : "deleted"] += 1;
       else if (raced.size < batch.length) waiting.push(batch.filter((step) => !raced.has(step)));
       progress?.(effect.restored + effect.deleted);
     } catch (error) {
-      const { status, message } = failureOf(error);
-      // A node may be configured for smaller transactions.
-      if (status === 413 && limits === TRANSACTION && batch.length > 1) {
-        waiting.push(batch.splice(batch.length >> 1), batch);
-      } else effect.problem = message;
+      effect.problem = failureOf(error).message;
     }
   }
   running -= 1;

@@ -3,7 +3,7 @@
 
 import { $, changed, element } from "./dom.js";
 import { may } from "./permissions.js";
-import { applySteps, readLimits, readUndo, TRANSACTION } from "./restore.js";
+import { applySteps, readLimits, readUndo } from "./restore.js";
 import { drawReview, resetKeys, showMoreKeys } from "./review-view.js";
 import { CHANGED_AGAIN, isOpen, planUndo } from "./undo-plan.js";
 import { failureOf } from "./writes.js";
@@ -27,7 +27,8 @@ export class Review {
   /** @type {Choices} */
   choices = { onConflict: "", revivesExpired: false };
   acceptsSplitMove = false;
-  limits = TRANSACTION;
+  /** Read together with the steps. */
+  limits = { Keys: 0, Bytes: 0 };
   /** @type {{ phase: "reading" | "checking" | "writing", done: number, total: number } | null} */
   progress = null;
   /** @type {{ effect: Effect, skipped: Skipped[] } | null} */

@@ -45,7 +45,7 @@ async function searchValues(level, wanted, hits, signal) {
   const lines = new Map();
   for (let [after, missed] = ["", 0]; after !== null && hits.length < FOUND_MAX;) {
     const response = await apiRequest("GET", path + (after && `&after=${after}`), { signal });
-    if (!response.ok) throw new Error("this node is running an older version.");
+    if (!response.ok) throw new Error("/search/ was not found. A proxy may block it.");
     for (const { Key, Lines: [line] } of await response.json()) {
       if (line) hits.push(Key);
       else missed += 1;

@@ -77,7 +77,7 @@ export async function loadAccess() {
   try {
     await loadPermissions();
     if (hasAcls() && secret()) token ??= await getJson("../v1/acl/token/self?stale");
-    if (token) prefixes ??= await getJson("api/folders?stale").catch(() => null); // older nodes lack the route
+    if (token) prefixes ??= await getJson("api/folders?stale").catch(() => null); // signing in works without them
   } catch (error) {
     isOutage = isUnconfirmed(error);
     if (isUnknownToken(error) && secret()) {

@@ -50,7 +50,7 @@ export async function drawTimes() {
     const asked = unknown.slice(0, INDEXES_MAX);
     try {
       const response = await apiRequest("GET", `../times?indexes=${asked}`);
-      const times = response.ok ? await response.json() : {}; // older versions do not have this endpoint
+      const times = response.ok ? await response.json() : {}; // a proxy may block the route
       for (const index of asked) known.set(index, times[index] ? new Date(times[index]) : null);
     } catch {
       return; // other requests will report the failure

@@ -83,13 +83,7 @@ export const failureOf = (error) => (error instanceof Error ? error : new Error(
  */
 async function readLog(prefix, query, signal) {
   const response = await apiRequest("GET", `${routePath("log", prefix)}?${query}`, { signal });
-  if (!response.ok) {
-    throw new Error("This node is running an older version, which cannot list changes.");
-  }
-  // During an upgrade, the page and its data can come from different versions.
-  if (/until|author|kind/.test(response.headers.get("X-Kvnode-Ignored-Parameters") ?? "")) {
-    throw new Error("This node is running an older version, which cannot filter changes.");
-  }
+  if (!response.ok) throw new Error("/log/ was not found. A proxy may block it.");
   const json = (await response.text()).replace(/"Flags":(\d+)/g, '"Flags":"$1"');
   return { ...JSON.parse(json), next: response.headers.get("X-Kvnode-Next-After") };
 }

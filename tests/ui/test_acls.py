@@ -83,7 +83,9 @@ async def test_sign_in_opens_the_link_and_applies_only_to_its_tab(
 _UNCONFIRMED_ACLS = """
 const send = window.fetch;
 window.fetch = async (path, options) => (/[?&]stale/.test(path)
-  ? new Response("No cluster leader has confirmed this node's ACLs", { status: 500 }) : send(path, options));
+  ? new Response("No cluster leader has confirmed this node's ACLs", {
+    status: 500, headers: { "X-Kvnode-Error-Reason": "acls_unconfirmed" },
+  }) : send(path, options));
 """
 """Rejects stale reads, as a node with ACLs does after 31 s without a leader."""
 

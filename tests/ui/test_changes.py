@@ -195,15 +195,7 @@ async def test_changes_are_folded_and_filtered(site: Site) -> None:
     await tab.open(f"{site.url}/ui/#changes/{site.prefix}?until=2020-01-01T00:00:00Z")
     await tab.until("document.getElementById('changes-until').value === '2020-01-01T09:00'")
     await site.wait_for_text("No changes match these filters.")
-
-    await tab.run("""{
-      const send = window.fetch;
-      const headers = { "X-Kvnode-Ignored-Parameters": "until, fold" };
-      window.fetch = async (path, options) =>
-        path.startsWith("../log/") ? Response.json({}, { headers }) : send(path, options);
-    }""")
     await tab.click("#changes-apply")
-    await site.wait_for_text("older version, which cannot filter")
     assert (await tab.run("location.hash")).endswith(quote("2020-01-01T00:00:00.000Z"))
     await tab.open("about:blank")
 
