@@ -74,6 +74,7 @@ class ConfigCopy:
             Path(temporary).unlink(missing_ok=True)
 
     def _locate(self, bases: Sequence[URL]) -> tuple[Path, list[str]]:
+        # A change of ``display_url`` would rename the files, and so lose the existing copies.
         identity = [self._prefix, *sorted(set(map(display_url, bases)))]
         digest = hashlib.sha256(json.dumps(identity).encode()).hexdigest()
         return self._directory / f"kvnode-config-{digest[:32]}.json", identity
