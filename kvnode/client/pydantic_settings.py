@@ -1,12 +1,11 @@
 """A settings source for the package pydantic-settings.
 
-A key directly under the prefix is read by pydantic-settings, as a variable from a ``.env`` file would be.
-Folders are converted here, to the mappings and lists of the YAML, TOML or JSON file that was imported.
+A key directly under the prefix, or with a field's alias as its name, is read by pydantic-settings like a
+variable. Folders are converted here, to the mappings and lists of the file that was imported.
 """
 
 from __future__ import annotations
 
-import copy
 import json
 from collections.abc import Mapping
 from contextlib import nullcontext, suppress
@@ -32,7 +31,7 @@ from kvnode.formats.trees import (
 )
 
 try:
-    from pydantic import PydanticUserError, TypeAdapter, create_model
+    from pydantic import PydanticUserError, TypeAdapter
     from pydantic.fields import FieldInfo
     from pydantic_settings import BaseSettings, EnvSettingsSource
 
@@ -54,7 +53,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
 
     Under the prefix ``shop/``, the key ``shop/workers`` sets the field ``workers``, ``shop/db/host`` the
     nested field ``db.host``, and ``shop/hosts/0`` a list item. Lists and dictionaries can also be JSON. Keys
-    may use the class's ``env_prefix`` and ``env_nested_delimiter``.
+    may use the class's ``env_prefix`` and ``env_nested_delimiter``, and an alias may contain slashes.
     """
 
     def __init__(
@@ -93,6 +92,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
             ]
         )
         self._typed, self._keep_case = typed, keep_case
+        self._field_names = [name for name, _ in Expected.of(settings_cls).fields()]
         super().__init__(settings_cls)
 
     def __call__(self) -> dict[str, Any]:
@@ -109,63 +109,34 @@ class KvnodeSettingsSource(EnvSettingsSource):
                 # Keep a value that pydantic-settings, or a subclass, has parsed or taken from another key.
                 entries = [
                     (path, item)
-                    for path, item in entries
-                    if not _is_variable(item) or _text(item) == variables.get(name)
+                    for path, item in _without_stray_folder(entries, expected)
+                    if path or not self._is_variable(item) or _text(item) == variables.get(name)
                 ]
             elif self._is_variable_of_field(name):
                 continue
             if entries and expected.kinds:
                 result[name] = merge(variables.get(name), self._convert(entries, expected))
-        with suppress(ValueError):  # the keys cannot be read as variables
-            self._reconcile(result, settings)
         return result
 
-    def _reconcile(self, result: dict[str, Any], settings: Expected) -> None:
-        """Compare with version 0.3.0, which read all keys as variables with the delimiter ``/``.
-
-        Its value fills a field that has no valid one otherwise, as with the alias ``cache/url``.
-        """
-        flat, values = copy.copy(self), {item.key: _text(item) for item in self._items}
-        flat.env_prefix, flat.env_nested_delimiter = "", "/"
-        flat.env_vars = _SOURCES.parse_env_vars(
-            values, self.case_sensitive, False, self.env_parse_none_str
-        )
-        earlier = settings.with_lists(EnvSettingsSource.__call__(flat))
-        for own, field in self.settings_cls.model_fields.items():
-            names = {name for name, each in settings.fields() if each.field is field}
-            if all(earlier.get(name, ...) == result.get(name, ...) for name in names):
-                continue
-            old, new = (self._validate(own, field, each) for each in (earlier, result))
-            if old and not new:
-                result.update({name: earlier[name] for name in names & earlier.keys()})
-            elif old and old != new and self._typed is None and self._keep_case is None:
-                LOG.warning(
-                    "the field %s has another value than with kvnode 0.3.0; check it, and pass typed= to "
-                    "KvnodeSettingsSource to confirm", own,
-                )  # fmt: skip
-
-    def _validate(self, name: str, field: FieldInfo, values: dict[str, Any]) -> list[Any]:
-        """Return a list with a field's value, or an empty one if it is missing or invalid."""
-        with suppress(Exception):  # the application's validators can raise anything
-            definition: Any = {
-                "__config__": self.config | {"extra": "ignore"},
-                name: (field.annotation, field),
-            }
-            model = create_model("Field", **definition).model_validate(values)
-            return [getattr(model, name) for name in model.model_fields_set]
-        return []
-
     def _load_env_vars(self) -> Mapping[str, str | None]:
-        variables = {i.key: _text(i) for i in self._items if _is_variable(i)}
+        variables = {i.key: _text(i) for i in self._items if self._is_variable(i)}
         return dict(
             _SOURCES.parse_env_vars(variables, self.case_sensitive, False, self.env_parse_none_str)
         )
 
+    def _is_variable(self, item: Item) -> bool:
+        """Whether pydantic-settings reads a key: one outside any folder, or an alias like ``cache/url``."""
+        if is_placeholder(item):
+            return False
+        is_field = self._fold(item.key) in map(self._fold, self._field_names)
+        return is_field or "/" not in unescape(item.key)
+
     def _is_variable_of_field(self, name: str) -> bool:
         name = self._fold(name).removeprefix(self._fold(self.env_prefix))
         delimiter = self.env_nested_delimiter or "/"
-        fields = Expected.of(self.settings_cls).fields()
-        return any((name + delimiter).startswith(self._fold(own) + delimiter) for own, _ in fields)
+        return any(
+            (name + delimiter).startswith(self._fold(own) + delimiter) for own in self._field_names
+        )
 
     def _fold(self, name: str) -> str:
         return name if self.case_sensitive else name.lower()
@@ -197,12 +168,26 @@ class KvnodeSettingsSource(EnvSettingsSource):
                 or self._key(name, is_read=bool(other.kinds))
             )
             groups.setdefault(name, []).append((rest, item))
+        for alias, expected in fields:
+            if "/" in alias and (found := self._under_alias(entries, alias, expected)):
+                groups.setdefault(alias, []).extend(found)
         return {
             name: (Expected.any_of([each for own, each in fields if own == name] or [other]), group)
             for name, group in groups.items()
         }
 
+    def _under_alias(self, entries: _Entries, alias: str, expected: Expected) -> _Entries:
+        """Return the keys of an alias such as ``cache/url``. They may also belong to a field ``cache``."""
+        steps, takes_folder = alias.count("/") + 1, expected.takes_list or expected.takes_mapping
+        return [
+            (path[steps:], item)
+            for path, item in entries
+            if (len(path) == steps or (takes_folder and len(path) > steps))
+            and self._fold("/".join(name for name, _ in path[:steps])) == self._fold(alias)
+        ]
+
     def _convert(self, entries: _Entries, expected: Expected) -> Any:
+        entries = _without_stray_folder(entries, expected)
         own = next(
             (self._leaf(item, expected) for path, item in reversed(entries) if not path), None
         )
@@ -210,11 +195,10 @@ class KvnodeSettingsSource(EnvSettingsSource):
             return own
         children = self._children(entries, expected)
         numbers = [str(number) for number in range(len(children))]
-        is_open = Any in expected.kinds or JSON in expected.kinds
-        may_be_mapping = expected.takes_mapping or is_open
+        may_be_mapping = expected.takes_mapping or expected.is_open
         if (
             children.keys() == set(numbers)
-            and (expected.takes_list or is_open)
+            and (expected.takes_list or expected.is_open)
             and not (may_be_mapping and any(path[0][1] for path, _ in entries))
         ):
             return [
@@ -228,7 +212,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
         kinds, text, scalar = expected.kinds, _text(item), value_of(item, typed=True)
         if isinstance(scalar, CapitalizedBoolean):
             scalar = scalar.lower() == "true"
-        is_open = Any in kinds or JSON in kinds
+        is_open = expected.is_open
         if text == self.env_parse_none_str:
             return None
         if is_placeholder(item) and (
@@ -277,8 +261,15 @@ class KvnodeSettingsSource(EnvSettingsSource):
         return text
 
 
-def _is_variable(item: Item) -> bool:
-    return "/" not in unescape(item.key) and not is_placeholder(item)
+def _without_stray_folder(entries: _Entries, expected: Expected) -> _Entries:
+    """Omit a folder that has the name of a key, if the key's type cannot hold that folder."""
+    names = {path[0][0] for path, _ in entries if path}
+    is_list = expected.takes_list and names == {str(number) for number in range(len(names))}
+    if is_list or expected.takes_mapping or expected.is_open:
+        return entries
+    # A list of "null" counts as unset, so without the folder the field would silently get its default.
+    unset = b"null" if expected.takes_list else None
+    return [(path, item) for path, item in entries if not path and item.value != unset] or entries
 
 
 def _text(item: Item) -> str:

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum
-from types import GenericAlias, NoneType, UnionType
+from types import GenericAlias, UnionType
 from typing import Annotated, Any, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from pydantic import AliasChoices, AliasPath, Json, RootModel
@@ -64,6 +64,11 @@ class Expected(NamedTuple):
         """Whether one of the types is a mapping or has named fields."""
         return any((is_a(k, Mapping) or _fields(k)) and not _is_sequence(k) for k in self.kinds)
 
+    @property
+    def is_open(self) -> bool:
+        """Whether any value fits."""
+        return Any in self.kinds or JSON in self.kinds
+
     def item(self, position: int) -> Expected:
         """Return the types of a sequence's item."""
         items = [kind for kind in self.kinds if kind in (Any, JSON)]
@@ -86,25 +91,6 @@ class Expected(NamedTuple):
             elif _config(kind).get("extra") == "allow":
                 values.append(Any)
         return self.any_of(map(self.of, values))
-
-    def with_lists(self, value: Any) -> Any:
-        """Turn numbered keys into lists, and empty strings into None, where only these fit."""
-        kinds = self.kinds
-        if not isinstance(value, dict):
-            is_null = (
-                value == "" and NoneType in kinds and not any(k in kinds for k in (str, bytes, Any))
-            )
-            return None if is_null else value
-        if (
-            self.takes_list
-            and not self.takes_mapping
-            and value.keys() == {*map(str, range(len(value)))}
-        ):
-            return [
-                self.item(number).with_lists(value[str(number)]) for number in range(len(value))
-            ]
-        fields, other = {name.lower(): each for name, each in self.fields()}, self.value()
-        return {k: fields.get(str(k).lower(), other).with_lists(v) for k, v in value.items()}
 
     def fields(self) -> Iterator[tuple[str, Expected]]:
         """Yield each name under which a field accepts input, with its types."""

@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
-import functools
 import json
-import logging
-import runpy
 from typing import Any
-from unittest import mock
 
 import pytest
-from hypothesis import HealthCheck, example, given
-from hypothesis import settings as profile
-from hypothesis import strategies as st
 
 from kvnode.client import SyncKvnodeClient
 from kvnode.formats import read
-from tests.support import released
 
 
 @pytest.mark.slow  # pydantic is slow to import
@@ -69,73 +61,85 @@ def test_lists_and_nulls_of_an_imported_file_are_restored() -> None:
     assert shop(**KvnodeSettingsSource(shop, dict(sorted(keys.items())))()).model_dump() == expected
 
 
-@functools.cache
-def released_source(version: str) -> Any:
-    path = released.tree(version) / "kvnode/client/pydantic_settings.py"
-    return runpy.run_path(str(path))["KvnodeSettingsSource"]
-
-
-KINDS = [
-    str,
-    int,
-    bool,
-    str | None,
-    int | None,
-    Any,
-    list[int],
-    dict,
-    dict[str, Any],
-    dict[str, list[str]],
-]
-KEYS = [
-    "cache",
-    "cache/url",
-    "Cache/URL",
-    "cache/0",
-    "cache/0/url",
-    "cache/url/0",
-    "cache__url",
-    "app_cache",
-]
-CONFIGS = [{}, {"case_sensitive": True}, {"env_prefix": "app_"}, {"env_nested_max_split": 1}]
-
-
-@pytest.mark.slow
-@profile(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
-@given(
-    st.sampled_from(KINDS),
-    st.sampled_from([None, "cache/url", "CACHE/URL", "cache__url"]),
-    st.sampled_from(CONFIGS),
-    st.dictionaries(
-        st.sampled_from(KEYS),
-        st.sampled_from(["", "x", "1", "true", "[1]", "{}"]),
-        min_size=1,
-        max_size=2,
-    ),
-)
-@example(str, "cache/url", {}, {"cache/url": "x"})
-@example(dict[str, Any], None, {}, {"cache/0/url": "[1]"})
-def test_field_has_the_value_of_the_latest_release_that_filled_it(
-    kind: Any, alias: str | None, config: dict[str, Any], keys: dict[str, str]
-) -> None:
+def filled(fields: dict[str, Any], keys: dict[str, str], **config: Any) -> dict[str, Any]:
+    """Return the fields that some keys set. Each field is a type and an alias, and defaults to None."""
     base = pytest.importorskip("pydantic_settings").BaseSettings
     from pydantic import Field
 
     from kvnode.client.pydantic_settings import KvnodeSettingsSource
 
-    members = {"__annotations__": {"cache": kind}, "model_config": config, "__module__": __name__}
-    model = type("Model", (base,), members | {"cache": Field(validation_alias=alias)})
+    members = {name: Field(None, validation_alias=alias) for name, (_, alias) in fields.items()}
+    kinds = {name: kind for name, (kind, _) in fields.items()}
+    config["validate_default"] = False
+    members |= {"__annotations__": kinds, "model_config": config, "__module__": __name__}
+    model = type("Model", (base,), members)
+    return model(**KvnodeSettingsSource(model, keys)()).model_dump(exclude_unset=True)
 
-    def values(source: Any) -> list[Any]:
-        try:
-            return [model(**source(model, keys)()).cache]
-        except ValueError:
-            return []
 
-    old, new = values(released_source("0.3.0")), values(released_source("0.4.0"))
-    with mock.patch.object(logging.getLogger("kvnode.client"), "warning") as warning:
-        current = values(KvnodeSettingsSource)
-    if old or new:
-        assert current == (new or old)
-    if old:
-        assert ("0.3.0" in str(warning.mock_calls)) == (current != old)
+@pytest.mark.slow
+@pytest.mark.parametrize("config", [{}, {"env_prefix": "app_"}, {"env_nested_delimiter": "/"}])
+@pytest.mark.parametrize(
+    ("kind", "keys", "value"),
+    [
+        (str, {"cache/url": "x"}, "x"),
+        (str, {"Cache/URL": "x"}, "x"),
+        (str, {"cache/url": "x", "cache/url/timeout": "5"}, "x"),
+        (int | None, {"cache/url": ""}, None),
+        (list[int], {"cache/url": "[1]"}, [1]),
+        (list[int], {"cache/url/0": "1", "cache/url/1": "2"}, [1, 2]),
+        (dict[str, int], {"cache/url/a": "1", "cache/other": "2"}, {"a": 1}),
+    ],
+)
+def test_alias_with_a_slash_is_filled(kind, keys, value, config, caplog) -> None:
+    assert filled({"url": (kind, "cache/url")}, keys, **config) == {"url": value}
+    assert not caplog.records
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", ["cache", "cache/urls", "cache/url/a", "a/cache/url", "Cache/URL"])
+def test_alias_with_a_slash_ignores_other_keys(key: str) -> None:
+    assert filled({"url": (str, "cache/url")}, {key: "x"}, case_sensitive=True) == {}
+
+
+@pytest.mark.slow
+def test_key_fills_both_its_alias_and_the_field_of_its_folder() -> None:
+    fields = {"url": (str, "cache/url"), "cache": (dict[str, str], None)}
+    assert filled(fields, {"cache/url": "x"}) == {"url": "x", "cache": {"url": "x"}}
+
+
+@pytest.mark.slow
+def test_json_under_an_alias_matches_names_in_any_case() -> None:
+    pydantic = pytest.importorskip("pydantic")
+    server = pydantic.create_model("Server", host=(str, pydantic.Field("", alias="HOST")))
+    found = filled({"db": (server, "db/main")}, {"db/main": '{"host": "x"}'})
+    assert found == {"db": {"host": "x"}}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "keys", "value"),
+    [
+        (int, {"a": "1", "a/old": "2"}, 1),
+        (list[int], {"a": "[1]", "a/old": "2"}, [1]),
+        (list[int], {"a/0": "1", "a/0/old": "2"}, [1]),
+        (list[int], {"a": "[1]", "a/0": "2"}, [2]),
+        (dict[str, int], {"a": '{"b": 1}', "a/c": "2"}, {"b": 1, "c": 2}),
+    ],
+)
+def test_folder_beside_a_key_is_ignored_only_if_the_type_cannot_hold_it(kind, keys, value) -> None:
+    assert filled({"a": (kind, None)}, keys) == {"a": value}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("alias", "keys"), [("cache/size", {"cache/size": "x"}), (None, {"size/a": "1"})]
+)
+def test_invalid_value_is_an_error_and_not_the_default(alias, keys) -> None:
+    with pytest.raises(ValueError, match="valid integer"):
+        filled({"size": (int, alias)}, keys)
+
+
+@pytest.mark.slow
+def test_folder_that_is_not_a_list_is_an_error_beside_null() -> None:
+    with pytest.raises(ValueError, match="valid list"):
+        filled({"a": (list[int], None)}, {"a": "null", "a/b": "1"})
