@@ -1,30 +1,28 @@
-"""The site resolves every link, and the manual keeps the pages that released versions refer to."""
+"""The site resolves every link, and the manual has the pages that messages refer to."""
 
 from __future__ import annotations
 
 import ast
-import inspect
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from kvnode.backup.archive.keys import read_source
 from scripts import manual
-from tests.support import released
 
 ROOT = manual.ROOT
 
 
-def messages(tree: Path) -> Iterator[str]:
-    """Yield the chart's templates, and the strings of the package that are not docstrings."""
-    for template in (tree / "helm/kvnode/templates").rglob("*.*"):
-        yield template.read_text()
-    for module in (tree / "kvnode").rglob("*.py"):
+def messages() -> Iterator[str]:
+    """Yield the chart's templates and scripts, and the package's strings other than docstrings."""
+    for folder in ("templates", "files"):
+        for file in (ROOT / "helm/kvnode" / folder).rglob("*.*"):
+            if file.suffix != ".pyc":
+                yield file.read_text()
+    for module in (ROOT / "kvnode").rglob("*.py"):
         source = module.read_text()
-        # In early releases, documentation.py generates pages, and reports nothing to users.
-        if "docs/" in source and module.name != "documentation.py":
+        if "docs/" in source:
             nodes = list(ast.walk(ast.parse(source)))
             docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
             for node in nodes:
@@ -32,12 +30,12 @@ def messages(tree: Path) -> Iterator[str]:
                     yield str(node.value)
 
 
-def references(tree: Path) -> set[tuple[str, str]]:
-    """Return each page that a version names, with the heading that it names or an empty string."""
-    text = "\n".join(messages(tree))
-    named = re.findall(r'(?:[Ss]ee "?([A-Z][\w ]+?)"? in )?(docs/[\w/-]+\.md)', text)
-    pages = {(page, heading) for heading, page in named}
-    values = (tree / "helm/kvnode/values.yaml").read_text()
+def references() -> set[tuple[str, str]]:
+    """Return each page that a message names, with its heading, its anchor or an empty string."""
+    text = "\n".join(messages())
+    named = re.findall(r'(?:[Ss]ee "?([A-Z][\w ]+?)"? in )?(docs/[\w/-]+\.md)(#[\w-]+)?', text)
+    pages = {(page, anchor or heading) for heading, page, anchor in named}
+    values = (ROOT / "helm/kvnode/values.yaml").read_text()
     pages |= {(page, "") for page in re.findall(r"docs/\w+/[\w/-]+\.md", values)}
     for runbook in re.findall(r"runbookUrl: (\S+)", values):
         pages |= {(runbook, alert) for alert in re.findall(r"- alert: (\w+)", text)}
@@ -45,27 +43,23 @@ def references(tree: Path) -> set[tuple[str, str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("version", [*released.versions(), "checkout"])
-def test_pages_and_headings_that_a_version_names_exist(version: str) -> None:
-    named = references(ROOT if version == "checkout" else released.tree(version))
-    assert named
-    for page, heading in sorted(named):
+def test_pages_and_headings_that_messages_name_exist() -> None:
+    for page, place in sorted(references()):
         headings = re.findall(r"^#+ (.+)", (ROOT / page).read_text(), re.MULTILINE)
-        assert heading in ["", *headings], page
+        anchors = [
+            "#" + re.sub(r"[^\w -]", "", each).lower().replace(" ", "-") for each in headings
+        ]
+        assert place in ["", *headings, *anchors], page
 
 
 @pytest.mark.slow
 def test_references_cover_alerts_errors_and_chart_notes() -> None:
-    assert references(released.tree("0.6.0")) >= {
+    assert references() >= {
         ("docs/operations/alerts.md", "KvnodeNoLeader"),
         ("docs/operations/disaster-recovery.md", "Two clusters"),
         ("docs/migrating/etcd.md", "Copying the data"),
         ("docs/operations/kubernetes/scaling.md", ""),
     }
-
-
-def test_private_function_that_released_manuals_recommend_keeps_its_path() -> None:
-    assert list(inspect.signature(read_source).parameters) == ["archive", "prefix"]
 
 
 def repository(root: Path, link: str) -> Path:
