@@ -7,8 +7,8 @@ for some time, the leader writes that level to the log (``kvnode.replica.members
 it is in effect from that entry on. Level 0 is version 0.1.0, which predates feature levels.
 
 A node serves only at the level of the previous release (``LEVEL_FLOOR``) or above, and refuses peers that do
-not support it (``kvnode.replica.membership.operation.level_floor``). Code that creates entries or talks to peers may
-therefore assume the floor. Code that applies entries or reads stored data must handle every level.
+not support it (``kvnode.replica.membership.operation.level_floor``). Code that creates entries or talks to
+peers may therefore assume the floor. Code that applies entries or reads stored data must handle every level.
 
 To add a feature:
 

@@ -31,7 +31,7 @@ class Dispatch:
         lock_delays: LockDelays,
     ) -> None:
         pending = requests.pending
-        self._level_floor = membership.operation.level_floor
+        self._level_floor = requests.level_floor
         level_error = members.upgrade.level_error
         self.precomputer = Precomputer(
             node, lambda: storage.applier.is_busy or not node.life.may_apply
