@@ -18,6 +18,7 @@ class FakeLeaderClock(LeaderClock):
         self.node = SimpleNamespace(
             is_leader=True,
             is_volume_full=False,
+            is_below_floor=False,
             raft=self.raft,
             scheduler=SimpleNamespace(time=time),
             store=SimpleNamespace(applied_index=0),

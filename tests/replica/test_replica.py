@@ -428,6 +428,7 @@ def test_read_in_the_core_fails_at_shutdown(cluster: SimulatedCluster) -> None:
 
 def test_forwarded_write_has_an_unknown_outcome_at_shutdown(cluster: SimulatedCluster) -> None:
     leader, n1, _ = cluster.machines
+    cluster.until(n1.replica.store.level)
     leader.clock.pause()
     cluster.run(0.01)
     completion = n1.write(b"k")

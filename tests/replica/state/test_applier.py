@@ -144,6 +144,8 @@ def test_snapshot_abandons_the_entries_in_progress() -> None:
     assert meta.last.index == store.applied_index
     receiver, hello = victim.replica.storage.receiver, leader.transport.hello
     in_progress, victim.worker.held, victim.worker.hold = victim.worker.held, [], False
+    offer = victim.serve(hello, "offer_snapshot", (raft.term, *meta.last, 1))
+    cluster.until(lambda: offer.calls)
     assert receiver.begin(hello, raft.term, meta)
     for chunk in store.dump():
         receiver.chunk(hello, chunk, lambda _error: None)

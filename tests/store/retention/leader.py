@@ -31,6 +31,7 @@ class Leader:
             rejects_new_data=False,
             is_leader=True,
             is_volume_full=False,
+            is_below_floor=False,
             volume=SimpleNamespace(thresholds=Thresholds(RESERVE)),
             trace=lambda _event, _fields: None,
             raft=SimpleNamespace(role=Role.LEADER, is_transferring=False),

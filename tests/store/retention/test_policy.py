@@ -6,9 +6,10 @@ import pytest
 
 from kvnode.config import Config
 from kvnode.errors import Compacted
+from kvnode.feature_levels import LEVEL_FLOOR
 from kvnode.store.commands import history
 from kvnode.store.commands.cluster import RaiseLevel
-from kvnode.store.commands.history import Position
+from kvnode.store.commands.history import Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.encoding.retention import read_samples
@@ -196,11 +197,15 @@ def test_small_shortage_evicts_only_as_many_retained_changes_as_needed(leader):
 
 def test_retention_starts_at_finalization_with_the_changes_in_the_window(engine):
     leader = Leader(engine, level=3)
+    leader.node.is_below_floor = True
+    trim_bytes = leader.node.settings.history_bytes_max
+    leader.apply(TrimHistory(0, True, trim_bytes))
     leader.fill(b"shop/", 2)
     early = leader.write(KvDelete(b"shop/0000"))
-    leader.churn()
+    leader.apply(TrimHistory(early, True, trim_bytes))
     late = leader.write(KvDelete(b"shop/0001"))
     assert not any(raw[:1] in b"yz" for raw, _ in engine.scan(b"", None))
-    leader.apply(RaiseLevel(4))
+    leader.apply(RaiseLevel(LEVEL_FLOOR))
+    leader.node.is_below_floor = False
     leader.churn()
     assert (leader.has(early), leader.has(late)) == (False, True)
