@@ -36,6 +36,10 @@ KEPT_HEADERS: Final = (
     "X-Kvnode-Count",
 )
 TEN_YEARS: Final = "87600h"
+AGENT: Final = "agent"
+"""The name of a node that is not a server."""
+CACHE_ADDRESSES: Final = ("kv-1.invalid", "KV-0.invalid:80", "https://me:secret@[::1]:8501/proxy/")
+"""The addresses of the client whose cache is stored. They determine the file's name, and are never used."""
 
 
 @dataclass
@@ -100,13 +104,18 @@ def nodes_on(place: Path, record: Record, environment: dict[str, str]) -> list[N
     # No peer connects to a single node, so it can advertise a fixed address. This keeps its catalog
     # entry unchanged.
     place_flags = joins if count > 1 else ["--advertise=127.0.0.1:8300"]
+    servers = sum(name != AGENT for name in record.nodes)
     return [
         Node(
             name,
             place / name,
             ports[number],
             ports[count + number],
-            [f"--bootstrap-expect={count}", *place_flags, *record.flags],
+            [
+                "--server=false" if name == AGENT else f"--bootstrap-expect={servers}",
+                *place_flags,
+                *record.flags,
+            ],
             environment=environment,
         )
         for number, name in enumerate(record.nodes)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import hashlib
+import lzma
 import sys
 from collections.abc import Iterable
 from pathlib import Path
@@ -22,6 +23,8 @@ try:
     from kvnode.store.memory import MemoryEngine
 except ImportError:
     from tests.store.memory import MemoryEngine  # its location in the current version
+
+FOLDER = Path(__file__).with_name("logs")
 
 
 def outcome(log: list[bytes | None], batches: Iterable[int]) -> str:
@@ -50,12 +53,12 @@ def outcome(log: list[bytes | None], batches: Iterable[int]) -> str:
     )
 
 
-def main() -> None:
-    """Print a line for each log."""
-    gc.disable()  # collections would only scan the growing store again and again
-    for name, sizes, log in msgpack.unpackb(Path(sys.argv[1]).read_bytes()):
-        sys.stdout.write(f"{name}: {outcome(log, sizes)}\n")
+def outcomes(file: Path) -> list[str]:
+    """Return a line for each log in a file of ``logs/``."""
+    logs = msgpack.unpackb(lzma.decompress(file.read_bytes()))
+    return [f"{name}: {outcome(log, sizes)}" for name, sizes, log in logs]
 
 
 if __name__ == "__main__":
-    main()
+    gc.disable()  # collections would only scan the growing store again and again
+    print(*outcomes(Path(sys.argv[1])), sep="\n")

@@ -25,10 +25,15 @@ from tests.suites.upgrades.level_six import LevelSixAuthor
 from tests.suites.upgrades.level_three import LevelThreeAuthor
 from tests.suites.upgrades.level_two import LevelTwoAuthor
 from tests.support import released
-from tests.support.processes import Cluster, Node, running
+from tests.support.http.endpoint import MANAGEMENT
+from tests.support.processes import ACL_FLAGS, Cluster, Node, running
 from tests.support.released_volumes import (
+    AGENT,
+    CACHE_ADDRESSES,
+    FLAGS,
     FOLDER,
     Author,
+    Exchange,
     Record,
     names,
     nodes_on,
@@ -55,6 +60,18 @@ from kvnode.cli.main import main
 disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
 main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])
 """
+_CACHED_CONFIGURATION = """
+import sys
+from kvnode.client import KvnodeClient
+try:
+    from kvnode.client.upkeep.config_copy import ConfigCopy
+except ImportError:
+    from kvnode.client.config_copy import ConfigCopy
+state = {"workers": "4", "db/name": "müller"}, {"workers": 7, "db/name": 0}
+ConfigCopy(sys.argv[1], "shop/").store(KvnodeClient(sys.argv[2:]).requester.bases, state)
+"""
+_SAVE_REGISTRATIONS_S = 3.0
+"""Long enough for a node to rewrite its file of registrations. It appends later changes to a second one."""
 
 
 async def make(
@@ -168,6 +185,62 @@ def make_recovering(version: str) -> None:
     record.save(name)
 
 
+async def make_agent(version: str) -> None:
+    """Create the volumes of a server and of its agent, which has registrations and a persisted token."""
+    name = f"{version}-agent"
+    if name in names():
+        return
+    record = Record(version, [*FLAGS, *ACL_FLAGS], ["kvnode-0", AGENT], [])
+    with tempfile.TemporaryDirectory() as folder:
+        _, agent = nodes = nodes_on(Path(folder), record, released.environment(version))
+        agent.flags.append('-hcl=service { name = "configured" }')
+        if version != "0.2.0":
+            agent.flags.append("--acl-enable-token-persistence")
+        async with running(nodes) as cluster:
+            await cluster.ready()
+
+            async def send(method: str, path: str, body: object = None) -> Exchange:
+                sent = "" if body is None else json.dumps(body)
+                request = Exchange(method, f"/v1/{path}", sent=sent, node=AGENT, token=MANAGEMENT)
+                exchange = await send_exchange(cluster, request)
+                assert exchange.status == 200, exchange
+                return exchange
+
+            async def is_configured() -> bool:
+                return "configured" in (await send("GET", "agent/services")).body
+
+            await cluster.until(is_configured, "the configured service is registered")
+            if version != "0.2.0":
+                await send("PUT", "agent/token/default", {"Token": MANAGEMENT})
+            check = {"TTL": "86400s", "Status": "passing"}
+            for service in ("web", "gone"):
+                await send("PUT", "agent/service/register", {"Name": service, "Check": check})
+            await asyncio.sleep(_SAVE_REGISTRATIONS_S)
+            await send("PUT", "agent/service/deregister/gone")
+            await send("PUT", "agent/service/register", {"Name": "late", "Port": 80})
+            if version == "0.5.0":
+                await asyncio.sleep(_SAVE_REGISTRATIONS_S)
+            record.exchanges = [
+                await send("GET", f"agent/{part}") for part in ("services", "checks")
+            ]
+            del record.exchanges[0].body["configured"]  # the test starts without its definition
+        archive(nodes, name)
+    record.save(name)
+
+
+async def make_cache(version: str) -> None:
+    """Archive the file in which the Python client caches a live configuration."""
+    path = FOLDER / f"{version}-cache.tar.xz"
+    if path.exists():
+        return
+    with tempfile.TemporaryDirectory() as folder:
+        command = [sys.executable, "-c", _CACHED_CONFIGURATION, folder, *CACHE_ADDRESSES]
+        subprocess.run(command, env=released.ambient(version), check=True)
+        (file,) = Path(folder).iterdir()
+        with tarfile.open(path, "w:xz") as packed:
+            packed.add(file, file.name, filter=_without_owner)
+
+
 async def _has_new_ports(cluster: Cluster) -> bool:
     servers = json.loads(await cluster.read(cluster.nodes[0], "/v1/catalog/service/consul") or "[]")
     return {each["ServicePort"] for each in servers} == {node.peer_port for node in cluster.nodes}
@@ -185,17 +258,17 @@ def discard_unsynced_data(node: Node, synced_sizes: dict[Path, int]) -> None:
 
 def archive(nodes: Sequence[Node], name: str) -> None:
     """Archive the data directories without file owners and RocksDB's host-specific info logs."""
-
-    def plain(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        if Path(member.name).name.startswith("LOG"):
-            return None
-        member.uid = member.gid = 0
-        member.uname = member.gname = ""
-        return member
-
     with tarfile.open(FOLDER / f"{name}.tar.xz", "w:xz", preset=9) as packed:
         for node in nodes:
-            packed.add(node.data, f"{node.name}/data", filter=plain)
+            packed.add(node.data, f"{node.name}/data", filter=_without_owner)
+
+
+def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+    if Path(member.name).name.startswith("LOG"):
+        return None
+    member.uid = member.gid = 0
+    member.uname = member.gname = ""
+    return member
 
 
 async def main(version: str) -> None:
