@@ -190,9 +190,7 @@ def take_peak_mib(cluster: LargeKvnode) -> int:
 
 
 def count_stalls(urls: Sequence[str]) -> int:
-    """Return the number of event-loop iterations so far with over 10 ms of work. Version 0.1.0 reports
-    none.
-    """
+    """Return the number of event-loop iterations so far with over 10 ms of work."""
     text = "".join(call("GET", f"{url}/metrics", timeout_s=_READY_S).decode() for url in urls)
     pattern = r'kvnode_loop_turn_long_seconds_count\{cause="(?:work|garbage collection)"\} (\S+)'
     return round(sum(map(float, re.findall(pattern, text))))

@@ -36,7 +36,6 @@ from tests.suites.lived_in.application import Timing
 from tests.suites.lived_in.hosting import SERVERS, Fault
 from tests.suites.lived_in.real import (
     CHART_VOLUME_MIB,
-    OLDEST_RELEASE,
     RealHosting,
     lacks_hosting,
     real_hosting,
@@ -228,10 +227,9 @@ def parse(argv: Sequence[str]) -> argparse.Namespace:
     parser.add_argument("--set", action="append", default=[], help="node setting as NAME=VALUE")
     parser.add_argument("--data-dir", type=Path, help="default: the temporary directory")
     parser.add_argument("--rest-seconds", type=float, default=0.0, help="pause after each round")
-    releases = released.versions()
     parser.add_argument(
         "--upgrade-from",
-        choices=releases[releases.index(OLDEST_RELEASE) :],
+        choices=released.versions(),
         help="start with this release, and upgrade it before the first round",
     )
     parser.add_argument(

@@ -126,7 +126,9 @@ async def check_unharmed(cluster: Cluster, originals: list[Node]) -> None:
         assert not node.events("identity_conflict_seen", "node_must_stop")
 
 
-@pytest.mark.parametrize("release", [None, pytest.param("0.7.0", marks=pytest.mark.integration)])
+@pytest.mark.parametrize(
+    "release", [None, pytest.param(released.PREVIOUS, marks=pytest.mark.integration)]
+)
 async def test_copies_of_all_volumes_exit_and_the_originals_keep_serving(
     tmp_path: Path, release: str | None
 ) -> None:
@@ -148,7 +150,7 @@ async def test_copies_of_all_volumes_exit_and_the_originals_keep_serving(
             await writers.progress()
         check_no_write_lost(writers, await cluster.dump(originals[0], "w/"))
         await check_unharmed(cluster, originals)
-        assert release or cluster.events("copy_seen")
+        assert cluster.events("copy_seen")
 
 
 async def test_copy_finds_an_original_that_has_moved_and_does_not_replace_it_later(

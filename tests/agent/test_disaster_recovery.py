@@ -213,7 +213,7 @@ def test_recovery_that_is_killed_at_any_step_ends_the_same(
             interrupted += 1
             is_finished = False
             if interrupted == 1:
-                assert "data format 3" in start_old_version(image)
+                assert "was interrupted" in start_old_version(image)
         if not is_finished:
             recover(image)
         assert outcome(image) == expected, image.name
@@ -222,11 +222,11 @@ def test_recovery_that_is_killed_at_any_step_ends_the_same(
 
 
 def start_old_version(data: Path) -> str:
-    """Return the log of a released version that is expected to reject the directory."""
+    """Return the log of the previous release, which is expected to reject the directory."""
     flags = ["--node-name=kvnode-0", "--bind=127.0.0.1", "--http-port=0", "--peer-port=0"]
     ended = subprocess.run(
         [sys.executable, "-m", "kvnode", "agent", f"--data-dir={data}", *flags],
-        env=os.environ | released.environment("0.2.0"),
+        env=os.environ | released.environment(),
         cwd=data, capture_output=True, text=True, timeout=60, check=False,
     )  # fmt: skip
     assert ended.returncode == 1
@@ -234,13 +234,23 @@ def start_old_version(data: Path) -> str:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", ["0.1.0-power-cut", "0.2.0-power-cut"])
-async def test_released_version_serves_its_recovered_directory(name: str, tmp_path: Path) -> None:
-    """The directory keeps its feature level, so a recovery does not force an upgrade."""
+@pytest.mark.parametrize(
+    ("name", "version"),
+    [
+        ("0.1.0-power-cut", ""),
+        ("0.2.0-power-cut", ""),
+        (f"{released.PREVIOUS}-power-cut", released.PREVIOUS),
+    ],
+)
+async def test_recovered_directory_of_a_release_is_served(
+    name: str, version: str, tmp_path: Path
+) -> None:
+    """The directory keeps its feature level, so the previous release can still serve its own."""
+    environment = released.environment(version) if version else {}
     record = Record.load(name)
     recover(volume(name, tmp_path))
     before = next(each.body for each in record.exchanges if each.target == "/v1/kv/?recurse")
-    async with running(nodes_on(tmp_path, record, released.environment(record.version))) as cluster:
+    async with running(nodes_on(tmp_path, record, environment)) as cluster:
         node = await cluster.leader()
         async with cluster.session.get(f"{node.url}/v1/kv/?recurse") as response:
             after = await response.json()

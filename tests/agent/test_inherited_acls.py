@@ -259,7 +259,9 @@ async def status_of(node: Node, method: str, path: str, token: str = "") -> int:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("version", "block"), [("", ""), ("0.7.0", "acl { enabled = true }")])
+@pytest.mark.parametrize(
+    ("version", "block"), [("", ""), (released.PREVIOUS, "acl { enabled = true }")]
+)
 async def test_agent_enforces_the_acls_of_its_servers(
     tmp_path: Path, version: str, block: str
 ) -> None:

@@ -10,17 +10,17 @@ from uuid import uuid4
 
 import pytest
 
-from kvnode.acl.builtin import READ_ONLY_ID
 from kvnode.store.encoding.catalog import MEMBER_CHECK
 from kvnode.store.encoding.records import ACL, DELAYS, decode_delay
 from kvnode.store.store import Store
-from tests.backup.random_writes import RandomWrites, SendRequest, dump, jwt_config
+from tests.backup.random_writes import RandomWrites, SendRequest, dump
 from tests.support import released
 from tests.support.acl.client import AclClient
 from tests.support.consul import consul, consul_settings
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.http.wire import Response, Wire
-from tests.support.processes import Cluster, running_cluster
+from tests.support.processes import Cluster, running, running_cluster
+from tests.support.released_volumes import Record, nodes_on, unpack
 from tests.support.replicas import ObservedReplica
 from tests.support.server import Start, start
 
@@ -148,37 +148,18 @@ def request_sender(cluster: Cluster) -> SendRequest:
 
 @pytest.mark.integration
 async def test_records_that_only_0_2_0_accepted_can_be_saved_and_restored(tmp_path: Path) -> None:
-    flags = ["--acl-enabled", "--acl-default-policy=deny", f"--acl-initial-management={MANAGEMENT}"]
-    nested: Any = json.loads("[" * 600 + "]" * 600)
-    configs = ({"ClockSkewLeeway": 10**20}, {"BoundAudiences": nested}, {"BoundIssuer": "\ud800"})
-    query = {"Name": "odd", "Service": {"Service": "web", "NodeMeta": {"\ud800": "x"}}}
-    large = [
-        ("PUT", "/v1/session/create", {"Name": "n" * 66_000}),
-        ("POST", "/v1/query", query),
-        *[("PUT", "/v1/acl/auth-method", {"Name": f"odd{n}", "Type": "jwt", "Config": jwt_config() | more})
-          for n, more in enumerate(configs)],
-        *[("POST", "/v1/query", {"Name": f"large{n}", "Service": {"Service": "s" * 450_000}})
-          for n in range(10)],
-    ]  # fmt: skip
-    environment = released.environment("0.2.0")
+    """The volume holds random writes, and records that are oversized, deeply nested or invalid Unicode."""
+    record = Record.load("0.2.0-oversized")
+    unpack("0.2.0-oversized", tmp_path / "old")
     async with (
-        running_cluster(tmp_path / "old", 1, flags=flags, environment=environment) as old,
-        running_cluster(tmp_path / "new", 1, flags=flags) as new,
+        running(nodes_on(tmp_path / "old", record, {})) as old,
+        running_cluster(tmp_path / "new", 1, flags=record.flags) as new,
     ):
         await old.ready()
-        send_to_old, send_to_new = request_sender(old), request_sender(new)
-        await RandomWrites(send_to_old, 0, "kvnode-0", probes=False).run(200)
-        for method, path, body in large:
-            response = await send_to_old(method, path, json.dumps(body).encode())
-            assert response.status == 200, response.body
-        assert (await send_to_old("GET", SNAPSHOT)).status == 500, "0.2.0 cannot save these records"
-        (node,) = old.nodes
-        node.stop()
-        node.environment = {}
-        node.start()
-        await old.ready()
         await new.ready()
+        send_to_old, send_to_new = request_sender(old), request_sender(new)
         await restore(send_to_new, await save(send_to_old))
         restored = await dump(send_to_new)
-        del restored[f"policy {READ_ONLY_ID}"]  # the old node's upgrade is not finalized
         assert_same(restored, await dump(send_to_old))
+    found = {each.get("Name") for each in restored.values()}
+    assert {"n" * 66_000, "odd", "odd0", "odd1", "odd2", "large0", "large9"} <= found

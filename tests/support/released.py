@@ -1,4 +1,4 @@
-"""Runs released versions of kvnode alongside the current one, with the same interpreter."""
+"""Runs the previous release of kvnode alongside the current one, with the same interpreter."""
 
 from __future__ import annotations
 
@@ -11,18 +11,11 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from kvnode.features import RELEASES
-
 ROOT: Final = Path(__file__).parents[2]
-FIRST: Final = "0.1.0"
 PREVIOUS: Final = "0.9.0"
 """The release from which a rolling upgrade works."""
 _ARCHIVES: Final = ROOT / "tests/suites/upgrades/releases"
 _UNPACKED: Final = ROOT / ".cache" / "releases"
-_SITE_CUSTOMIZATION: Final = "import _thread\n\n_thread.interrupt_main = lambda number=0: None\n"
-"""Releases up to 0.7.0 count a SIGTERM twice, and exit with 1, if it coincides with the signal with which
-their loop monitor samples the stack. This disables the sampling.
-"""
 
 
 def versions() -> list[str]:
@@ -30,12 +23,6 @@ def versions() -> list[str]:
     found = [line.split()[1] for line in (_ARCHIVES / "SHA256SUMS").read_text().splitlines()]
     names = [name.removeprefix("kvnode-").removesuffix(".tar.xz") for name in found]
     return sorted(names, key=lambda version: [int(part) for part in version.split(".")])
-
-
-def level_of(version: str) -> int:
-    """Return the highest feature level that a release supports."""
-    up_to_it = versions()[: versions().index(version) + 1]
-    return max(level for level, release in RELEASES.items() if release in up_to_it)
 
 
 def extract(archive: Path, target: Path) -> None:
@@ -51,13 +38,11 @@ def tree(version: str = PREVIOUS) -> Path:
     archive = _ARCHIVES / f"kvnode-{version}.tar.xz"
     digest = hashlib.sha256(archive.read_bytes()).hexdigest()
     assert f"{digest}  {archive.name}" in (_ARCHIVES / "SHA256SUMS").read_text().splitlines()
-    contents = hashlib.sha256((digest + _SITE_CUSTOMIZATION).encode()).hexdigest()
-    place = _UNPACKED / f"{version}-{contents[:12]}"
+    place = _UNPACKED / f"{version}-{digest[:12]}"
     if not place.exists():
         _UNPACKED.mkdir(parents=True, exist_ok=True)
         beside = Path(tempfile.mkdtemp(dir=_UNPACKED))
         extract(archive, beside)
-        (beside / "sitecustomize.py").write_text(_SITE_CUSTOMIZATION)
         try:
             beside.rename(place)
         except OSError:  # another test unpacked it first

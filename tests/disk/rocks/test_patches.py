@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import random
 import shutil
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from itertools import chain, count, islice
@@ -25,7 +23,7 @@ from kvnode.store.commands.kv import KvSet
 from kvnode.store.commands.sessions import KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.store import Store
 from tests.store.memory import MemoryEngine
-from tests.support import released
+from tests.support.released_volumes import names, unpack
 from tests.support.store.applying import apply, rows
 
 pytestmark = pytest.mark.slow
@@ -33,13 +31,6 @@ pytestmark = pytest.mark.slow
 SESSION = "0" * 36
 END = SessionDestroy(SESSION)
 CONFIG = Config(write_buffer_bytes=256 * 1024)
-_OPEN = """
-import sys
-from pathlib import Path
-from kvnode.config import Config
-from kvnode.disk.rocks import RocksEngine
-RocksEngine(Path(sys.argv[1]), Config(), create=False).close()
-"""
 
 
 def locks(triples: int) -> list[Command]:
@@ -150,18 +141,17 @@ def test_merge_waits_for_space(store: Store, monkeypatch: pytest.MonkeyPatch) ->
     assert rows(store) == rows_after(*locks(30), END)
 
 
-def test_release_opens_the_engine_only_without_patches(store: Store, tmp_path: Path) -> None:
-    def open_with_release() -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-c", _OPEN, str(tmp_path / "state")]
-        environment = released.ambient("0.4.0")
-        return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-
-    apply(store, END)
-    store.close()
-    assert "DiskFailed" in open_with_release().stderr, "it must not be taken for corruption"
-    with closing(Store(RocksEngine(tmp_path / "state", CONFIG, create=False))) as restarted:
-        finish(restarted.settling())
-    assert open_with_release().returncode == 0
+@pytest.mark.parametrize("name", names("patched"))
+def test_patches_of_a_release_are_read_and_merged(name: str, tmp_path: Path) -> None:
+    """The release stopped right after it had ended a session that held 90 keys with this value."""
+    value = random.Random(0).randbytes(20_000)
+    unpack(name, tmp_path)
+    with closing(Store(RocksEngine(tmp_path / "state", CONFIG, create=False))) as store:
+        for is_merged in (False, True):
+            assert store.engine.has_patches != is_merged
+            pairs = [store.get(b"%d" % number) for number in range(90)]
+            assert all(pair.value == value and not pair.session for pair in pairs)
+            finish(store.settling())
 
 
 @pytest.mark.parametrize(("free", "is_settled"), [(1 << 30, True), (1 << 21, False)])

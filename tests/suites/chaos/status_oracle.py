@@ -54,10 +54,8 @@ def config_file(node: SandboxNode) -> Path:
 
 
 @asynccontextmanager
-async def secured_cluster(
-    directory: Path, version: str = "", **options: Any
-) -> AsyncIterator[SandboxCluster]:
-    """Start three nodes of this version or of a released one. ``options`` go to ``sandbox_cluster``."""
+async def secured_cluster(directory: Path, **options: Any) -> AsyncIterator[SandboxCluster]:
+    """Start three nodes. ``options`` go to ``sandbox_cluster``."""
     flags = [*ACL_FLAGS, f"--tls-server-name={PEER_NAME}", f"--cluster-hosts={CLUSTER_HOST}"]
     async with sandbox_cluster(directory, flags=flags, start=False, **options) as plain:
         for node in plain.nodes:
@@ -67,7 +65,6 @@ async def secured_cluster(
             config_file(node).write_text("")
             node.flags = [*node.flags, *node.tls.flags, f"--peer-secret-file={secret_file(node)}"]
             node.flags.append(f"--config-file={config_file(node)}")
-            node.environment |= released.environment(version) if version else {}
             node.start()
         connector = aiohttp.TCPConnector(
             socket_factory=plain.sandbox.clients.socket, ssl=plain.nodes[0].tls.client_context()
@@ -111,12 +108,9 @@ async def status(
 class Oracle:
     """Plants a fault, queries every node, and tests the most optimistic verdict."""
 
-    def __init__(
-        self, cluster: SandboxCluster, version: str = "", patience_s: float = HANG_S
-    ) -> None:
+    def __init__(self, cluster: SandboxCluster, patience_s: float = HANG_S) -> None:
         """``patience_s`` limits each wait: for the nodes to notice a fault, for a write and for a start."""
         self._cluster = cluster
-        self._version = version
         self._patience_s = patience_s
 
     async def check(self, fault: Fault, expected: Verdict, explanation: str = "") -> None:
@@ -160,7 +154,7 @@ class Oracle:
         deadline = loop.time() + self._patience_s
         nodes = [node for node in self._cluster.nodes if node.is_running]
         while True:
-            results = [await status(self._cluster, node, self._version) for node in nodes]
+            results = [await status(self._cluster, node) for node in nodes]
             is_expected = all(each == expected and explanation in text for each, text in results)
             if is_expected or loop.time() > deadline:
                 verdicts, texts = zip(*results, strict=True)

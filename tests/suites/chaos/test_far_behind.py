@@ -46,7 +46,6 @@ async def write_short_keys(cluster: Cluster, node: Node, prefix: str, count: int
 async def test_node_paused_for_12000_small_writes_catches_up(
     tmp_path: Path, released: tuple[int, ...]
 ) -> None:
-    """Also with release 0.1.0, which limits the messages it accepts but barely those it sends."""
     nodes = cluster_nodes(tmp_path)
     for number in released:
         nodes[number].environment = environment()
@@ -68,11 +67,11 @@ async def test_node_paused_for_12000_small_writes_catches_up(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("released", [0, 1], ids=["old leader", "old follower"])
-async def test_wiped_node_gets_a_snapshot_in_a_cluster_with_0_3_0(
+async def test_wiped_node_gets_a_snapshot_in_a_cluster_with_the_previous_release(
     tmp_path: Path, released: int
 ) -> None:
     nodes = cluster_nodes(tmp_path, flags=[*LONG_TIMEOUTS, "--log-entries-max=20"])
-    nodes[released].environment = environment("0.3.0")
+    nodes[released].environment = environment()
     leader, wiped, _ = nodes
     async with running(nodes) as cluster:
         await cluster.ready()

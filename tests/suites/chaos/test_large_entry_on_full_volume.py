@@ -6,7 +6,6 @@ import asyncio
 import base64
 import json
 import random
-import time
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from itertools import count
@@ -16,7 +15,6 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.support import released
 from tests.support.chaos.full_cluster import FullCluster, fullness
 from tests.support.chaos.guarantees import digests_equal, healthy
 from tests.support.chaos.machines import lacks_volumes
@@ -83,29 +81,6 @@ async def fill(cluster: FullCluster, share: float) -> None:
         samples.append(fullness(first))
 
 
-async def kill_with_temporary_files(cluster: FullCluster, node: SandboxNode) -> None:
-    """Kill a node that has run out of space for a large entry, so that it leaves its temporary files.
-
-    If enough space remains beside them, version 0.4.0 deletes them and fails again, about once a second.
-    The node is restarted if the kill falls between two attempts, or if it exits because space became free
-    just after the failed write.
-    """
-
-    def has_files() -> bool:
-        return any(node.seen_data.glob("state/*/batch-*"))
-
-    def is_stuck() -> bool:
-        if not node.is_running:  # it exited or was killed, and needs another attempt
-            node.start()
-        return bool(node.events("waiting_for_room")) and has_files()
-
-    while True:
-        await cluster.until(is_stuck, "it runs out of space and has temporary files")
-        node.kill()
-        if has_files():
-            return
-
-
 @sized("mib", 32, 1024)
 @pytest.mark.parametrize("behavior", ["release", *soak("delete")])
 async def test_session_that_holds_most_of_the_volume_ends(
@@ -137,39 +112,6 @@ async def test_session_that_holds_most_of_the_volume_ends(
         await cluster.verify(victim)
         await digests_equal(cluster)
         assert [len(node.events("node_started")) for node in cluster.nodes] == [1, 1, 2]
-
-
-@sized("mib", 256, 1024)
-@pytest.mark.parametrize("share", [*soak(0.58), 0.7])
-async def test_upgrade_ends_the_crash_loop_of_a_release(
-    tmp_path: Path, share: float, mib: int
-) -> None:
-    """Version 0.4.0 fills the volume with its temporary files, and leaves them behind."""
-    async with AsyncExitStack() as stack:
-        cluster = FullCluster(stack, tmp_path, mib, "random")
-        cluster.environment = released.environment("0.4.0")
-        cluster.grow_to(1)
-        (node,) = cluster.nodes
-        await cluster.ready()
-        holder = LockHolder(cluster, mib)
-        await holder.lock("release", 0.26 if share < 0.6 else 0.33)
-        await fill(cluster, share)
-        assert not await holder.end()
-        await kill_with_temporary_files(cluster, node)
-        print(f"0.4.0 left the volume {fullness(node):.1%} full")
-        node.environment, since, began = {}, node.log_end, time.monotonic()
-        async with cluster.phase("upgrade"):
-            node.start()
-        print(f"writable after {time.monotonic() - began:.0f} s")
-        await holder.verify(node, "release")
-        await cluster.verify(node)
-        assert len(node.events("node_started", since=since)) == 1
-
-        assert node.stop() == 0
-        node.environment = released.environment("0.4.0")
-        async with cluster.phase("roll back"):
-            node.start()
-        await holder.verify(node, "release")
 
 
 @sized("mib", 32, 1024)

@@ -21,7 +21,6 @@ pytestmark = [
     pytest.mark.timeout(900),
     pytest.mark.skipif(bool(lacks_machines()), reason=lacks_machines() or "-"),
 ]
-RELEASES = ("0.6.0", "0.7.0")
 """The last client that races for a lock, and the first that queues."""
 CLIENT = """
 import contextlib, fcntl, sys, time
@@ -69,7 +68,7 @@ async def test_lock_has_one_holder_and_every_client_gets_turns(tmp_path):
 
     async def served(*more):
         seen = len(turns.read_text())
-        names = {"new-0", "new-1", "new-2", "command", "consul", *RELEASES, *more}
+        names = {"new-0", "new-1", "new-2", "command", "consul", "previous", *more}
         await cluster.until(
             lambda: names <= set(turns.read_text()[seen:].split()), "every client has a turn", 120
         )
@@ -80,8 +79,7 @@ async def test_lock_has_one_holder_and_every_client_gets_turns(tmp_path):
         with ExitStack() as stack:
             for number in range(3):
                 start_client(f"new-{number}", number)
-            for release in RELEASES:
-                start_client(release, 1, released.ambient(release))
+            start_client("previous", 1, released.ambient())
             start("sh", "-c", COMMAND, "consul", find_consul(), "lock", f"-http-addr={urls[2]}")
             kvnode_lock = [sys.executable, "-m", "kvnode", "lock", f"--http-addr={','.join(urls)}"]
             start("sh", "-c", COMMAND, "command", *kvnode_lock)

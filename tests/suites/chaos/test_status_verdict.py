@@ -29,7 +29,6 @@ from tests.suites.chaos.status_oracle import (
 )
 from tests.support import released
 from tests.support.certificates import ca
-from tests.support.chaos.guarantees import healthy
 from tests.support.chaos.machines import (
     lacks_faketime,
     lacks_machines,
@@ -178,37 +177,24 @@ async def test_verdict_is_true(tmp_path: Path, name: str) -> None:
         ("hung disk", "no write succeeds"),
     ],
 )
-async def test_oracle_detects_the_false_verdicts_of_0_8_0(
-    tmp_path: Path, name: str, failure: str
+async def test_oracle_detects_a_false_verdict(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, failure: str
 ) -> None:
+    async def always_healthy(*_: object) -> tuple[Verdict, str]:
+        return HEALTHY, "1 voter can fail"
+
+    monkeypatch.setattr("tests.suites.chaos.status_oracle.status", always_healthy)
     case = CASES[name]
-    async with secured_cluster(tmp_path, "0.8.0", **case.options) as cluster:
+    async with secured_cluster(tmp_path, **case.options) as cluster:
         with pytest.raises(FalseVerdictError, match=failure):
-            await Oracle(cluster, "0.8.0", patience_s=20).check(case.fault, case.verdict)
+            await Oracle(cluster, patience_s=20).check(case.fault, case.verdict)
 
 
-async def test_members_of_0_8_0_add_one_note_until_they_are_upgraded(tmp_path: Path) -> None:
-    async with secured_cluster(tmp_path, "0.8.0") as cluster:
-        first, *others = cluster.nodes
+async def test_command_of_the_previous_release_finds_the_cluster_healthy(tmp_path: Path) -> None:
+    async with secured_cluster(tmp_path) as cluster:
 
-        async def shows(verdict: Verdict, *notes: str, version: str = "") -> bool:
-            actual, text = await status(cluster, first, version)
-            lines = [line for line in text.splitlines() if line.startswith(("Note:", "Warning:"))]
-            has_notes = len(lines) == len(notes) and all(note in text for note in notes)
-            return actual == verdict and has_notes
+        async def is_healthy() -> bool:
+            verdict, text = await status(cluster, cluster.nodes[0], released.PREVIOUS)
+            return verdict == HEALTHY and "Note:" not in text and "Warning:" not in text
 
-        async def upgrade(*nodes: SandboxNode) -> None:
-            for node in nodes:
-                node.stop()
-                for name in released.environment("0.8.0"):
-                    del node.environment[name]
-                node.start()
-                await healthy(cluster)
-
-        await cluster.until(partial(shows, HEALTHY, "on kvnode-0, kvnode-1, kvnode-2."), "the note")
-        await upgrade(first)
-        # Differing versions are a problem by themselves.
-        await cluster.until(partial(shows, DEGRADED, "on kvnode-1, kvnode-2."), "a shorter note")
-        await upgrade(*others)
-        await cluster.until(partial(shows, HEALTHY), "no note")
-        await cluster.until(partial(shows, HEALTHY, version="0.8.0"), "the old command works")
+        await cluster.until(is_healthy, "the old command works")

@@ -77,7 +77,7 @@ async def test_only_one_of_two_embedded_nodes_that_ran_alone_leads(
         await until(lambda: one.is_leader != other.is_leader, "one node leads")
 
 
-@pytest.mark.parametrize("version", ["", "0.3.0"])
+@pytest.mark.parametrize("version", ["", released.PREVIOUS])
 async def test_server_that_is_ahead_of_rolled_back_ones_heals(tmp_path: Path, version: str) -> None:
     nodes = *majority, ahead = cluster_nodes(tmp_path, flags=[*FLAGS, "--heal-corruption"])
     for node in majority:

@@ -217,13 +217,12 @@ async def restart_each(cluster, applications):
 async def test_applications_outlive_every_node(tmp_path, acls):
     port, health_port = free_ports(2)
     flags = [
-        "--finalize-after-s=1",
         "--election-timeout-ms=2000",
         "--leader-wait-s=30",
         "--request-timeout-s=30",
         *ACL_FLAGS * acls,
     ]
-    nodes = cluster_nodes(tmp_path, 5, flags=flags, environment=released.environment("0.4.0"))
+    nodes = cluster_nodes(tmp_path, 5, flags=flags, environment=released.environment())
     async with AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(running(nodes))
         await cluster.ready()

@@ -41,10 +41,6 @@ PATIENT = Timing(delay_max_s=60 + HANG_S, request_timeout_s=10, ttl_s=60, probe_
 _MTU = 60_000
 """The switch handles each packet in Python, and would take minutes to fill the volumes with small ones."""
 _HUNG_SYNC_S = 1800
-OLDEST_RELEASE = "0.5.0"
-"""Earlier releases lack the policy templates and the cluster's address that the applications use."""
-_NEWER_FLAGS = ("--acl-protect-sessions",)
-"""The oldest release lacks these flags, so a server gets them when it is upgraded."""
 
 
 def lacks_hosting() -> str:
@@ -58,7 +54,6 @@ class RealHosting(SandboxCluster):
     tls: ssl.SSLContext | None = None
     """The context of the applications' new connections."""
     materials: Sequence[rotation.Material] = ()
-    deferred_flags: Sequence[str] = ()
 
     @property
     def history_entries_max(self) -> int:
@@ -104,9 +99,7 @@ class RealHosting(SandboxCluster):
         """Stop a server gracefully, start the current version, and wait until it is ready."""
         node = self.nodes[server]
         assert await asyncio.to_thread(node.stop) == 0, node.tail()
-        if node.environment:
-            node.environment = {}
-            node.flags += self.deferred_flags
+        node.environment = {}
         # The first start of a version imports it. Meanwhile, this loop must respond to health checks.
         await asyncio.to_thread(full_cluster.start, node)
         await self.until(partial(self.is_ready, node), f"{node.name} is ready")
@@ -185,12 +178,11 @@ async def real_hosting(
             *(f"--retry-join={machine.address}:{PEER_PORT}" for machine in servers),
             *flags,
         ]
-        deferred = [flag for flag in all_flags if release and flag.startswith(_NEWER_FLAGS)]
         nodes = []
         materials = []
         for number, machine in enumerate(servers):
             name = f"kvnode-{number}"
-            own_flags = [flag for flag in all_flags if flag not in deferred]
+            own_flags = list(all_flags)
             if with_tls:
                 materials.append(rotation.Material(machine.directory, (machine.address,)))
                 own_flags += materials[-1].flags
@@ -210,5 +202,4 @@ async def real_hosting(
         cluster = RealHosting(sandbox, nodes, await stack.enter_async_context(session))
         cluster.tls = tls
         cluster.materials = materials
-        cluster.deferred_flags = deferred
         yield cluster

@@ -8,13 +8,10 @@ from __future__ import annotations
 import pytest
 
 from tests.suites.lived_in.hosting import Fault
-from tests.suites.lived_in.neighbors import ContestedCheck, Inventory
-from tests.suites.lived_in.ordinary import CHECK_TTL_S, OrdinaryInstance, PyConsulInstance
+from tests.suites.lived_in.ordinary import CHECK_TTL_S, OrdinaryInstance
 from tests.suites.lived_in.real import PATIENT, lacks_hosting, real_hosting
-from tests.suites.lived_in.stale_readers import DnsReader
 from tests.suites.lived_in.workload import ROLES, lived_in
 from tests.support.seeds import BASE_SEED
-from tests.support.waiting import HANG_S
 
 WHY = lacks_hosting()
 pytestmark = [pytest.mark.integration, pytest.mark.skipif(bool(WHY), reason=WHY or "-")]
@@ -53,25 +50,3 @@ async def test_clients_with_a_short_timeout_outlast_a_long_network_outage(tmp_pa
     ):
         for role in ROLES:
             await cluster.suffer(Fault.NO_NETWORK, role, OUTLASTS_TTL_S)
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize(
-    ("program", "fault", "message"),
-    [
-        (DnsReader, Fault.LOST_VOLUME, "returned NXDOMAIN"),
-        (PyConsulInstance, Fault.NO_PEERS, "lost its (listing|lock)"),
-        (ContestedCheck, None, "pass/heartbeat got 403"),
-        (Inventory, None, "of 10 deletes can be undone"),
-    ],
-)
-async def test_applications_detect_the_bugs_of_a_release(program, fault, message, tmp_path):
-    async def live(hosting):
-        async with lived_in(hosting, BASE_SEED, PATIENT, [program]) as cluster:
-            if fault:
-                await cluster.suffer(fault, "follower", HANG_S)
-
-    async with real_hosting(tmp_path, VOLUME_MIB, release="0.6.0") as hosting:
-        with pytest.raises(AssertionError, match=message) as failure:
-            await live(hosting)
-    print(failure.value)

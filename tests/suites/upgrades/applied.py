@@ -1,7 +1,7 @@
 """Applies the Raft logs in a file with the kvnode on ``PYTHONPATH``, and prints each outcome.
 
-``test_same_state`` runs this script in one process per version. Entries are encoded as in a real log,
-so class names may differ between versions.
+``make_logs`` runs this script with the previous release, and ``test_same_state`` expects the same outcomes
+from the current version. Changing the format of an outcome would invalidate the frozen ones.
 """
 
 from __future__ import annotations
@@ -15,14 +15,9 @@ from pathlib import Path
 
 import msgpack
 
-from kvnode.replica import codec
-from kvnode.replica.codec import decode, encode_result
+from kvnode.replica.codec import decode, encode_result, stamp_of
 from kvnode.store.store import Store
-
-try:
-    from kvnode.store.memory import MemoryEngine
-except ImportError:
-    from tests.store.memory import MemoryEngine  # its location in the current version
+from tests.store.memory import MemoryEngine
 
 FOLDER = Path(__file__).with_name("logs")
 
@@ -35,12 +30,9 @@ def outcome(log: list[bytes | None], batches: Iterable[int]) -> str:
     at = 0
     for size in batches:
         batch = list(enumerate(log[at : at + size], at + 1))
-        arguments: list[object] = [[(i, decode(data) if data else None) for i, data in batch]]
-        if hasattr(codec, "stamp_of"):  # since 0.3.0
-            arguments.append(
-                {i: stamp for i, data in batch if data and (stamp := codec.stamp_of(data))}
-            )
-        for result in store.apply_batch(*arguments):
+        commands = [(index, decode(data) if data else None) for index, data in batch]
+        stamps = {index: stamp for index, data in batch if data and (stamp := stamp_of(data))}
+        for result in store.apply_batch(commands, stamps):
             results.update(msgpack.packb(encode_result(result)))
         at += size
         if at >= len(log):

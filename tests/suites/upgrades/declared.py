@@ -1,6 +1,6 @@
 """Prints the declared public interface of the kvnode on ``PYTHONPATH`` as JSON.
 
-``interface`` runs this script in a separate process, with a released version or the current one. The
+``interface`` runs this script in a separate process, so that no test has changed the modules. The
 argument is the directory that contains ``kvnode`` and ``helm``. Each element of the interface is one
 line. An optional parameter has two: "takes" and "without".
 """
@@ -13,12 +13,16 @@ import json
 import sys
 from collections.abc import Iterator
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import yaml
+from typer.main import get_command
+
+from kvnode.cli.app import app
+from kvnode.config.settings import SETTINGS
+from scripts.route_docs import document
 
 PUBLIC_MODULES = (
     "kvnode.client", "kvnode.embedded", "kvnode.errors", "kvnode.raftos", "kvnode.replicated",
@@ -26,17 +30,9 @@ PUBLIC_MODULES = (
 )  # fmt: skip
 
 
-def http(tree: Path) -> Iterator[str]:
+def http() -> Iterator[str]:
     """Yield the routes, methods, parameters, and fields of request and response bodies."""
-    try:
-        if (tree / "scripts/route_docs.py").exists():
-            from scripts.route_docs import document
-        else:
-            from kvnode.http.documentation import document
-    except ModuleNotFoundError:  # version 0.1.0
-        api = json.loads((tree / "kvnode/http/openapi.json").read_text())
-    else:
-        api = document()
+    api = document()
     for path, operations in api["paths"].items():
         for method, operation in operations.items():
             if method == "parameters":
@@ -81,12 +77,6 @@ def _parameter_lines(owner: str, name: str, required: bool) -> Iterator[str]:
 
 def commands() -> Iterator[str]:
     """Yield the CLI's commands with their options and arguments."""
-    from typer.main import get_command
-
-    # Before 0.3.0, the Typer application was in ``kvnode.cli.commands``, which is now a package.
-    app = import_module(
-        "kvnode.cli.app" if find_spec("kvnode.cli.app") else "kvnode.cli.commands"
-    ).app
 
     def walk(command: Any, name: str) -> Iterator[str]:
         yield name
@@ -110,8 +100,6 @@ def commands() -> Iterator[str]:
 
 def settings() -> Iterator[str]:
     """Yield each setting with its flags, environment variable, Consul config keys and choices."""
-    from kvnode.config.settings import SETTINGS
-
     for setting in SETTINGS.values():
         yield f"{setting.name} {setting.kind}"
         yield f"{setting.name} is {setting.flag}"
@@ -124,7 +112,7 @@ def settings() -> Iterator[str]:
 def python() -> Iterator[str]:
     """Yield the names in the public modules, with their parameters, attributes and base classes."""
     yield "kvnode.__version__"
-    for module in (import_module(name) for name in PUBLIC_MODULES if find_spec(name)):
+    for module in map(import_module, PUBLIC_MODULES):
         for name in _public(module):
             yield from _described(getattr(module, name), f"{module.__name__}.{name}")
 
@@ -216,7 +204,7 @@ def main() -> None:
     """Print all parts of the interface."""
     tree = Path(sys.argv[1])
     found = {
-        "http": http(tree),
+        "http": http(),
         "commands": commands(),
         "settings": settings(),
         "python": python(),

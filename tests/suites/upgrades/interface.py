@@ -1,8 +1,8 @@
-"""Records kvnode's public interface as lists of lines in ``interface/``. Lines are never removed.
+"""Records kvnode's public interface as lists of lines in ``interface/``.
 
-``python -m tests.suites.upgrades.interface``, which ``make docs`` also runs, adds the new lines of the
-current version. With a released version as its argument, it adds the lines of that version.
-``test_interface.py`` fails if a line no longer holds or has not been recorded.
+``test_interface.py`` fails if a line no longer holds or has not been recorded. ``make docs`` runs
+``python -m tests.suites.upgrades.interface``, which only adds lines, so an accidental removal keeps failing.
+After a deliberate one, run it with ``--accept-removals``, and put the upgrade step into the changelog.
 
 The declared interface is read from the source (``declared``). JSON response fields, metrics with their
 labels, and exit codes are observed on real nodes that run on a volume of a released version.
@@ -10,6 +10,7 @@ labels, and exit codes are observed on real nodes that run on a volume of a rele
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import json
 import re
@@ -94,8 +95,7 @@ COMMANDS: Final = (
 
 _RUN_EACH: Final = """
 import gc, json, os, signal, sys
-from importlib.util import find_spec
-__import__("kvnode.cli.app" if find_spec("kvnode.cli.app") else "kvnode.cli.commands")
+import kvnode.cli.app
 from kvnode.cli.main import main
 gc.freeze()
 for line in json.loads(sys.argv[1]):
@@ -111,13 +111,10 @@ for line in json.loads(sys.argv[1]):
 """
 
 
-def declared(version: str = "") -> dict[str, list[str]]:
-    """Return the declared interface of a released version, or by default of the current one."""
-    tree = released.tree(version) if version else released.ROOT
-    program = Path(__file__).with_name("declared.py")
-    response = subprocess.run(
-        [sys.executable, program, tree], env=_environment(version), capture_output=True, check=False
-    )
+def declared() -> dict[str, list[str]]:
+    """Return the declared interface of the current version."""
+    command = [sys.executable, Path(__file__).with_name("declared.py"), released.ROOT]
+    response = subprocess.run(command, env=_environment(""), capture_output=True, check=False)
     assert response.returncode == 0, response.stderr.decode()
     return dict(json.loads(response.stdout))
 
@@ -133,11 +130,12 @@ async def seen(version: str = "", commands: str | None = None) -> dict[str, list
     The nodes run ``version``, by default the current one. ``commands`` selects a different version for
     the CLI.
     """
-    record = Record.load(VOLUME)
+    volume = f"{version}-three" if version else VOLUME
+    record = Record.load(volume)
     responses: set[str] = set()
     metrics: set[str] = set()
     with tempfile.TemporaryDirectory() as folder:
-        unpack(VOLUME, Path(folder))
+        unpack(volume, Path(folder))
         # The fields of DebugConfig must not depend on whether the default DNS port is free. One node
         # gets this port, and the others show the fields of a condition.
         dns = {"KVNODE_DNS_PORT": str(free_ports(1)[0])}
@@ -208,16 +206,21 @@ def kept(part: str) -> list[str]:
     return path.read_text().splitlines() if path.exists() else []
 
 
-def add(found: Mapping[str, list[str]]) -> None:
-    """Add new lines to the recorded lists, keeping all existing ones."""
-    FOLDER.mkdir(exist_ok=True)
+def record_lines(found: Mapping[str, list[str]], *, accept_removals: bool) -> None:
+    """Add new lines to the recorded lists. Lines that no longer hold stay, unless removals are accepted."""
     for part, lines in found.items():
         before = set(kept(part))
-        after = sorted(before | set(lines))
-        (FOLDER / f"{part}.txt").write_text("".join(f"{line}\n" for line in after))
-        print(f"{part}: {len(after) - len(before)} lines added")
+        after = set(lines) if accept_removals else before | set(lines)
+        (FOLDER / f"{part}.txt").write_text("".join(f"{line}\n" for line in sorted(after)))
+        print(f"{part}: {len(after - before)} lines added")
+        for line in sorted(before - after):
+            print(f"{part}: removed: {line}")
 
 
 if __name__ == "__main__":
-    chosen = sys.argv[1] if len(sys.argv) > 1 else ""
-    add(declared(chosen) | asyncio.run(seen(chosen)))
+    parser = argparse.ArgumentParser(description="Record the public interface.")
+    parser.add_argument(
+        "--accept-removals", action="store_true", help="drop lines that no longer hold"
+    )
+    accepted = parser.parse_args().accept_removals
+    record_lines(declared() | asyncio.run(seen()), accept_removals=accepted)

@@ -1,4 +1,4 @@
-"""Creates the test volumes of a released version: ``python -m tests.suites.upgrades.make_volumes [VERSION]``.
+"""Creates the test volumes of the previous release: ``python -m tests.suites.upgrades.make_volumes``.
 
 The script writes data to real nodes of that version, stops them, and archives their data directories
 together with their responses. It never changes an existing volume.
@@ -16,23 +16,14 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from tests.suites.upgrades.author import ARCHIVED, FLAGS, LONG_LIMITS, Author
 from tests.suites.upgrades.compare import differences
-from tests.suites.upgrades.level_five import LevelFiveAuthor
-from tests.suites.upgrades.level_four import LevelFourAuthor
-from tests.suites.upgrades.level_one import LevelOneAuthor
-from tests.suites.upgrades.level_seven import LevelSevenAuthor
-from tests.suites.upgrades.level_six import LevelSixAuthor
-from tests.suites.upgrades.level_three import LevelThreeAuthor
-from tests.suites.upgrades.level_two import LevelTwoAuthor
 from tests.support import released
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.processes import ACL_FLAGS, Cluster, Node, running
 from tests.support.released_volumes import (
     AGENT,
-    CACHE_ADDRESSES,
-    FLAGS,
     FOLDER,
-    Author,
     Exchange,
     Record,
     names,
@@ -42,33 +33,12 @@ from tests.support.released_volumes import (
 )
 
 COMPACT = "--log-entries-max=20"
-AUTHORS = {
-    "0.1.0": Author,
-    "0.2.0": LevelOneAuthor,
-    "0.3.0": LevelTwoAuthor,
-    "0.4.0": LevelThreeAuthor,
-    "0.5.0": LevelFourAuthor,
-    "0.6.0": LevelFiveAuthor,
-    "0.7.0": LevelSixAuthor,
-    "0.8.0": LevelSevenAuthor,
-    "0.9.0": LevelSevenAuthor,
-}
 _INTERRUPTED_RECOVERY = """
 import os, sys
 from kvnode.agent.failure import disaster_recovery
 from kvnode.cli.main import main
 disaster_recovery.Reset = lambda _: os._exit(9)  # the store is recovered, and the log is not
 main(["operator", "recover", "--yes", "--data-dir", sys.argv[1]])
-"""
-_CACHED_CONFIGURATION = """
-import sys
-from kvnode.client import KvnodeClient
-try:
-    from kvnode.client.upkeep.config_copy import ConfigCopy
-except ImportError:
-    from kvnode.client.config_copy import ConfigCopy
-state = {"workers": "4", "db/name": "müller"}, {"workers": 7, "db/name": 0}
-ConfigCopy(sys.argv[1], "shop/").store(KvnodeClient(sys.argv[2:]).requester.bases, state)
 """
 _SAVE_REGISTRATIONS_S = 3.0
 """Long enough for a node to rewrite its file of registrations. It appends later changes to a second one."""
@@ -79,12 +49,12 @@ async def make(
 ) -> None:
     """Create the volume of one node, or those of a cluster in which one node installed a snapshot."""
     name = f"{version}-{kind}"
-    if name in names():
+    if name in names(kind):
         print(f"{name} already exists")
         return
     record = Record(
         version,
-        [*AUTHORS[version].flags, *flags],
+        [*FLAGS, *flags],
         [f"kvnode-{number}" for number in range(count)],
         [],
     )
@@ -96,7 +66,7 @@ async def make(
             absent = [node for node in cluster.nodes if node is not leader][:1]
             for node in absent:
                 node.kill()
-            author = AUTHORS[version](cluster, leader)
+            author = Author(cluster, leader)
             await author.write()
             if COMPACT in flags:
                 await cluster.until(
@@ -146,21 +116,21 @@ async def drop_unstable_headers(name: str, record: Record) -> None:
 async def make_snapshot(version: str) -> None:
     """Save an archive from ``GET /v1/snapshot`` and the responses expected after a restore."""
     name = f"{version}-snapshot"
-    if name in names():
+    if name in names("snapshot"):
         return
-    record = Record(version, list(AUTHORS[version].flags), ["kvnode-0"], [])
+    record = Record(version, list(FLAGS), ["kvnode-0"], [])
     environment = released.environment(version)
     with tempfile.TemporaryDirectory() as folder:
         async with running(nodes_on(Path(folder), record, environment)) as cluster:
             leader = await cluster.leader()
             await cluster.ready()
-            author = AUTHORS[version](cluster, leader)
+            author = Author(cluster, leader)
             await author.write()
             async with cluster.session.get(f"{leader.url}/v1/snapshot") as response:
                 assert response.status == 200
                 (FOLDER / f"{name}.snap").write_bytes(await response.read())
             record.exchanges = [
-                exchange for exchange in author.exchanges if exchange.target in author.archived
+                exchange for exchange in author.exchanges if exchange.target in ARCHIVED
             ]
             for exchange in record.exchanges:  # a restore changes the indexes
                 for header in [name for name in exchange.headers if name.endswith("Index")]:
@@ -171,7 +141,7 @@ async def make_snapshot(version: str) -> None:
 def make_recovering(version: str) -> None:
     """Create a directory of format 3 by interrupting ``operator recover`` on one of three nodes."""
     name = f"{version}-recovering"
-    if name in names():
+    if name in names("recovering"):
         return
     record = Record.load(f"{version}-three")
     (keys,) = (each for each in record.exchanges if each.target == "/v1/kv/?recurse")
@@ -188,14 +158,13 @@ def make_recovering(version: str) -> None:
 async def make_agent(version: str) -> None:
     """Create the volumes of a server and of its agent, which has registrations and a persisted token."""
     name = f"{version}-agent"
-    if name in names():
+    if name in names("agent"):
         return
-    record = Record(version, [*FLAGS, *ACL_FLAGS], ["kvnode-0", AGENT], [])
+    record = Record(version, [*LONG_LIMITS, *ACL_FLAGS], ["kvnode-0", AGENT], [])
     with tempfile.TemporaryDirectory() as folder:
         _, agent = nodes = nodes_on(Path(folder), record, released.environment(version))
         agent.flags.append('-hcl=service { name = "configured" }')
-        if version != "0.2.0":
-            agent.flags.append("--acl-enable-token-persistence")
+        agent.flags.append("--acl-enable-token-persistence")
         async with running(nodes) as cluster:
             await cluster.ready()
 
@@ -210,35 +179,19 @@ async def make_agent(version: str) -> None:
                 return "configured" in (await send("GET", "agent/services")).body
 
             await cluster.until(is_configured, "the configured service is registered")
-            if version != "0.2.0":
-                await send("PUT", "agent/token/default", {"Token": MANAGEMENT})
+            await send("PUT", "agent/token/default", {"Token": MANAGEMENT})
             check = {"TTL": "86400s", "Status": "passing"}
             for service in ("web", "gone"):
                 await send("PUT", "agent/service/register", {"Name": service, "Check": check})
             await asyncio.sleep(_SAVE_REGISTRATIONS_S)
             await send("PUT", "agent/service/deregister/gone")
             await send("PUT", "agent/service/register", {"Name": "late", "Port": 80})
-            if version == "0.5.0":
-                await asyncio.sleep(_SAVE_REGISTRATIONS_S)
             record.exchanges = [
                 await send("GET", f"agent/{part}") for part in ("services", "checks")
             ]
             del record.exchanges[0].body["configured"]  # the test starts without its definition
         archive(nodes, name)
     record.save(name)
-
-
-async def make_cache(version: str) -> None:
-    """Archive the file in which the Python client caches a live configuration."""
-    path = FOLDER / f"{version}-cache.tar.xz"
-    if path.exists():
-        return
-    with tempfile.TemporaryDirectory() as folder:
-        command = [sys.executable, "-c", _CACHED_CONFIGURATION, folder, *CACHE_ADDRESSES]
-        subprocess.run(command, env=released.ambient(version), check=True)
-        (file,) = Path(folder).iterdir()
-        with tarfile.open(path, "w:xz") as packed:
-            packed.add(file, file.name, filter=_without_owner)
 
 
 async def _has_new_ports(cluster: Cluster) -> bool:
@@ -279,9 +232,9 @@ async def main(version: str) -> None:
     await make(version, "compacted", flags=(COMPACT,))
     await make(version, "three", 3, (COMPACT,))
     await make_snapshot(version)
-    if issubclass(AUTHORS[version], LevelTwoAuthor):
-        make_recovering(version)
+    make_recovering(version)
+    await make_agent(version)
 
 
 if __name__ == "__main__":
-    asyncio.run(main(sys.argv[1] if len(sys.argv) > 1 else released.FIRST))
+    asyncio.run(main(released.PREVIOUS))

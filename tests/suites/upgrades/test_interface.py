@@ -1,13 +1,12 @@
-"""An application written against any earlier version of kvnode works with the current one."""
+"""No part of the public interface is removed by accident."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
+from pathlib import Path
 
 import pytest
 
-from tests.suites.upgrades.interface import declared, kept, seen
+from tests.suites.upgrades.interface import declared, kept, record_lines, seen
 from tests.support import released
 
 PARTS = ("http", "commands", "settings", "python", "chart")
@@ -33,7 +32,8 @@ def check(found: dict[str, list[str]]) -> None:
     for part, lines in found.items():
         trouble = broken(part, lines)
         assert not trouble, (
-            f"programs written against an earlier kvnode break ({part}):\n" + "\n".join(trouble)
+            f"existing programs break ({part}). If that is intended, add the step to the changelog and run "
+            "`python -m tests.suites.upgrades.interface --accept-removals`:\n" + "\n".join(trouble)
         )
     new = [
         f"{part}: {line}"
@@ -51,12 +51,6 @@ def test_declared_interface_is_backward_compatible() -> None:
     check(found)
 
 
-@pytest.mark.slow
-def test_importing_the_client_also_imports_results_and_errors() -> None:
-    program = "import kvnode.client; kvnode.client.results.KVPair, kvnode.errors.KvnodeError"
-    subprocess.run([sys.executable, "-c", program], check=True)
-
-
 @pytest.mark.integration
 async def test_observed_interface_is_backward_compatible() -> None:
     """Covers response fields, metrics and exit codes."""
@@ -64,26 +58,22 @@ async def test_observed_interface_is_backward_compatible() -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(
-    "version",
-    [
-        released.FIRST,
-        *(pytest.param(each, marks=pytest.mark.soak) for each in released.versions()[1:]),
-    ],
-)
 @pytest.mark.parametrize("older", ["nodes", "commands"])
-async def test_cli_and_nodes_of_different_versions_work_together(version: str, older: str) -> None:
+async def test_cli_and_nodes_of_different_versions_work_together(older: str) -> None:
     """The CLI does not have to be upgraded at the same time as the cluster."""
-    nodes, commands = (version, "") if older == "nodes" else ("", version)
+    nodes, commands = (released.PREVIOUS, "") if older == "nodes" else ("", released.PREVIOUS)
     assert not broken("exits", (await seen(nodes, commands))["exits"])
 
 
-@pytest.mark.integration
-@pytest.mark.parametrize("version", released.versions())
-def test_recorded_interface_includes_every_release(version: str) -> None:
-    for part, lines in declared(version).items():
-        missing = set(lines) - set(kept(part))
-        assert not missing, (part, sorted(missing)[:20])
+@pytest.mark.parametrize(("accepted", "trouble"), [(False, ["gone: old"]), (True, [])])
+def test_removal_fails_after_regenerating_unless_it_is_accepted(
+    accepted: bool, trouble: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tests.suites.upgrades.interface.FOLDER", tmp_path)
+    (tmp_path / "python.txt").write_text("old\nsame\n")
+    record_lines({"python": ["new", "same"]}, accept_removals=accepted)
+    assert "new" in kept("python")
+    assert broken("python", ["new", "same"]) == trouble
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The record of pending purges does not prevent a rollback (RC-84)."""
+"""A purge that a release left unfinished is completed after the upgrade (RC-84)."""
 
 from __future__ import annotations
 
@@ -7,22 +7,20 @@ from pathlib import Path
 import pytest
 
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.purge_record import write_purge_record
-from tests.support import released
-from tests.support.processes import running_cluster
+from kvnode.disk.purge_record import RECORD_NAME, read_purge_record
+from tests.support.processes import running
+from tests.support.released_volumes import Record, names, nodes_on, unpack
 
 
 @pytest.mark.integration
-async def test_release_ignores_the_record_and_the_next_upgrade_resumes_it(tmp_path: Path) -> None:
-    async with running_cluster(tmp_path, 1, environment=released.environment("0.5.0")) as cluster:
-        (node,) = cluster.nodes
-        await cluster.write(node, "a", "1")
-        node.kill()
-        write_purge_record(OsFileSystem(), str(node.data), b"a")
-        node.start()
-        await cluster.write(node, "a", "2")
-        node.kill()
-        node.environment = {}
-        node.start()
+@pytest.mark.parametrize("name", names("purging"))
+async def test_pending_purge_of_a_release_is_completed(name: str, tmp_path: Path) -> None:
+    unpack(name, tmp_path)
+    (node,) = nodes_on(tmp_path, Record.load(name), {})
+    assert read_purge_record(OsFileSystem(), str(node.data)) == b"password"
+    async with running([node]) as cluster:
         await cluster.until(lambda: node.events("purge_compacted"), "the purge is complete")
-        assert await cluster.get(node, "a") == "2"
+        await cluster.until(lambda: not (node.data / RECORD_NAME).exists(), "its record is removed")
+        assert await cluster.get(node, "password") == "rotated"
+        history = await node.request_json("GET", "/v1/kv/password?history")
+        assert [change["Entry"]["Value"] for change in history] == ["cm90YXRlZA==", None]

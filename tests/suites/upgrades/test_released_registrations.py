@@ -28,10 +28,7 @@ CLUSTERS = ("_cluster", "web-1", "192.0.2.1")
 
 
 @pytest.mark.parametrize("next_request", ["heartbeat", "deregistration"])
-@pytest.mark.parametrize("version", released.versions()[-3:])
-async def test_failover_leaves_the_clusters_instance_alone(
-    virtual_time, version, next_request, tmp_path
-):
+async def test_failover_leaves_the_clusters_instance_alone(virtual_time, next_request, tmp_path):
     async with Balanced() as servers:
         client = servers.lb(0)
         await client.register(Check={"TTL": "1h", "Status": "warning"})
@@ -42,7 +39,7 @@ async def test_failover_leaves_the_clusters_instance_alone(
         process = await asyncio.create_subprocess_exec(
             sys.executable, "-c", APPLICATION, ttl, *addresses,
             stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-            env=released.ambient(version) | {"TMPDIR": str(tmp_path)},
+            env=released.ambient() | {"TMPDIR": str(tmp_path)},
         )  # fmt: skip
 
         async def has_moved():

@@ -1,18 +1,16 @@
-"""A rolling upgrade of three nodes from a released version, a rollback and a second upgrade, under load."""
+"""A rolling upgrade of three nodes from the previous release, a rollback and a second upgrade, under load."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import operator
 import random
-import re
 from collections import Counter
 from pathlib import Path
 
 import pytest
 
-from tests.suites.upgrades.level_one import ACL_FLAGS
+from tests.suites.upgrades.author import ACL_FLAGS
 from tests.suites.upgrades.upgrade_clients import AllWritesClient, RetryingClient
 from tests.support import released
 from tests.support.chaos.feed_clients import FeedWriters as Changers
@@ -37,40 +35,20 @@ pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 CURRENT = ""
 STEP = 100
 """The operations per wait. One deadline for thousands of them would measure speed."""
-RELEASES = [
-    released.FIRST,
-    *(pytest.param(each, marks=pytest.mark.soak) for each in released.versions()[1:-2]),
-    *released.versions()[-2:],
-]
-"""CI upgrades from the first release and the latest two, so that it does not grow with each one."""
-LEAKED_CONNECTION = re.compile(
-    r"Exception ignored .*_SelectorTransport\.__del__.*\n"
-    r"Traceback \(most recent call last\):\n"
-    r'(  File ".*/asyncio/\w+\.py", .*\n(    .*\n)*)+'
-    r"TypeError: 'NoneType' object is not iterable\n"
-)
-"""Releases up to 0.3.0 leak a connection that arrives while their startup probe closes. Python 3.13 and
-later then print this traceback.
-"""
 
 
 @sized("operations", 100, 3000)
-@pytest.mark.parametrize("before", RELEASES)
-async def test_upgrade_and_rollback_do_not_disturb_clients(
-    before: str, operations: int, tmp_path: Path
-) -> None:
+async def test_upgrade_and_rollback_do_not_disturb_clients(operations: int, tmp_path: Path) -> None:
     """No acknowledged write or lock is lost, no read is stale, and some node serves each request.
 
     Each mix of versions serves ``operations`` requests under a leader of each version.
     """
     rng = random.Random(BASE_SEED)
-    flags = ["--session-ttl-min-s=1", "--log-entries-max=2000"]
-    if before != released.FIRST:
-        flags += ACL_FLAGS
+    flags = ["--session-ttl-min-s=1", "--log-entries-max=2000", *ACL_FLAGS]
     stop = asyncio.Event()
     notes, counts = LockHistory(), Counter[str]()
     async with running_cluster(
-        tmp_path, flags=flags, environment=released.environment(before)
+        tmp_path, flags=flags, environment=released.environment()
     ) as cluster:
         await cluster.leader()
         await cluster.ready()
@@ -93,9 +71,8 @@ async def test_upgrade_and_rollback_do_not_disturb_clients(
             for client in (*everything, insistent):
                 group.create_task(client.run(stop))
             changing = group.create_task(changers.run(0))
-            if before != released.FIRST:
-                await create_policy(cluster)
-            for version in (CURRENT, before, CURRENT):
+            await create_policy(cluster)
+            for version in (CURRENT, released.PREVIOUS, CURRENT):
                 for node in reversed(cluster.nodes):  # as a StatefulSet does
                     await replace(cluster, node, version)
                     await lead_in_turns(cluster, rng, load, everything, operations)
@@ -134,9 +111,6 @@ async def replace(cluster: Cluster, node: Node, version: str) -> None:
     """Restart a node with another version and wait until it is ready, like a StatefulSet."""
     assert all(other.is_running for other in cluster.nodes), cluster.tails()
     assert node.stop() == 0, cluster.tails()
-    if node.environment in map(released.environment, ("0.1.0", "0.2.0", "0.3.0")):
-        node.log.write_text(LEAKED_CONNECTION.sub("", node.log.read_text()))
-    # Check now, so that the allowance never covers the output of another version.
     assert "Traceback" not in node.log.read_text(), node.log.read_text().partition("Traceback")[2]
     node.environment = released.environment(version) if version else {}
     node.start()
@@ -158,27 +132,11 @@ async def lead_in_turns(
     old = [node for node in cluster.nodes if node.environment]
     new = [node for node in cluster.nodes if not node.environment]
     for nodes in filter(None, (old, new)):
-        await transfer(cluster, rng.choice(nodes))
+        await cluster.make_leader(rng.choice(nodes))
         start = progress()
         for done in range(STEP, operations + 1, STEP):
             goals = [count + done for count in start]
             await until(lambda goals=goals: all(map(operator.ge, progress(), goals)), cluster.tails)
-
-
-async def transfer(cluster: Cluster, target: Node) -> None:
-    """Transfer leadership to ``target``, retrying until it succeeds."""
-
-    async def leads() -> bool:
-        leader = await cluster.leader()
-        if leader is target:
-            return True
-        ids = {member["Node"]: member["ID"] for member in await cluster.members(leader)}
-        route = f"{leader.url}/v1/operator/raft/transfer-leader?id={ids.get(target.name, '')}"
-        async with cluster.session.post(route) as response:
-            await response.read()
-        return False
-
-    await cluster.until(leads, f"{target.name} leads")
 
 
 async def feeds_are_complete(cluster: Cluster, readers: list[Reader]) -> None:
@@ -192,38 +150,3 @@ async def feeds_are_complete(cluster: Cluster, readers: list[Reader]) -> None:
         return all(reader.check_chain() == under(reader.prefix) for reader in readers)
 
     await cluster.until(up_to_date, "every reader has all changes")
-
-
-async def test_new_feature_is_enabled_automatically_after_the_last_upgrade(tmp_path: Path) -> None:
-    """Until then, each upgraded node rejects the request, names the old members and stores nothing."""
-    old = released.environment()
-    async with running_cluster(tmp_path, environment=old) as cluster:
-        await cluster.leader()
-        await cluster.ready()
-
-        async def register(node: Node) -> tuple[int, str]:
-            itself = {"HTTP": f"{node.url}/health/live", "Interval": "1h"}
-            check = {"Name": "itself", **itself, "FailuresBeforeCritical": 3}
-            url = f"{node.url}/v1/agent/check/register"
-            async with cluster.session.put(url, data=json.dumps(check)) as response:
-                return response.status, await response.text()
-
-        first, *others = cluster.nodes
-        for node in others:
-            node.flags.append("--finalize-after-s=1")
-            await replace(cluster, node, CURRENT)
-        for leader in cluster.nodes:
-            await transfer(cluster, leader)
-            for node in others:
-                status, text = await register(node)
-                assert status == 400, text
-                assert "kvnode-0 runs kvnode 0.1.0" in text
-                async with cluster.session.get(f"{node.url}/v1/agent/checks") as response:
-                    assert await response.json() == {}
-        first.flags.append("--finalize-after-s=1")
-        await replace(cluster, first, CURRENT)
-
-        async def works() -> bool:
-            return all([(await register(node))[0] == 200 for node in cluster.nodes])
-
-        await cluster.until(works, "every node accepts the check")

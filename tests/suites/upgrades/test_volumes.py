@@ -1,4 +1,4 @@
-"""The current version reads the volumes of each release, and the release can read them again."""
+"""The current version opens the volumes and archives of every release whole, and raises their level."""
 
 from __future__ import annotations
 
@@ -11,16 +11,17 @@ from pathlib import Path
 import pytest
 
 from kvnode.disk.identity import FORMAT_RECOVERING
-from tests.suites.upgrades.compare import differences
+from kvnode.feature_levels import LEVEL_FLOOR
+from tests.suites.upgrades.compare import differences, with_cluster_address
 from tests.support import released
+from tests.support.chaos.guarantees import digests_equal
 from tests.support.launcher import launch
 from tests.support.processes import Cluster, running
 from tests.support.released_volumes import FOLDER, Record, names, nodes_on, send_exchange, unpack
 from tests.support.waiting import HANG_S
 
-VOLUMES = [name for name in names() if not name.endswith(("-snapshot", "-recovering"))]
-RECOVERIES = [name for name in names() if name.endswith("-recovering")]
-ARCHIVES = [name for name in names() if name.endswith("-snapshot")]
+CLUSTERS = names("three", "behind", "installing")
+VOLUMES = names("stopped", "killed", "power-cut", "compacted") + CLUSTERS
 
 
 def opened(
@@ -36,9 +37,35 @@ async def check_responses(cluster: Cluster, record: Record) -> None:
     await cluster.leader()
     await cluster.ready()
     found = []
-    for exchange in record.exchanges:
-        found += differences(exchange, await send_exchange(cluster, exchange))
+    expected = record.exchanges
+    if record.version == "0.5.0" and any(each.target == "/v1/catalog/nodes" for each in expected):
+        index = await cluster_address_index(cluster)
+        expected = [with_cluster_address(exchange, index) for exchange in expected]
+    for exchange in expected:
+        found += differences(exchange, await send_exchange(cluster, exchange), record.version)
     assert not found, "\n".join(found)
+
+
+async def cluster_address_index(cluster: Cluster) -> int:
+    """Wait until the leader has given the node ``_cluster`` an address, and return that write's index."""
+
+    async def index() -> int:
+        node = (await cluster.nodes[0].request_json("GET", "/v1/catalog/node/_cluster"))["Node"]
+        return node["ModifyIndex"] if node["Address"] else 0
+
+    return await cluster.until(index, "_cluster has an address")
+
+
+async def check_level(cluster: Cluster) -> None:
+    """Check that the cluster is at the floor, and that each running node has marked its directory."""
+    nodes = [node for node in cluster.nodes if node.is_running]
+    assert (await nodes[0].request_json("GET", "/upgrade"))["level"] == LEVEL_FLOOR
+
+    def are_marked() -> bool:
+        files = [json.loads((node.data / "identity.json").read_text()) for node in nodes]
+        return all(file["identity"].get("level") == LEVEL_FLOOR for file in files)
+
+    await cluster.until(are_marked, "every data directory has the level")
 
 
 async def check_locks(cluster: Cluster, record: Record) -> None:
@@ -68,11 +95,36 @@ async def test_volume_of_a_released_version_is_read_completely(name: str, tmp_pa
     unpack(name, tmp_path)
     async with opened(tmp_path, record) as cluster:
         await check_responses(cluster, record)
+        await check_level(cluster)
+        await digests_equal(cluster)
         await check_locks(cluster, record)
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", RECOVERIES)
+@pytest.mark.parametrize("name", names("three"))
+async def test_quorum_opens_its_volumes_and_the_last_member_catches_up(
+    name: str, tmp_path: Path
+) -> None:
+    record = Record.load(name)
+    unpack(name, tmp_path)
+    nodes = nodes_on(tmp_path, record, {})
+    late = next(node for node in nodes if node.name != record.exchanges[0].node)
+    async with running([node for node in nodes if node is not late]) as cluster:
+        await check_responses(cluster, record)
+        await check_level(cluster)
+        await check_locks(cluster, record)
+        await cluster.write(cluster.nodes[0], "meanwhile", "written")
+        keys = await cluster.dump(cluster.nodes[0])
+        async with running([late]):
+            whole = Cluster(nodes, cluster.session)
+            await whole.ready()
+            assert await whole.dump(late) == keys
+            await check_level(whole)
+            await digests_equal(whole)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("name", names("recovering"))
 async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Path) -> None:
     """A node rejects the directory until then. A recovery ends all sessions, so locked keys change."""
     record = Record.load(name)
@@ -103,6 +155,7 @@ async def test_recovery_that_a_release_began_is_finished(name: str, tmp_path: Pa
     [
         pytest.param(name, marks=() if name.endswith("-compacted") else pytest.mark.soak)
         for name in VOLUMES
+        if name.startswith(f"{released.PREVIOUS}-")
     ],
 )
 async def test_rollback_reads_a_volume_used_by_the_current_version(
@@ -137,7 +190,7 @@ async def test_rollback_reads_a_volume_used_by_the_current_version(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", ARCHIVES)
+@pytest.mark.parametrize("name", names("snapshot"))
 async def test_snapshot_of_a_released_version_is_restored_completely(
     name: str, tmp_path: Path
 ) -> None:
@@ -150,3 +203,4 @@ async def test_snapshot_of_a_released_version_is_restored_completely(
         async with cluster.session.put(f"{leader.url}/v1/snapshot", data=archive) as response:
             assert response.status == 200, await response.text()
         await check_responses(cluster, record)
+        await check_level(cluster)

@@ -17,7 +17,7 @@ _REQUEST_TIMEOUT_S = 20.0
 
 
 class AllWritesClient:
-    """Sends every kind of write that 0.1.0 supports in random order, for both versions to apply."""
+    """Sends many kinds of writes in random order, for both versions to apply."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         self._rng = random.Random(f"everything {number}")
