@@ -119,6 +119,7 @@ class Applier:
             > (DEFERRED_WHILE_SAVING_MAX if is_saving else DEFERRED_MAX)
             or self._pending.waits_for_store
             or self._is_watched()
+            or self._node.is_below_floor  # it holds its requests until it has applied the floor
         )
 
     def apply_soon(self) -> None:

@@ -151,7 +151,7 @@ def found() -> list[str]:
         lines.add((UNDECLARED, f"message {tag} {kind.__name__} {fields}"))
     lines.update(enumerated(EntryKind))
     lines.update(enumerated(handshake.Lane))
-    levels = {name: method.level for name, method in METHODS.items()}
+    levels = {name: method.level or UNDECLARED for name, method in METHODS.items()}
     levels |= dict.fromkeys(("join_hop with a version", "write of a large deletion"), UNDECLARED)
     lines.update((level, f"method {name}") for name, level in levels.items())
     known = (line.partition(" ") for line in FILE.read_text().splitlines())
