@@ -31,10 +31,6 @@ _MERGE_PATCH = "application/merge-patch+json"
 _APPLY_PATCH = "application/apply-patch+yaml"
 
 
-class Forbidden(ApiServerFailed):
-    """The service account lacks the permission for a request."""
-
-
 class ApiServer:
     """Sends requests according to the ``kubernetes_*`` settings. Each takes at most ``timeout_s``."""
 
@@ -76,14 +72,6 @@ class ApiServer:
         """Read the StatefulSet's scale, or return None if it does not exist."""
         found = await self.call("GET", self._statefulset(), may_be=HTTPStatus.NOT_FOUND)
         return None if found is None else _parse_scale(found, self._config.kubernetes_statefulset)
-
-    async def ready_pods(self, statefulset: str) -> int:
-        """Return the number of ready pods in a StatefulSet of this namespace.
-
-        Raises:
-            ApiServerFailed: The StatefulSet could not be read.
-        """
-        return _ready_pods(await self.call("GET", self._statefulset(statefulset)))
 
     async def renew_lease(self) -> None:
         """Create or update the Lease that is named after the StatefulSet, with this node as its holder.
@@ -255,8 +243,7 @@ def _parse_response(status: int, content: bytes, what: str, config: Config) -> A
         return found
     message = found.get("message") if isinstance(found, dict) else None
     text = _shorten(message if isinstance(message, str) and message else f"status {status}")
-    error = Forbidden if status == HTTPStatus.FORBIDDEN else ApiServerFailed
-    raise error(f"{what}: {text}: {_advice(status, what, config)}")
+    raise ApiServerFailed(f"{what}: {text}: {_advice(status, what, config)}")
 
 
 def _advice(status: int, what: str, config: Config) -> str:

@@ -22,8 +22,7 @@ from tests.support.deployment import api_server
 from tests.support.replicas import ObservedReplica
 from tests.support.waiting import until
 
-OLD_ROLE = [("get", "statefulsets", "kv")]
-ROLE = [*OLD_ROLE, *[(verb, "leases", "kv") for verb in ("get", "create", "patch")]]
+ROLE = [(verb, "leases", "kv") for verb in ("get", "create", "patch")]
 NO_LEADER = {"leader_id": None, "leader_lost_ms": 60_000, "role": Role.FOLLOWER}
 
 
@@ -34,8 +33,6 @@ async def server(
     monkeypatch.setattr(outage, "INTERVAL_S", 0.01)
     monkeypatch.setattr(outage, "LEASE_S", 0.2)
     async with api_server.ApiServer(tmp_path) as server:
-        server.statefulset("kv", 3)
-        server.objects["statefulsets", "kv"]["status"]["readyReplicas"] = 3
         server.account("kv", *ROLE)
         yield server
 
@@ -85,7 +82,6 @@ async def pod(
 async def test_node_is_ready_unless_a_leader_exists_elsewhere(
     server: api_server.ApiServer, statefulset: str
 ) -> None:
-    """All pods count as ready throughout, as when they cannot reach each other."""
     async with pod(server, statefulset, connected=1, **NO_LEADER) as node:
         await until(lambda: node.probe() == 200)
         assert node.probe(b"") == 503
@@ -112,9 +108,8 @@ async def test_healthy_cluster_sends_no_requests(server: api_server.ApiServer) -
     assert server.requests == []
 
 
-async def test_ready_pods_decide_if_the_role_lacks_the_lease(server: api_server.ApiServer) -> None:
-    server.account("kv", *OLD_ROLE)
+async def test_node_is_unready_if_the_role_lacks_the_lease(server: api_server.ApiServer) -> None:
+    server.account("kv", ("get", "statefulsets", "kv"))
     async with pod(server, connected=1, **NO_LEADER) as node:
-        for ready, expected in ((1, 200), (2, 503)):
-            server.objects["statefulsets", "kv"]["status"]["readyReplicas"] = ready
-            await until(lambda expected=expected: node.probe() == expected)
+        await until(lambda: node.checks > 1)
+        assert node.probe() == 503

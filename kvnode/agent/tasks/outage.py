@@ -4,9 +4,6 @@ A partitioned pod must leave the client Service, because the others serve every 
 remaining pods must stay in it, or stale reads would fail too. Raft cannot distinguish the two cases, so a
 leader that cannot reach a member renews a Kubernetes Lease, and a node without a leader watches it. A healthy
 cluster sends no requests. The Lease grants nothing, and only its changes count, so the clocks need not agree.
-
-The Role of a release before 0.5.0 does not cover the Lease. The number of ready pods then decides. That is
-only a fallback, because the probe depends on its own result if the running pods cannot reach each other.
 """
 
 from __future__ import annotations
@@ -16,7 +13,7 @@ import math
 from collections.abc import Callable
 
 from kvnode.errors import ApiServerFailed
-from kvnode.kubernetes.api import ApiServer, Forbidden
+from kvnode.kubernetes.api import ApiServer
 from kvnode.raft.types import Role
 from kvnode.replica.facade import Status
 
@@ -57,11 +54,7 @@ class OutageMonitor:
         voters = [member.name for member in status.members if member.voter]
         # A read replica is in a StatefulSet of its own, so the voters' names identify theirs.
         statefulsets = sorted({name.rpartition("-")[0] for name in voters})
-        try:
-            return not await self._is_lease_renewed(statefulsets)
-        except Forbidden:
-            ready = sum([await self._api.ready_pods(name) for name in statefulsets])
-            return ready <= len(voters) // 2
+        return not await self._is_lease_renewed(statefulsets)
 
     async def _is_lease_renewed(self, names: list[str]) -> bool:
         now = asyncio.get_running_loop().time()
