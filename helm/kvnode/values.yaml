@@ -374,8 +374,8 @@ ports:
 listenAddress: 0.0.0.0
 
 # The client Service routes to ready pods. Services and sessions that are registered through it belong to the cluster, so
-# any pod can serve their requests, like those for keys. This requires image 0.5.0 and a finalized upgrade. Node
-# maintenance, checks without a service, and services without an address stay with the receiving pod.
+# any pod can serve their requests, like those for keys. Node maintenance, checks without a service, and services without
+# an address stay with the receiving pod.
 service:
   # -- Type of the client Service.
   type: ClusterIP
@@ -523,6 +523,11 @@ updateStrategy:
   type: RollingUpdate
   # -- Update only the pods with at least this ordinal.
   partition: 0
+
+levelCheck:
+  # -- Before an upgrade to this version of the chart changes any pod, run a Job that queries the pods. Helm stops if their
+  # cluster is too old for a rolling upgrade, and the Job's log has the steps to take instead. Argo CD runs it on every sync.
+  enabled: true
 
 versionCheck:
   # -- Before an upgrade or a rollback to this revision changes any pod, run a Job with the revision's image. Helm stops if the
@@ -739,7 +744,8 @@ jobs:
   nodeSelector: {}
   # -- Tolerations of the Job pods.
   tolerations: []
-  # -- Additional environment variables of the Job containers, such as `HTTPS_PROXY` or `AWS_CA_BUNDLE`.
+  # -- Additional environment variables of the Job containers, such as `HTTPS_PROXY` or `AWS_CA_BUNDLE`. The level check
+  # gets none of the `extra` values.
   extraEnv: []
   # -- ConfigMaps and Secrets that supply environment variables to the Job containers.
   extraEnvFrom: []

@@ -2,22 +2,16 @@
 if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
-# An image without encryption rejects this option, so it never saves plaintext instead.
 if [ -n "${RECIPIENTS:-}" ]; then
     recipients=$(mktemp)
     printf '%s\n' "$RECIPIENTS" > "$recipients"
     set -- --recipients-file "$recipients"
 fi
 if [ -n "${S3_URL:-}" ]; then
-    # Images before 0.3.0 have no --source.
-    case $(kvnode snapshot save --help) in
-    *--source*) set -- "$@" --source "$NAME.$NAMESPACE" ;;
-    *) echo "this image cannot tell releases apart in S3; do not share $S3_URL" >&2 ;;
-    esac
-    exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$@" --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
+    exec kvnode snapshot save ${TIMEOUT:+--timeout "$TIMEOUT"} ${VERIFY:+--verify} "$@" --source "$NAME.$NAMESPACE" \
+        --keep "$KEEP" --keep-days "${KEEP_DAYS:-0}" "$S3_URL"
 fi
-# Other releases may share the claim. The namespace follows the timestamp, so that the restore Job of chart 0.2.0, which takes
-# the last name, still finds the newest snapshot.
+# Other releases may share the claim, so the file's name includes the namespace.
 export LC_ALL=C
 file=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap
 if [ -n "${RECIPIENTS:-}" ]; then

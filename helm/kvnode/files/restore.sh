@@ -62,11 +62,7 @@ until [ "$attempts" -ge 5 ]; do
         if [ -d "$SNAPSHOT" ]; then
             SNAPSHOT=$(newest "$SNAPSHOT")
         fi
-        # In images before 0.3.0, inspect has no --timeout.
-        case $(kvnode snapshot inspect --help) in
-        *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" "$SNAPSHOT" ;;
-        *) kvnode snapshot inspect "$@" "$SNAPSHOT" ;;
-        esac || {
+        kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" "$SNAPSHOT" || {
             case $SNAPSHOT in
             s3://*/) echo "in the chart, the address is restore.s3Url, and --source is restore.source" >&2 ;;
             esac
@@ -77,7 +73,6 @@ until [ "$attempts" -ge 5 ]; do
         # lost.
         kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" --once "$SNAPSHOT" && exit 0
         if [ $? = 3 ]; then
-            # Images before 0.3.0 have no --allow-skipped.
             [ -z "${ALLOW_SKIPPED:-}" ] || exit 0
             echo "the cluster now serves the snapshot without the records above; to accept that and complete the release," \
                 "run helm upgrade with the same values (restore.allowSkipped accepts it in advance)" >&2

@@ -1,20 +1,24 @@
 """Fail if this image's node would reject its settings or the cluster's data.
 
-This runs in the image of any release. Its argument is a directory with the node's ``settings.json``,
-and with the file ``node``, which has the arguments and variables of the node's container.
+The values may pin the previous release's image, so this must also run there. Its argument is a directory
+with the node's ``settings.json``, and with the file ``node``, which has the arguments and variables of the
+node's container.
 """
 
-import importlib
 import json
 import os
 import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from kvnode import __version__
+from kvnode.agent.startup.preflight import value_problems
 from kvnode.config import SETTINGS, SettingError, load
+from kvnode.config.invocation import Invocation
+from kvnode.config.loading import load_with_errors
+from kvnode.feature_levels import LEVEL
 
 REFERENCE = re.compile(r"\$(?:\$|\(([^)]*)\))")
 """Kubernetes' reference to a variable, or its escaped dollar sign."""
@@ -28,16 +32,6 @@ class Node(NamedTuple):
     arguments: list[str]
     variables: dict[str, str]
     is_complete: bool
-
-
-def released(name: str, *modules: str) -> Any:
-    """Return a name from the first of the modules that has it in this release, or None."""
-    for module in modules:
-        try:
-            return getattr(importlib.import_module(f"kvnode.{module}"), name)
-        except (ImportError, AttributeError):
-            continue
-    return None
 
 
 def expand(text: str, variables: dict[str, str | None]) -> str | None:
@@ -63,24 +57,20 @@ def read_node(directory: Path) -> Node:
 
 def startup_errors(arguments: list[str], variables: dict[str, str]) -> list[str]:
     """Return the errors with which this image's node would exit. No certificate or secret file is read."""
-    invocation = released("Invocation", "config.invocation")
-    as_entry_point = [invocation(by_entry_point=True)] if invocation else []
     try:
-        loaded = load(arguments, variables, *as_entry_point)
+        loaded = load(arguments, variables, Invocation(by_entry_point=True))
     except SettingError as error:
         return str(error).splitlines()
-    value_problems = released("value_problems", "agent.startup.preflight", "agent.preflight")
     # A node starts with an invalid service or check.
-    return value_problems(loaded._replace(definitions=())) if value_problems else []
+    return value_problems(loaded._replace(definitions=()))
 
 
 def flag_errors(arguments: list[str]) -> list[str]:
     """Return the error of an unknown flag, or of a flag's invalid value."""
-    if load_with_errors := released("load_with_errors", "config.loading"):
-        try:
-            load_with_errors(arguments, {})  # it returns all other errors
-        except SettingError as error:
-            return str(error).splitlines()
+    try:
+        load_with_errors(arguments, {})  # it returns all other errors
+    except SettingError as error:
+        return str(error).splitlines()
     return []
 
 
@@ -118,7 +108,7 @@ def data_problem() -> str:
         sys.stderr.write("the cluster's feature level is unknown, so it was not checked\n")
         return ""
     level = json.loads(status.stdout)["level"]
-    if level <= int(released("LEVEL", "feature_levels", "levels") or 0):
+    if level <= LEVEL:
         return ""
     return (
         f"kvnode {__version__} cannot open the data, because feature level {level} is final. "

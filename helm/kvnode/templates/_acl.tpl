@@ -25,7 +25,7 @@ jobs:
   {{- $loadTest := ternary (.Files.Get "files/load-test.hcl") "" .Values.loadTest.enabled }}
   Rules: {{ print (.Files.Get "files/jobs.hcl") $loadTest | quote }}
 {{- if .Values.dnsService.enabled }}
-{{- /* Releases of chart 0.2.0 had to create their own policy for DNS, probably under the obvious name. */}}
+{{- /* The cluster may already have the user's own policy for DNS, probably under the obvious name. */}}
 dns:
   Name: kvnode-dns-managed-by-helm
   Description: For DNS queries
@@ -75,9 +75,11 @@ key: {{ .key }}
   "Description" $name
   "Policies" (list (dict "Name" $name))) -}}
 {{- end -}}
-{{- $document := dict "Policies" (concat $policies $acl.policies) "Roles" $acl.roles "Tokens" $tokens -}}
-{{- /* Images before 0.5.0 reject this list, even if it is empty. */ -}}
-{{- with $acl.templates }}{{ $_ := set $document "Templates" . }}{{ end -}}
+{{- $document := dict
+  "Policies" (concat $policies $acl.policies)
+  "Templates" $acl.templates
+  "Roles" $acl.roles
+  "Tokens" $tokens -}}
 {{- if $acl.kubernetes.enabled -}}
 {{- $config := dict
   "Host" "https://kubernetes.default.svc"

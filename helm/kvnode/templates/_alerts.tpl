@@ -300,12 +300,7 @@
     description: >-
       Renewal is overdue. Nodes load a new certificate without a restart.
 - alert: KvnodeCertificateRefused
-  {{- /* Images up to 0.8.0 lack the condition, and only count failures. */}}
-  {{- $refused := printf "kvnode_condition{code=\"reload_refused\",%s}" $matchers }}
-  expr: >-
-    {{ $refused }} == 1
-    or increase(kvnode_tls_reload_failures_total{{ $pods }}[1h]) > 0
-    unless on (namespace, pod) {{ $refused }}
+  expr: kvnode_condition{code="reload_refused",{{ $matchers }}} == 1
   labels:
     severity: warning
   annotations:

@@ -167,7 +167,8 @@ helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 A hook Job. Arguments:
 (dict "root" $ "name" name "component" name "hook" events "retries" number "deadline" seconds "pod" yaml), and
 optionally "weight" number, "keep" true to retain its log, "showsLog" true to print it on failure, "finalExitCode" for a
-failure that must not be retried, "podAnnotations" map, and "input" for data that it reads from elsewhere.
+failure that must not be retried, "podAnnotations" map, "input" for data that it reads from elsewhere, and "omitsExtras"
+true to leave out `jobs.extraVolumes` and the like, whose objects may not exist yet.
 
 `kubectl apply` neither replaces a Job nor runs it again. Its Jobs therefore have a hash in their names, and are deleted
 as soon as they finish, so that a return to earlier values runs them again. A failure would then leave no trace, so a
@@ -176,7 +177,8 @@ Job with "persists" retries until it succeeds.
 {{- define "kvnode.hookJob" -}}
 {{- $isOffline := include "kvnode.isOffline" .root -}}
 {{- $metadata := include "kvnode.jobPodMetadata" . -}}
-{{- $pod := include "kvnode.withJobExtras" (list .root .pod) -}}
+{{- $pod := .pod -}}
+{{- if not .omitsExtras }}{{ $pod = include "kvnode.withJobExtras" (list .root $pod) }}{{ end -}}
 {{- $name := .name -}}
 {{- if $isOffline -}}
 {{- $hash := list $name $metadata $pod .input | toJson | sha256sum | trunc 8 -}}

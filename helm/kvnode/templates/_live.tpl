@@ -2,10 +2,10 @@
 Everything that depends on the cluster: `lookup`, .Capabilities, and whether this is an install or an upgrade. The other
 templates learn about the cluster only through these helpers.
 
-`lookup` gets StatefulSets, ConfigMaps and claims in the release's namespace, and no Secrets. It lists ConfigMaps only
-if kube-root-ca.crt is missing. Use it only to preserve what a running release already has. Under a plain
-`helm template` and Argo CD it finds nothing, so every rendering looks like a new install.
-docs/operations/kubernetes/gitops.md lists the values to set there. Neither prints the notes.
+`lookup` gets StatefulSets, ConfigMaps and claims in the release's namespace, and no Secrets. Use it only to preserve
+what a running release already has, or to skip needless work. Under a plain `helm template` and Argo CD it finds
+nothing, so every rendering looks like a new install. docs/operations/kubernetes/gitops.md lists the values to set
+there. Neither prints the notes.
 
   Helper            With a running release                        Under `helm template` and Argo CD
   settleName        keeps a name that starts with a digit         puts the chart's name before the digit
@@ -17,14 +17,15 @@ docs/operations/kubernetes/gitops.md lists the values to set there. Neither prin
   claimClass        keeps the class of an existing claim          defaults to global.storageClass
   claimSize         ignores a smaller size, rejects a larger one  uses the size in the values
   readerCount       keeps the autoscaler's count                  omits the count if autoscaling is enabled
-  settingsFiles     has only a notice, unless a pod may mount it  copies `settings`
+  checksLevel       only for a new chart version or an old tag    runs on every sync of Argo CD
+  mountsSettings    keeps `settings` for pods that mount them     does not
 
 Argo CD knows the cluster's APIs, but a plain `helm template` does not:
 
   Helper            With a cluster                                Under `helm template`
   hasPrometheus     skips monitors and alerts without their API   renders them
   hasGateway        skips the HTTPRoute without its API           renders it
-  isOffline         runs Jobs as hooks                            omits the test pod and the version check, and adapts
+  isOffline         runs Jobs as hooks                            omits the test pod and both checks, and adapts
                                                                   the Jobs to `kubectl apply` (see kvnode.hookJob)
 */}}
 
@@ -52,18 +53,9 @@ true
 {{- lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (last .) | default dict | toJson -}}
 {{- end -}}
 
-{{/* An existing ConfigMap as JSON, or {}. Arguments: (list $ name). An empty name lists all ConfigMaps. */}}
+{{/* An existing ConfigMap as JSON, or {}. Arguments: (list $ name). */}}
 {{- define "kvnode.liveConfigMap" -}}
 {{- lookup "v1" "ConfigMap" (first .).Release.Namespace (last .) | default dict | toJson -}}
-{{- end -}}
-
-{{/*
-Non-empty if `lookup` reaches a cluster. Every namespace has the first object. The list, which needs another permission,
-serves for a namespace that Helm is about to create.
-*/}}
-{{- define "kvnode.canLookUp" -}}
-{{- $rootCa := include "kvnode.liveConfigMap" (list . "kube-root-ca.crt") | fromJson -}}
-{{- if or $rootCa (include "kvnode.liveConfigMap" (list . "") | fromJson) -}}true{{- end -}}
 {{- end -}}
 
 {{/* The spec of an existing StatefulSet as JSON, or {}. Arguments: (list $ name). */}}
@@ -257,41 +249,27 @@ never scales up from 0.
 {{- end -}}
 {{- end -}}
 
-{{/*
-The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwnVolume" bool "notice" string). It is:
-- unchanged, while Helm or Flux finds pods that may mount it;
-- the current settings, if one of `extraObjects` or a Job may mount it, or if there is no `lookup` to find out;
-- otherwise only the notice.
-*/}}
-{{- define "kvnode.settingsFiles" -}}
-{{- $files := dict -}}
-{{- with .root -}}
-{{- $name := include "kvnode.settingsName" . -}}
-{{- $live := include "kvnode.liveConfigMap" (list . $name) | fromJson -}}
-{{- $isOurs := eq (dig "metadata" "labels" "app.kubernetes.io/component" "" $live) "server" -}}
-{{- if and $isOurs (not $.hasOwnVolume) (include "kvnode.mayMountSettings" .) -}}
-{{- $files = $live.binaryData | default dict -}}
-{{- range $file, $text := $live.data }}{{ $_ := set $files $file (b64enc $text) }}{{ end -}}
-{{- else if .Values.settings -}}
-{{- $others := print (include (print .Template.BasePath "/extra.yaml") .) (tpl (toYaml .Values.jobs.extraVolumes) .) -}}
-{{- $isCopy := or (contains $name $others) (not (or $live (include "kvnode.canLookUp" .))) -}}
-{{- $files = dict "settings.json" ($isCopy | ternary (toPrettyJson .Values.settings) $.notice | b64enc) -}}
+{{/* Non-empty if the existing voters mount the settings ConfigMap, as they do until an upgrade removes that volume. */}}
+{{- define "kvnode.mountsSettings" -}}
+{{- range include "kvnode.liveVoters" . | fromJson | dig "template" "spec" "volumes" list -}}
+{{- if eq (dig "configMap" "name" "" .) (include "kvnode.settingsName" $) }}true{{ end -}}
 {{- end -}}
-{{- end -}}
-{{- toJson $files -}}
 {{- end -}}
 
-{{- /* Non-empty unless all pods are known to have a revision that does not mount the settings ConfigMap. */ -}}
-{{- define "kvnode.mayMountSettings" -}}
+{{/*
+Non-empty if the Job of level-check.yaml runs. It is omitted if this version of the chart has already deployed the
+voters, unless the tag of their present or future image names an older version. A tag proves nothing, so the Job decides.
+*/}}
+{{- define "kvnode.checksLevel" -}}
+{{- if and .Values.levelCheck.enabled (not (include "kvnode.isOffline" .)) -}}
 {{- $voters := include "kvnode.liveStatefulSet" (list . (include "kvnode.fullname" .)) | fromJson -}}
-{{- $readers := include "kvnode.liveStatefulSet" (list . (include "kvnode.readName" .)) | fromJson -}}
-{{- /* scripts/grow-volumes.sh deletes a StatefulSet, but not its pods. */ -}}
-{{- if or (not $voters) (and .Values.readReplicas.enabled (not $readers)) }}true{{ end -}}
-{{- range compact (list $voters $readers) -}}
-{{- $isObserved := eq (int .metadata.generation) (int .status.observedGeneration) -}}
-{{- if not (and $isObserved (eq .status.currentRevision .status.updateRevision)) }}true{{ end -}}
-{{- range .spec.template.spec.volumes -}}
-{{- if eq (dig "configMap" "name" "" .) (include "kvnode.settingsName" $) }}true{{ end -}}
+{{- if ne (dig "metadata" "labels" "app.kubernetes.io/version" "" $voters) .Chart.AppVersion }}true{{ end -}}
+{{- $own := semver .Chart.Version -}}
+{{- range list (include "kvnode.liveContainer" . | fromJson).image (include "kvnode.image" .) -}}
+{{- with regexFind `:v?[0-9]+\.[0-9]+\.` (toString .) | trimAll ":v." | splitList "." | compact -}}
+{{- $major := atoi (first .) -}}
+{{- if or (lt $major $own.Major) (and (eq $major $own.Major) (lt (atoi (last .)) $own.Minor)) }}true{{ end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -301,12 +279,6 @@ The settings ConfigMap's `binaryData` as JSON. Arguments: (dict "root" $ "hasOwn
 {{- with include "kvnode.liveVoters" . | fromJson -}}
 {{- if ne (first .template.spec.containers).image (include "kvnode.image" $) -}}true{{- end -}}
 {{- end -}}
-{{- end -}}
-
-{{/* For the notes: non-empty if the existing voters' tag names 0.5.0 or later, whose servers share their services. */}}
-{{- define "kvnode.hasSharedServices" -}}
-{{- $image := (include "kvnode.liveContainer" . | fromJson).image | default "" -}}
-{{- if regexMatch `:v?0\.([5-9]|[1-9][0-9])\.[0-9]` $image }}true{{ end -}}
 {{- end -}}
 
 {{/* For the notes: non-empty if an upgrade finds no StatefulSet, as after scripts/grow-volumes.sh. */}}

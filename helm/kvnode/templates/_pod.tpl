@@ -158,10 +158,7 @@ containers:
         "more" .Values.extraEnv
         "key" "name") }}
       {{- $env | nindent 6 }}
-      {{- /*
-      A variable, because images before 0.5.0 would reject the flag. It must follow POD_NAMESPACE, which `extraEnv` can
-      move.
-      */}}
+      {{- /* This variable must follow POD_NAMESPACE, which `extraEnv` can move. */}}
       {{- $isReplaced := or
         (hasKey .Values.settings "cluster_hosts")
         (regexMatch "(?m)name: KVNODE_CLUSTER_HOSTS$" $env) }}
@@ -246,14 +243,11 @@ Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `
     fieldRef:
       fieldPath: metadata.namespace
 {{- if include "kvnode.awaitsRestore" . }}
-{{- /* A variable, because images before 0.4.0 would reject the flag. */}}
 - name: KVNODE_AWAIT_RESTORE
   value: "true"
 {{- end }}
 {{- if and .Values.dnsService.enabled (not (hasKey .Values.settings "dns_resolve_aliases")) }}
-{{- /*
-Neither CoreDNS nor a pod's resolver follows a CNAME. A variable, because images before 0.5.0 would reject the flag.
-*/}}
+{{- /* Neither CoreDNS nor a pod's resolver follows a CNAME. */}}
 - name: KVNODE_DNS_RESOLVE_ALIASES
   value: "true"
 {{- end }}

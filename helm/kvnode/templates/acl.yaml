@@ -78,7 +78,6 @@ subjects:
 containers:
   - name: acl
     {{- include "kvnode.imageFields" . | nindent 4 }}
-    # Images before 0.3.0 cannot prune, and a digest or a custom tag does not reveal the version.
     # The owner omits the release's name, so that a release takes over the objects that it restores from another.
     command:
       - sh
@@ -87,12 +86,7 @@ containers:
         {{- if and .Values.restore.enabled (include "kvnode.isOffline" .) }}
         until kvnode kv list --count kvnode/restored; do sleep 2; done # kubectl starts this Job and the restore together
         {{- end }}
-        usage=$(kvnode acl apply --help)
-        case $usage in
-        *--prune*) exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json ;;
-        esac
-        echo "this image cannot delete the ACL objects that were removed from the values" >&2
-        exec kvnode acl apply /etc/kvnode/access/access.json
+        exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
     env:
       {{- include "kvnode.jobEnv" (dict "root" . "key" "management") | nindent 6 }}
     {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}

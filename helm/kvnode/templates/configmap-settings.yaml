@@ -1,11 +1,10 @@
 {{- include "kvnode.values" . -}}
 {{- /*
-The nodes read `settings` from a pod annotation. They read this ConfigMap only if `extraVolumes` mounts it, or if they
-are from a chart up to 0.6.0.
+The nodes read `settings` from a pod annotation. They read this ConfigMap only if `extraVolumes` mounts it.
 
 In all other cases, a patch of `data` would have no effect. Omitting the object would hide that, because kustomize
 ignores a patch whose target matches nothing. The file is therefore in `binaryData`: a pod mounts it alike, but the API
-server rejects the same key in `data`. kvnode.settingsFiles in _live.tpl decides its content.
+server rejects the same key in `data`. It has the settings if another pod may mount it, and otherwise only a notice.
 */ -}}
 {{- $name := include "kvnode.settingsName" . }}
 {{- $reference := printf `"name":%q` $name }}
@@ -13,8 +12,8 @@ server rejects the same key in `data`. kvnode.settingsFiles in _live.tpl decides
 {{- $notice := cat
   "The nodes read the pod annotation kvnode/settings, not this ConfigMap;"
   "see Settings in docs/operations/kubernetes/maintenance.md" }}
-{{- $files := include "kvnode.settingsFiles" (dict "root" . "hasOwnVolume" $hasOwnVolume "notice" $notice) | fromJson }}
-{{- if $files }}
+{{- $others := print (include (print .Template.BasePath "/extra.yaml") .) (tpl (toYaml .Values.jobs.extraVolumes) .) }}
+{{- if .Values.settings }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -25,6 +24,8 @@ data:
   settings.json: |
     {{- toPrettyJson .Values.settings | nindent 4 }}
 {{- else }}
-binaryData: {{ toJson $files }}
+{{- $isCopy := or (contains $name $others) (include "kvnode.mountsSettings" .) | empty | not }}
+binaryData:
+  settings.json: {{ $isCopy | ternary (toPrettyJson .Values.settings) $notice | b64enc }}
 {{- end }}
 {{- end -}}

@@ -22,7 +22,8 @@ spec:
   {{- include "kvnode.jobTraffic" . | nindent 2 }}
 {{- end }}
 ---
-{{- if $hasHooks }}
+{{- /* The level check depends on `lookup`, so it must not change the name of the policy above. */}}
+{{- if or $hasHooks (include "kvnode.checksLevel" .) }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -42,7 +43,7 @@ podSelector:
   matchExpressions:
     - key: app.kubernetes.io/component
       operator: In
-      values: [acl, backup, restore, scale, secrets, test, version-check]
+      values: [acl, backup, level-check, restore, scale, secrets, test, version-check]
 policyTypes: [Ingress, Egress]
 egress:
   - {}

@@ -128,7 +128,6 @@ containers:
           fieldRef:
             fieldPath: metadata.labels['batch.kubernetes.io/{{ $label }}']
       {{- end }}
-      # A variable, because images before 0.4.0 would reject the flag.
       - name: KVNODE_TEMPORARY_BINDING
         value: {{ .name }}/$(JOB_NAME)/$(JOB_UID)
       {{- end }}

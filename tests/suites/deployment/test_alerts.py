@@ -157,7 +157,6 @@ SCENARIOS = {
         {"kvnode_tls_certificate_expiry_seconds": "500000x90"}, 70, "CertificateExpires"
     ),
     "an old CA": Scenario({"kvnode_tls_ca_expiry_seconds": "500000x90"}, 70, "CertificateExpires"),
-    "a reload fails on 0.8.0": Scenario({RELOADS: "0 0 1"}, 2, "CertificateRefused"),
     "a rejected file stays": Scenario({RELOADS: "0 0 1x90", REFUSED: "0 0 1x90"}, 70, "CertificateRefused"),
     "a rejected file is corrected": Scenario({RELOADS: "0 0 1x90", REFUSED: "0 0 1 0x90"}, 5),
     "a poll sees half of a rotation": Scenario({RELOADS: "0 0 1", REFUSED: "0x90"}, 2),

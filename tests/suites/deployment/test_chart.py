@@ -63,7 +63,9 @@ def test_output_matches_the_golden_file(
 ) -> None:
     """The golden files show the effect of a template change on each value set, for both Helms."""
     path = SUITE / "golden" / f"{name}.yaml"
-    text = yaml.dump_all(rendered(helm_name, name), Dumper=DUMPER, width=120, sort_keys=True)
+    script = json.dumps((CHART / "files/level_check.py").read_text())  # it is in every value set
+    objects = json.loads(json.dumps(rendered(helm_name, name)).replace(script, '"level_check.py"'))
+    text = yaml.dump_all(objects, Dumper=DUMPER, width=120, sort_keys=True)
     text = text.replace(__version__, "0.1.0")  # keeps the golden files stable across releases
     if request.config.getoption("--rewrite-golden", default=False):
         path.write_text(text)
@@ -558,16 +560,11 @@ def test_restore_takes_the_newest_snapshot_of_one_cluster(
     assert (done.returncode == 0) == expected.startswith("restore")
 
 
-@pytest.mark.parametrize("is_current", [True, False])
-def test_jobs_pass_only_the_options_that_the_image_has(is_current: bool, tmp_path: Path) -> None:
-    """An upgrade that reuses the values keeps an image that is pinned by digest or by a custom tag."""
-    usage = "--prune --timeout" if is_current else "--output"
+def test_acl_job_prunes_and_restore_job_passes_its_timeout(tmp_path: Path) -> None:
     program = tmp_path / "kvnode"
-    program.write_text(
-        f'#!/bin/sh\ncase "$*" in kv*) echo 0 ;; *--help) echo {usage} ;; *) echo "$*" ;; esac\n'
-    )
+    program.write_text('#!/bin/sh\ncase "$*" in kv*) echo 0 ;; *) echo "$*" ;; esac\n')
     program.chmod(0o755)
-    values = "{acl: {enabled: true}, restore: {enabled: true, existingClaim: a}, image: {tag: own}}"
+    values = "{acl: {enabled: true}, restore: {enabled: true, existingClaim: a}}"
     pods = dict(pod_specs(render("helm-4", values)))
     env = {"PATH": f"{tmp_path}:/usr/bin:/bin", "SNAPSHOT": "a.snap", "TIMEOUT": "9"}
     output = ""
@@ -577,8 +574,8 @@ def test_jobs_pass_only_the_options_that_the_image_has(is_current: bool, tmp_pat
             command, env=env, check=True, capture_output=True, text=True
         ).stdout
     assert output.splitlines() == [
-        f"acl apply {'--owner=helm --prune ' * is_current}/etc/kvnode/access/access.json",
-        f"snapshot inspect {'--timeout 9 ' * is_current}a.snap",
+        "acl apply --owner=helm --prune /etc/kvnode/access/access.json",
+        "snapshot inspect --timeout 9 a.snap",
         "snapshot restore --timeout 9 --once a.snap",
     ]
 
@@ -605,7 +602,8 @@ def test_restore_job_retries_failures_but_not_skipped_records(
     assert job["metadata"]["annotations"]["helm.sh/hook-delete-policy"] == "before-hook-creation"
 
 
-def test_job_extras_reach_every_job() -> None:
+def test_job_extras_reach_every_job_but_the_level_check() -> None:
+    """That Job runs by default, and before the objects that the extras may refer to are created."""
     mount = {"name": "ca", "mountPath": "/ca"}
     jobs = {
         "extraEnv": [{"name": "HTTPS_PROXY", "value": "proxy:3128"}],
@@ -622,6 +620,8 @@ def test_job_extras_reach_every_job() -> None:
     }
     pods = dict(pod_specs(render("helm-4", values)))
     del pods["StatefulSet/kvnode"]
+    check = json.dumps(pods.pop("Job/kvnode-level-check"))
+    assert not re.search('HTTPS_PROXY|envFrom|"/ca"|configMap', check)
     assert len(pods) == 9
     for owner, spec in pods.items():
         assert spec["volumes"][-1:] == jobs["extraVolumes"], owner

@@ -11,6 +11,7 @@ from typing import Any, ClassVar
 
 import pytest
 
+from kvnode import __version__
 from tests.support.deployment.charts import HELMS, Object, helm, parsed, render, the
 
 pytestmark = pytest.mark.integration
@@ -311,20 +312,6 @@ def test_a_release_whose_name_begins_with_a_digit_keeps_its_pods(api: str) -> No
     assert the(upgraded("helm-4", api, "4096", {}), "StatefulSet", "kvnode-4096")
 
 
-def rolled_out(name: str, state: str) -> Object:
-    """Return a StatefulSet whose pods mount the settings ("old"), may do so, or do not ("done")."""
-    found = stateful(name, 3)
-    found["metadata"]["generation"] = 2
-    found["status"] = {
-        "observedGeneration": 1 if state == "unobserved" else 2,
-        "currentRevision": "a",
-        "updateRevision": "b" if state == "rolling" else "a",
-    }
-    source = "s-kvnode-settings" if state == "old" else "other"
-    found["spec"]["template"]["spec"]["volumes"] = [{"name": "a", "configMap": {"name": source}}]
-    return found
-
-
 DEBUG: dict[str, Any] = {"settings": {"log_level": "debug"}}
 VOLUME = {"name": "own", "configMap": {"name": "s-kvnode-settings"}}
 OWN_POD = {
@@ -348,59 +335,61 @@ def mounted_settings(api: str, values: dict[str, Any]) -> str | None:
 
 
 @pytest.mark.parametrize(
-    ("origin", "states", "values", "content"),
+    ("live_volumes", "values", "content"),
     [
-        ("released", ["old"], DEBUG, "warn"),
-        ("released", ["old"], {}, "warn"),
-        ("released", ["rolling"], DEBUG, "warn"),
-        ("released", ["unobserved"], DEBUG, "warn"),
-        ("released", ["done", "rolling"], DEBUG, "warn"),
-        ("released", ["done"], DEBUG | {"readReplicas": {"enabled": True}}, "warn"),
-        ("released", [], DEBUG, "warn"),
-        ("released", ["done"], DEBUG, "notice"),
-        ("released", ["done", "done"], {}, None),
-        ("released", ["old"], DEBUG | {"extraVolumes": [VOLUME]}, "debug"),
-        ("released", ["done"], DEBUG | {"jobs": {"extraVolumes": [VOLUME]}}, "debug"),
-        ("released", ["done"], DEBUG | {"extraObjects": [OWN_POD]}, "debug"),
-        ("preserved", ["rolling"], DEBUG, "warn"),
-        ("user", ["rolling"], {}, None),
+        ([], {}, None),
+        ([], DEBUG, "notice"),
+        ([], DEBUG | {"extraVolumes": [VOLUME]}, "debug"),
+        ([], DEBUG | {"jobs": {"extraVolumes": [VOLUME]}}, "debug"),
+        ([], DEBUG | {"extraObjects": [OWN_POD]}, "debug"),
+        ([VOLUME], DEBUG, "debug"),
+        ([{"name": "other", "emptyDir": {}}], DEBUG, "notice"),
     ],
 )
-def test_settings_config_map_is_preserved_only_while_earlier_pods_may_mount_it(
+def test_config_map_has_the_settings_only_if_a_pod_may_mount_it(
     api: str,
     monkeypatch: pytest.MonkeyPatch,
-    origin: str,
-    states: list[str],
+    live_volumes: list[Object],
     values: dict[str, Any],
     content: str | None,
 ) -> None:
-    name, text = "s-kvnode-settings", '{"log_level": "warn"}'
-    live = config_map(name, {})
-    if origin == "preserved":
-        live["binaryData"] = {"settings.json": base64.b64encode(text.encode()).decode()}
-    else:
-        live["data"] = {"settings.json": text}
-    if origin != "user":
-        live["metadata"]["labels"]["app.kubernetes.io/component"] = "server"
-    monkeypatch.setitem(Handler.responses, f"{CONFIG_MAPS}/{name}", live)
-    for pods, state in zip(("s-kvnode", "s-kvnode-read"), states, strict=False):
-        monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/{pods}", rolled_out(pods, state))
+    live = stateful("s-kvnode", 3)
+    live["spec"]["template"]["spec"]["volumes"] = live_volumes
+    monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/s-kvnode", live)
     assert mounted_settings(api, values) == content
 
 
+@pytest.mark.parametrize("name", HELMS)
 @pytest.mark.parametrize(
-    ("path", "response"),
+    ("chart", "live_tag", "values", "is_checked"),
     [
-        (f"{CONFIG_MAPS}/kube-root-ca.crt", config_map("kube-root-ca.crt", {})),
-        (CONFIG_MAPS, {"apiVersion": "v1", "kind": "ConfigMapList", "items": []}),
+        ("0.9.0-dev", "build-17", {}, True),
+        ("0.7.0-dev", "2.0.0", {"versionCheck": {"enabled": False}}, True),
+        (__version__, "0.7.0-dev", {}, True),
+        (__version__, __version__, {"image": {"tag": "v0.7.0"}}, True),
+        (__version__, __version__, {}, False),
+        (__version__, "build-17", {"image": {"tag": f"{__version__}-0123456789ab"}}, False),
+        (__version__, "1.0.0", {"image": {"digest": f"sha256:{'0' * 64}"}}, False),
+        ("0.9.0-dev", "0.9.0-dev", {"levelCheck": {"enabled": False}}, False),
     ],
 )
-def test_new_release_gets_no_copy_of_its_settings(
-    api: str, monkeypatch: pytest.MonkeyPatch, path: str, response: Object
+def test_level_is_checked_only_if_the_pods_or_the_image_may_be_older(
+    api: str,
+    monkeypatch: pytest.MonkeyPatch,
+    name: str,
+    chart: str,
+    live_tag: str,
+    values: dict[str, Any],
+    is_checked: bool,
 ) -> None:
-    assert mounted_settings(api, DEBUG) == "debug"  # as under Argo CD, every lookup is empty
-    monkeypatch.setitem(Handler.responses, path, response)
-    assert mounted_settings(api, DEBUG) == "notice"
+    """The Job comes with a NetworkPolicy, and neither changes the release's other objects."""
+    live = stateful("c-kvnode", 3, image=f"registry.example:5000/kvnode:{live_tag}")
+    live["metadata"]["labels"]["app.kubernetes.io/version"] = chart
+    monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/c-kvnode", live)
+    objects = upgraded(name, api, "c", values, "--api-versions=apps/v1/StatefulSet")
+    names = {o["metadata"]["name"] for o in objects}
+    assert ("c-kvnode-level-check" in names) is ("c-kvnode-jobs-hook" in names) is is_checked
+    assert the(objects, "NetworkPolicy", "c-kvnode-test")
 
 
 APPLIED = {"manager": "helm", "operation": "Apply"}
@@ -446,16 +435,6 @@ def output_of_upgrade(api, monkeypatch, old_values, values):
     command = ["install", "n", "--dry-run=server", "--disable-openapi-validation"]
     done = helm("helm-3.17", [*command, "--kube-apiserver", api], values, crds=())
     return done.stdout.partition("\nNOTES:\n")[2] + done.stderr
-
-
-@pytest.mark.parametrize(
-    ("tag", "warns"),
-    [("0.4.0-dev", True), ("build-17", True), ("0.5.0", False), ("0.10.1", False)],
-)
-def test_ttl_warning_is_omitted_only_for_a_known_later_release(api, monkeypatch, tag, warns):
-    output = output_of_upgrade(api, monkeypatch, {"image": {"tag": tag}}, {})
-    assert "upgrade status" in output
-    assert ("0.4.0 or earlier" in output) is warns
 
 
 @pytest.mark.parametrize(

@@ -273,10 +273,10 @@ def test_acl_job_runs_only_with_pods(replicas: int) -> None:
     assert ("kvnode-acl" in jobs) is (replicas > 0)
 
 
-def test_kubectl_apply_gives_earlier_pods_their_settings_under_a_key_that_rejects_patches() -> None:
+def test_settings_config_map_has_a_notice_under_a_key_that_rejects_patches() -> None:
     objects = render("helm-4", {"settings": {"log_level": "debug"}}, crds=())
     files = the(objects, "ConfigMap", "kvnode-settings")["binaryData"]
-    assert json.loads(base64.b64decode(files["settings.json"])) == {"log_level": "debug"}
+    assert b"pod annotation" in base64.b64decode(files["settings.json"])
 
 
 def test_own_settings_volume_replaces_the_annotation() -> None:

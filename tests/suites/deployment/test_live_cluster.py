@@ -71,10 +71,9 @@ def test_running_cluster_gets_the_current_image_once(
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("release", ["0.2.0", released.versions()[-1]])
-def test_released_chart_accepts_its_production_values(release: str) -> None:
-    values = production.production_values(release)
-    chart = str(released.tree(release) / "helm/kvnode")
+def test_previous_chart_accepts_its_production_values() -> None:
+    values = production.production_values(released.PREVIOUS)
+    chart = str(released.tree(released.PREVIOUS) / "helm/kvnode")
     done = charts.run("helm-4", "template", chart, "--values=-", input_text=json.dumps(values))
     assert done.returncode == 0, done.stderr
     assert all(values[feature]["enabled"] for feature in ("tls", "acl", "backup"))

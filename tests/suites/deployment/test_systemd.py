@@ -272,7 +272,7 @@ def change_hosts(terminal: Terminal, n1: Host, install: Block) -> None:
 @pytest.mark.soak
 @pytest.mark.timeout(2400)
 def test_pages_install_upgrade_roll_back_and_replace_hosts(terminal: Terminal) -> None:
-    release = released.versions()[-1]
+    release = released.PREVIOUS
     prepare_checkouts(terminal.folder / "opt", release)
     terminal.add_kvnode_to_path()
     terminal.write("hosts", HOSTS_FILE)

@@ -53,9 +53,8 @@ def check(directory: Path, values: Values, version: str = "", **variables: str) 
     return done.returncode, done.stderr
 
 
-@pytest.mark.parametrize("version", ["", *released.versions()[1:]])
+@pytest.mark.parametrize("version", ["", released.PREVIOUS])
 def test_each_image_validates_the_settings(tmp_path: Path, version: str) -> None:
-    """The first release is omitted, because it rejects a flag that the chart passes by default."""
     code, output = check(tmp_path, TOO_LARGE, version)
     assert code == 1
     assert "value_bytes_max" in output
@@ -119,4 +118,4 @@ def test_variables_of_the_image_or_the_job_cause_no_rejection(tmp_path: Path) ->
 
 
 def test_setting_that_the_image_does_not_know_passes(tmp_path: Path) -> None:
-    assert check(tmp_path, {"settings": {"node_unreachable_s": 60}}, "0.3.0")[0] == 0
+    assert check(tmp_path, {"extraArgs": ["--hcl=newer_setting = 60"]}, released.PREVIOUS)[0] == 0

@@ -84,33 +84,29 @@ spec:
             - -euc
             - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
               [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
-              > \"$AWS_CA_BUNDLE\"\nfi\n# An image without encryption rejects this option, so it never saves plaintext instead.\nif
-              [ -n \"${RECIPIENTS:-}\" ]; then\n    recipients=$(mktemp)\n    printf '%s\\n' \"$RECIPIENTS\" > \"$recipients\"\n
-              \   set -- --recipients-file \"$recipients\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0
-              have no --source.\n    case $(kvnode snapshot save --help) in\n    *--source*) set -- \"$@\" --source \"$NAME.$NAMESPACE\"
-              ;;\n    *) echo \"this image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec
-              kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days
-              \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp,
-              so that the restore Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport
-              LC_ALL=C\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nif [ -n \"${RECIPIENTS:-}\" ]; then\n
-              \   # This Job cannot decrypt the file. The save has checked the snapshot before encrypting it.\n    summary=$(kvnode
-              snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --output json \"$file.part\")\nelse\n
-              \   kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\n    summary=$(kvnode
-              snapshot inspect \"$file.part\")\nfi\nprintf '%s\\n' \"$summary\"\nmv \"$file.part\" \"$file\"\n# List the files
-              whose timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E
-              \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\"; }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace.
-              Its snapshots count as this release's if the claim shows no sign of a second release with this\n# name. That
-              is decided from the second backup on, so that such a release had the time to save one.\nwriters=$(named '.*\\.snap'
-              | sed 's/.*Z//' | uniq | xargs)\nif [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" |
-              wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed \"$own\\.part\" | xargs rm -f\n# Never
-              delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { named \"$own\"
-              | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\" | xargs rm
-              -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's ID ends with the cluster's time. The earlier
-              clock counts, so that one wrong clock deletes nothing.\n    now=$({ date +%s; printf '%s\\n' \"$summary\" |
-              sed -nE 's/^ *(ID|\"id\").*-([0-9]{10})[0-9]{3}[\", ]*$/\\2/p'; } | sort -n | head -n 1)\n    limit=/backup/$NAME-$(date
-              -u -d \"@$((now - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n    others | while read -r old; do [ \"$(printf '%s\\n'
-              \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nnamed \"$own\" | xargs
-              ls -l\n"
+              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${RECIPIENTS:-}\" ]; then\n    recipients=$(mktemp)\n    printf '%s\\n'
+              \"$RECIPIENTS\" > \"$recipients\"\n    set -- --recipients-file \"$recipients\"\nfi\nif [ -n \"${S3_URL:-}\"
+              ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --source
+              \"$NAME.$NAMESPACE\" \\\n        --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases
+              may share the claim, so the file's name includes the namespace.\nexport LC_ALL=C\nfile=/backup/$NAME-$(date
+              -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nif [ -n \"${RECIPIENTS:-}\" ]; then\n    # This Job cannot decrypt the
+              file. The save has checked the snapshot before encrypting it.\n    summary=$(kvnode snapshot save ${TIMEOUT:+--timeout
+              \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --output json \"$file.part\")\nelse\n    kvnode snapshot save ${TIMEOUT:+--timeout
+              \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\n    summary=$(kvnode snapshot inspect \"$file.part\")\nfi\nprintf
+              '%s\\n' \"$summary\"\nmv \"$file.part\" \"$file\"\n# List the files whose timestamp is followed by a pattern,
+              the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\";
+              }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace. Its snapshots count as this release's
+              if the claim shows no sign of a second release with this\n# name. That is decided from the second backup on,
+              so that such a release had the time to save one.\nwriters=$(named '.*\\.snap' | sed 's/.*Z//' | uniq | xargs)\nif
+              [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" | wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed
+              \"$own\\.part\" | xargs rm -f\n# Never delete the new snapshot, even if a wrong clock gave other snapshots a
+              later timestamp.\nothers() { named \"$own\" | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
+              \   others | tail -n \"+$KEEP\" | xargs rm -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's
+              ID ends with the cluster's time. The earlier clock counts, so that one wrong clock deletes nothing.\n    now=$({
+              date +%s; printf '%s\\n' \"$summary\" | sed -nE 's/^ *(ID|\"id\").*-([0-9]{10})[0-9]{3}[\", ]*$/\\2/p'; } |
+              sort -n | head -n 1)\n    limit=/backup/$NAME-$(date -u -d \"@$((now - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n
+              \   others | while read -r old; do [ \"$(printf '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\"
+              ] || rm -f \"$old\"; done\nfi\nnamed \"$own\" | xargs ls -l\n"
             env:
             - name: CONSUL_HTTP_ADDR
               value: http://kvnode:8500
@@ -176,7 +172,7 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-backup-e2af
+  name: kvnode-backup-6245
   namespace: default
 spec:
   backoffLimit: 3
@@ -228,6 +224,75 @@ spec:
       - name: backup
         persistentVolumeClaim:
           claimName: kvnode-backup
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-15'
+  labels:
+    app.kubernetes.io/component: level-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-level-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 2
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: level-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - level_check.py
+        - '{"data_dir":"/data","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":3}'
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: level-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
 ---
 apiVersion: batch/v1
 kind: Job
@@ -301,19 +366,17 @@ spec:
           >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
           \           echo \"if that restore skipped records, the pod that received it logged restore_skipped\"\n            exit
           0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n
-          \       # In images before 0.3.0, inspect has no --timeout.\n        case $(kvnode snapshot inspect --help) in\n
-          \       *--timeout*) kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\" ;;\n        *)
-          kvnode snapshot inspect \"$@\" \"$SNAPSHOT\" ;;\n        esac || {\n            case $SNAPSHOT in\n            s3://*/)
-          echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2 ;;\n            esac\n            echo
-          \"if the snapshot is encrypted, restore.identity must name the Secret with its private key\" >&2\n            exit
-          1\n        }\n        # --once writes the key kvnode/restored with the data, so the next attempt can detect success
-          if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" --once
-          \"$SNAPSHOT\" && exit 0\n        if [ $? = 3 ]; then\n            # Images before 0.3.0 have no --allow-skipped.\n
-          \           [ -z \"${ALLOW_SKIPPED:-}\" ] || exit 0\n            echo \"the cluster now serves the snapshot without
-          the records above; to accept that and complete the release,\" \\\n                \"run helm upgrade with the same
-          values (restore.allowSkipped accepts it in advance)\" >&2\n            exit 3\n        fi\n        attempts=$((attempts
-          + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\"
-          >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
+          \       kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\" || {\n            case $SNAPSHOT
+          in\n            s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2
+          ;;\n            esac\n            echo \"if the snapshot is encrypted, restore.identity must name the Secret with
+          its private key\" >&2\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
+          so the next attempt can detect success if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout
+          \"$TIMEOUT\"} \"$@\" --once \"$SNAPSHOT\" && exit 0\n        if [ $? = 3 ]; then\n            [ -z \"${ALLOW_SKIPPED:-}\"
+          ] || exit 0\n            echo \"the cluster now serves the snapshot without the records above; to accept that and
+          complete the release,\" \\\n                \"run helm upgrade with the same values (restore.allowSkipped accepts
+          it in advance)\" >&2\n            exit 3\n        fi\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries
+          + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit
+          1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
@@ -452,6 +515,46 @@ spec:
       values:
       - acl
       - backup
+      - level-check
+      - restore
+      - scale
+      - secrets
+      - test
+      - version-check
+    matchLabels:
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: jobs
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-jobs-hook
+  namespace: default
+spec:
+  egress:
+  - {}
+  podSelector:
+    matchExpressions:
+    - key: app.kubernetes.io/component
+      operator: In
+      values:
+      - acl
+      - backup
+      - level-check
       - restore
       - scale
       - secrets

@@ -8,12 +8,12 @@ data:
     \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\nservice_prefix \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\nsession_prefix
     \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\":
     \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n
-    \ \"Tokens\": [\n    {\n      \"Description\": \"kvnode-dns-managed-by-helm\",\n      \"Policies\": [\n        {\n          \"Name\":
-    \"kvnode-dns-managed-by-helm\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/dns\"\n    },\n    {\n      \"Description\":
-    \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\":
-    \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n
-    \         \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n
-    \ ]\n}\n"
+    \ \"Templates\": [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-dns-managed-by-helm\",\n      \"Policies\":
+    [\n        {\n          \"Name\": \"kvnode-dns-managed-by-helm\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/dns\"\n
+    \   },\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n
+    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n
+    \   }\n  ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -159,17 +159,7 @@ spec:
       - command:
         - sh
         - -euc
-        - 'usage=$(kvnode acl apply --help)
-
-          case $usage in
-
-          *--prune*) exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json ;;
-
-          esac
-
-          echo "this image cannot delete the ACL objects that were removed from the values" >&2
-
-          exec kvnode acl apply /etc/kvnode/access/access.json
+        - 'exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
 
           '
         env:
@@ -224,6 +214,82 @@ spec:
           - key: metrics
             path: metrics
           secretName: kvnode-acl
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-15'
+  labels:
+    app.kubernetes.io/component: level-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-level-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 2
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: level-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - level_check.py
+        - '{"data_dir":"/data","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8080,"replicas":3}'
+        env:
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+              optional: true
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: level-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
 ---
 apiVersion: batch/v1
 kind: Job
@@ -401,6 +467,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets
@@ -439,6 +506,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets

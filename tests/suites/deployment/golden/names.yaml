@@ -24,6 +24,81 @@ metadata:
   name: store-bootstrap
   namespace: default
 ---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    contact: platform@example.org
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-15'
+  labels:
+    app.kubernetes.io/component: level-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    team: platform
+  name: store-level-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 2
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        contact: platform@example.org
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: level-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+        team: platform
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - level_check.py
+        - '{"data_dir":"/data","fullname":"store","headless_services":["store-headless.default.svc.cluster.test.","store-read-headless.default.svc.cluster.test."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":9500,"replicas":3}'
+        image: registry.example:5000/kv/kvnode@sha256:0000000000000000000000000000000000000000000000000000000000000000
+        imagePullPolicy: Always
+        name: level-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+      enableServiceLinks: false
+      imagePullSecrets:
+      - name: registry
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -93,6 +168,47 @@ kind: NetworkPolicy
 metadata:
   annotations:
     contact: platform@example.org
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: jobs
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    team: platform
+  name: store-jobs-hook
+  namespace: default
+spec:
+  egress:
+  - {}
+  podSelector:
+    matchExpressions:
+    - key: app.kubernetes.io/component
+      operator: In
+      values:
+      - acl
+      - backup
+      - level-check
+      - restore
+      - scale
+      - secrets
+      - test
+      - version-check
+    matchLabels:
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    contact: platform@example.org
   labels:
     app.kubernetes.io/component: test
     app.kubernetes.io/instance: kvnode
@@ -113,6 +229,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets

@@ -124,6 +124,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets
@@ -436,8 +437,7 @@ spec:
           the reason.
         runbook_url: docs/operations/alerts.md#kvnodecertificaterefused
         summary: '{{ $labels.pod }} has rejected its changed certificate, peer secret or configuration'
-      expr: kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"} == 1 or increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h])
-        > 0 unless on (namespace, pod) kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"}
+      expr: kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"} == 1
       labels:
         severity: warning
     - alert: KvnodeAclsBypassable

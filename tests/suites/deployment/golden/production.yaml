@@ -4,10 +4,11 @@ data:
     \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\"
     { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\n\"\n    },\n
     \   {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix
-    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n
-    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n
-    \   },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n
-    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\": [],\n  \"Tokens\": [\n    {\n      \"Description\":
+    \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n
+    \         \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n
+    \ ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -342,33 +343,29 @@ spec:
             - -euc
             - "# Save a snapshot, check it, then delete old snapshots. Nothing is deleted if the save or the check fails.\nif
               [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\"
-              > \"$AWS_CA_BUNDLE\"\nfi\n# An image without encryption rejects this option, so it never saves plaintext instead.\nif
-              [ -n \"${RECIPIENTS:-}\" ]; then\n    recipients=$(mktemp)\n    printf '%s\\n' \"$RECIPIENTS\" > \"$recipients\"\n
-              \   set -- --recipients-file \"$recipients\"\nfi\nif [ -n \"${S3_URL:-}\" ]; then\n    # Images before 0.3.0
-              have no --source.\n    case $(kvnode snapshot save --help) in\n    *--source*) set -- \"$@\" --source \"$NAME.$NAMESPACE\"
-              ;;\n    *) echo \"this image cannot tell releases apart in S3; do not share $S3_URL\" >&2 ;;\n    esac\n    exec
-              kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --keep \"$KEEP\" --keep-days
-              \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases may share the claim. The namespace follows the timestamp,
-              so that the restore Job of chart 0.2.0, which takes\n# the last name, still finds the newest snapshot.\nexport
-              LC_ALL=C\nfile=/backup/$NAME-$(date -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nif [ -n \"${RECIPIENTS:-}\" ]; then\n
-              \   # This Job cannot decrypt the file. The save has checked the snapshot before encrypting it.\n    summary=$(kvnode
-              snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --output json \"$file.part\")\nelse\n
-              \   kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\n    summary=$(kvnode
-              snapshot inspect \"$file.part\")\nfi\nprintf '%s\\n' \"$summary\"\nmv \"$file.part\" \"$file\"\n# List the files
-              whose timestamp is followed by a pattern, the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E
-              \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\"; }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace.
-              Its snapshots count as this release's if the claim shows no sign of a second release with this\n# name. That
-              is decided from the second backup on, so that such a release had the time to save one.\nwriters=$(named '.*\\.snap'
-              | sed 's/.*Z//' | uniq | xargs)\nif [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" |
-              wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed \"$own\\.part\" | xargs rm -f\n# Never
-              delete the new snapshot, even if a wrong clock gave other snapshots a later timestamp.\nothers() { named \"$own\"
-              | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n    others | tail -n \"+$KEEP\" | xargs rm
-              -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's ID ends with the cluster's time. The earlier
-              clock counts, so that one wrong clock deletes nothing.\n    now=$({ date +%s; printf '%s\\n' \"$summary\" |
-              sed -nE 's/^ *(ID|\"id\").*-([0-9]{10})[0-9]{3}[\", ]*$/\\2/p'; } | sort -n | head -n 1)\n    limit=/backup/$NAME-$(date
-              -u -d \"@$((now - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n    others | while read -r old; do [ \"$(printf '%s\\n'
-              \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\" ] || rm -f \"$old\"; done\nfi\nnamed \"$own\" | xargs
-              ls -l\n"
+              > \"$AWS_CA_BUNDLE\"\nfi\nif [ -n \"${RECIPIENTS:-}\" ]; then\n    recipients=$(mktemp)\n    printf '%s\\n'
+              \"$RECIPIENTS\" > \"$recipients\"\n    set -- --recipients-file \"$recipients\"\nfi\nif [ -n \"${S3_URL:-}\"
+              ]; then\n    exec kvnode snapshot save ${TIMEOUT:+--timeout \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --source
+              \"$NAME.$NAMESPACE\" \\\n        --keep \"$KEEP\" --keep-days \"${KEEP_DAYS:-0}\" \"$S3_URL\"\nfi\n# Other releases
+              may share the claim, so the file's name includes the namespace.\nexport LC_ALL=C\nfile=/backup/$NAME-$(date
+              -u +%Y%m%dT%H%M%SZ).$NAMESPACE.snap\nif [ -n \"${RECIPIENTS:-}\" ]; then\n    # This Job cannot decrypt the
+              file. The save has checked the snapshot before encrypting it.\n    summary=$(kvnode snapshot save ${TIMEOUT:+--timeout
+              \"$TIMEOUT\"} ${VERIFY:+--verify} \"$@\" --output json \"$file.part\")\nelse\n    kvnode snapshot save ${TIMEOUT:+--timeout
+              \"$TIMEOUT\"} ${VERIFY:+--verify} \"$file.part\"\n    summary=$(kvnode snapshot inspect \"$file.part\")\nfi\nprintf
+              '%s\\n' \"$summary\"\nmv \"$file.part\" \"$file\"\n# List the files whose timestamp is followed by a pattern,
+              the oldest first.\nnamed() { ls -1d \"/backup/$NAME\"-* | grep -E \"^/backup/$NAME-[0-9]{8}T[0-9]{6}Z$1\\$\";
+              }\nown=\"\\.$NAMESPACE\\.snap\"\n# Chart 0.2.0 omitted the namespace. Its snapshots count as this release's
+              if the claim shows no sign of a second release with this\n# name. That is decided from the second backup on,
+              so that such a release had the time to save one.\nwriters=$(named '.*\\.snap' | sed 's/.*Z//' | uniq | xargs)\nif
+              [ \"$writers\" = \".snap .$NAMESPACE.snap\" ] && [ \"$(named \"$own\" | wc -l)\" -gt 1 ]; then\n    own=\"(\\.$NAMESPACE)?\\.snap\"\nfi\nnamed
+              \"$own\\.part\" | xargs rm -f\n# Never delete the new snapshot, even if a wrong clock gave other snapshots a
+              later timestamp.\nothers() { named \"$own\" | grep -vxF \"$file\" | sort -r; }\nif [ \"$KEEP\" -gt 0 ]; then\n
+              \   others | tail -n \"+$KEEP\" | xargs rm -f\nfi\nif [ \"${KEEP_DAYS:-0}\" -gt 0 ]; then\n    # The snapshot's
+              ID ends with the cluster's time. The earlier clock counts, so that one wrong clock deletes nothing.\n    now=$({
+              date +%s; printf '%s\\n' \"$summary\" | sed -nE 's/^ *(ID|\"id\").*-([0-9]{10})[0-9]{3}[\", ]*$/\\2/p'; } |
+              sort -n | head -n 1)\n    limit=/backup/$NAME-$(date -u -d \"@$((now - 86400 * KEEP_DAYS))\" +%Y%m%dT%H%M%SZ)\n
+              \   others | while read -r old; do [ \"$(printf '%s\\n' \"$old\" \"$limit\" | sort | head -n 1)\" = \"$limit\"
+              ] || rm -f \"$old\"; done\nfi\nnamed \"$own\" | xargs ls -l\n"
             env:
             - name: CONSUL_HTTP_ADDR
               value: https://kvnode:8500
@@ -577,17 +574,7 @@ spec:
       - command:
         - sh
         - -euc
-        - 'usage=$(kvnode acl apply --help)
-
-          case $usage in
-
-          *--prune*) exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json ;;
-
-          esac
-
-          echo "this image cannot delete the ACL objects that were removed from the values" >&2
-
-          exec kvnode acl apply /etc/kvnode/access/access.json
+        - 'exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
 
           '
         env:
@@ -662,7 +649,7 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-backup-e2af
+  name: kvnode-backup-6245
   namespace: default
 spec:
   backoffLimit: 3
@@ -714,6 +701,96 @@ spec:
       - name: backup
         persistentVolumeClaim:
           claimName: kvnode-backup
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-15'
+  labels:
+    app.kubernetes.io/component: level-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-level-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 2
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: level-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - level_check.py
+        - '{"data_dir":"/data","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":3}'
+        env:
+        - name: CONSUL_CACERT
+          value: /etc/kvnode/tls/ca.crt
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+              optional: true
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: level-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/tls
+          name: tls
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - name: tls
+        secret:
+          items:
+          - key: ca.crt
+            path: ca.crt
+          optional: true
+          secretName: kvnode-tls
 ---
 apiVersion: batch/v1
 kind: Job
@@ -853,56 +930,52 @@ spec:
       - command:
         - python3
         - -c
-        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThis runs in the image of any
-          release. Its argument is a directory with the node's ``settings.json``,\nand with the file ``node``, which has the
-          arguments and variables of the node's container.\n\"\"\"\n\nimport importlib\nimport json\nimport os\nimport re\nimport
-          subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import Any, NamedTuple\n\nfrom kvnode import __version__\nfrom
-          kvnode.config import SETTINGS, SettingError, load\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes'
-          reference to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
+        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThe values may pin the previous
+          release's image, so this must also run there. Its argument is a directory\nwith the node's ``settings.json``, and
+          with the file ``node``, which has the arguments and variables of the\nnode's container.\n\"\"\"\n\nimport json\nimport
+          os\nimport re\nimport subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import NamedTuple\n\nfrom kvnode
+          import __version__\nfrom kvnode.agent.startup.preflight import value_problems\nfrom kvnode.config import SETTINGS,
+          SettingError, load\nfrom kvnode.config.invocation import Invocation\nfrom kvnode.config.loading import load_with_errors\nfrom
+          kvnode.feature_levels import LEVEL\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes' reference
+          to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
           start of a variable's name that may configure a node.\"\"\"\n\n\nclass Node(NamedTuple):\n    \"\"\"The part of
           a node's configuration that this Job can see.\"\"\"\n\n    arguments: list[str]\n    variables: dict[str, str]\n
-          \   is_complete: bool\n\n\ndef released(name: str, *modules: str) -> Any:\n    \"\"\"Return a name from the first
-          of the modules that has it in this release, or None.\"\"\"\n    for module in modules:\n        try:\n            return
-          getattr(importlib.import_module(f\"kvnode.{module}\"), name)\n        except (ImportError, AttributeError):\n            continue\n
-          \   return None\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand references
-          as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and variables.get(name)
-          is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda match: str(variables[match[1]])
-          if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read the container's description,
-          without the values that come from other objects.\"\"\"\n    container = json.loads((directory / \"node\").read_text())\n
-          \   variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden = each.get(\"valueFrom\")\n
-          \       variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\", \"\"), variables)\n    arguments
-          = [expand(text, variables) for text in container[\"args\"]]\n    known = {name: value for name, value in variables.items()
-          if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name) for name in variables.keys() - known.keys())\n
-          \   is_complete = not (container[\"hasHiddenSettings\"] or hides_variable or None in arguments)\n    return Node([each
-          for each in arguments if each is not None], known, is_complete)\n\n\ndef startup_errors(arguments: list[str], variables:
-          dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with which this image's node would exit. No certificate
-          or secret file is read.\"\"\"\n    invocation = released(\"Invocation\", \"config.invocation\")\n    as_entry_point
-          = [invocation(by_entry_point=True)] if invocation else []\n    try:\n        loaded = load(arguments, variables,
-          *as_entry_point)\n    except SettingError as error:\n        return str(error).splitlines()\n    value_problems
-          = released(\"value_problems\", \"agent.startup.preflight\", \"agent.preflight\")\n    # A node starts with an invalid
-          service or check.\n    return value_problems(loaded._replace(definitions=())) if value_problems else []\n\n\ndef
+          \   is_complete: bool\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand
+          references as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and
+          variables.get(name) is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda
+          match: str(variables[match[1]]) if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read
+          the container's description, without the values that come from other objects.\"\"\"\n    container = json.loads((directory
+          / \"node\").read_text())\n    variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden
+          = each.get(\"valueFrom\")\n        variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\",
+          \"\"), variables)\n    arguments = [expand(text, variables) for text in container[\"args\"]]\n    known = {name:
+          value for name, value in variables.items() if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name)
+          for name in variables.keys() - known.keys())\n    is_complete = not (container[\"hasHiddenSettings\"] or hides_variable
+          or None in arguments)\n    return Node([each for each in arguments if each is not None], known, is_complete)\n\n\ndef
+          startup_errors(arguments: list[str], variables: dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with
+          which this image's node would exit. No certificate or secret file is read.\"\"\"\n    try:\n        loaded = load(arguments,
+          variables, Invocation(by_entry_point=True))\n    except SettingError as error:\n        return str(error).splitlines()\n
+          \   # A node starts with an invalid service or check.\n    return value_problems(loaded._replace(definitions=()))\n\n\ndef
           flag_errors(arguments: list[str]) -> list[str]:\n    \"\"\"Return the error of an unknown flag, or of a flag's invalid
-          value.\"\"\"\n    if load_with_errors := released(\"load_with_errors\", \"config.loading\"):\n        try:\n            load_with_errors(arguments,
-          {})  # it returns all other errors\n        except SettingError as error:\n            return str(error).splitlines()\n
-          \   return []\n\n\ndef settings_problem(directory: Path) -> str:\n    \"\"\"Return the reason why a node would certainly
-          not start with its settings, or an empty string.\"\"\"\n    node = read_node(directory)\n    errors = startup_errors(node.arguments,
-          node.variables)\n    # The node also has the image's variables, which cannot be told from this Job's own.\n    with_image
-          = startup_errors(node.arguments, {**os.environ, **node.variables})\n    # An address template depends on the network
-          interfaces of the node's pod.\n    certain = [error for error in errors if error in with_image and \"{{\" not in
-          error]\n    if not node.is_complete:\n        # A hidden setting can resolve a conflict, but a node never accepts
-          an invalid value.\n        sources = tuple(\n            source\n            for name, setting in SETTINGS.items()\n
-          \           for source in (f\"{name} in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags
-          = flag_errors(node.arguments)\n        certain = [error for error in certain if error.startswith(sources) or error
-          in flags]\n    for error in errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning:
-          this depends on what only the node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return
-          \"\\n\".join([f\"kvnode {__version__} would not start with these settings:\", *certain])\n\n\ndef data_problem()
-          -> str:\n    \"\"\"Return the reason why this image cannot open the cluster's data, or an empty string.\"\"\"\n
-          \   command = [\"kvnode\", \"operator\", \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command,
-          stdout=subprocess.PIPE, check=False)\n    if status.returncode:\n        # A rollback or an upgrade may be what
-          repairs the cluster.\n        sys.stderr.write(\"the cluster's feature level is unknown, so it was not checked\\n\")\n
-          \       return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n    if level <= int(released(\"LEVEL\", \"feature_levels\",
-          \"levels\") or 0):\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data, because
-          feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
+          value.\"\"\"\n    try:\n        load_with_errors(arguments, {})  # it returns all other errors\n    except SettingError
+          as error:\n        return str(error).splitlines()\n    return []\n\n\ndef settings_problem(directory: Path) -> str:\n
+          \   \"\"\"Return the reason why a node would certainly not start with its settings, or an empty string.\"\"\"\n
+          \   node = read_node(directory)\n    errors = startup_errors(node.arguments, node.variables)\n    # The node also
+          has the image's variables, which cannot be told from this Job's own.\n    with_image = startup_errors(node.arguments,
+          {**os.environ, **node.variables})\n    # An address template depends on the network interfaces of the node's pod.\n
+          \   certain = [error for error in errors if error in with_image and \"{{\" not in error]\n    if not node.is_complete:\n
+          \       # A hidden setting can resolve a conflict, but a node never accepts an invalid value.\n        sources =
+          tuple(\n            source\n            for name, setting in SETTINGS.items()\n            for source in (f\"{name}
+          in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags = flag_errors(node.arguments)\n
+          \       certain = [error for error in certain if error.startswith(sources) or error in flags]\n    for error in
+          errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning: this depends on what only the
+          node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return \"\\n\".join([f\"kvnode {__version__}
+          would not start with these settings:\", *certain])\n\n\ndef data_problem() -> str:\n    \"\"\"Return the reason
+          why this image cannot open the cluster's data, or an empty string.\"\"\"\n    command = [\"kvnode\", \"operator\",
+          \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command, stdout=subprocess.PIPE, check=False)\n
+          \   if status.returncode:\n        # A rollback or an upgrade may be what repairs the cluster.\n        sys.stderr.write(\"the
+          cluster's feature level is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
+          \   if level <= LEVEL:\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data,
+          because feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
           problem := settings_problem(Path(sys.argv[1])) or data_problem():\n    sys.exit(\n        f\"{problem}\\nNo pod
           was changed. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n"
         - /etc/kvnode/settings
@@ -1046,6 +1119,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets
@@ -1084,6 +1158,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets
@@ -1528,8 +1603,7 @@ spec:
           the reason.
         runbook_url: docs/operations/alerts.md#kvnodecertificaterefused
         summary: '{{ $labels.pod }} has rejected its changed certificate, peer secret or configuration'
-      expr: kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"} == 1 or increase(kvnode_tls_reload_failures_total{namespace="default",pod=~"kvnode-[0-9]+"}[1h])
-        > 0 unless on (namespace, pod) kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"}
+      expr: kvnode_condition{code="reload_refused",namespace="default",pod=~"kvnode-[0-9]+"} == 1
       labels:
         severity: warning
     - alert: KvnodeAclsBypassable

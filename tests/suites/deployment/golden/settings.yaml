@@ -23,7 +23,7 @@ metadata:
 ---
 apiVersion: v1
 binaryData:
-  settings.json: ewogICJkbnNfc2VydmVycyI6IFsKICAgICIxMC45Ni4wLjEwIgogIF0sCiAgImxvZ19sZXZlbCI6ICJkZWJ1ZyIsCiAgInNodXRkb3duX3MiOiAiMzBzIiwKICAidW5jb21taXR0ZWRfYnl0ZXNfbWF4IjogMTM0MjE3NzI4LAogICJ2YWx1ZV9ieXRlc19tYXgiOiAiMU1pQiIKfQ==
+  settings.json: VGhlIG5vZGVzIHJlYWQgdGhlIHBvZCBhbm5vdGF0aW9uIGt2bm9kZS9zZXR0aW5ncywgbm90IHRoaXMgQ29uZmlnTWFwOyBzZWUgU2V0dGluZ3MgaW4gZG9jcy9vcGVyYXRpb25zL2t1YmVybmV0ZXMvbWFpbnRlbmFuY2UubWQ=
 kind: ConfigMap
 metadata:
   annotations:
@@ -37,6 +37,75 @@ metadata:
     helm.sh/chart: kvnode-0.1.0
   name: kvnode-settings
   namespace: default
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-15'
+  labels:
+    app.kubernetes.io/component: level-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-level-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 2
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: level-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - level_check.py
+        - '{"data_dir":"/data","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":3}'
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: level-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -102,6 +171,45 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: jobs
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-jobs-hook
+  namespace: default
+spec:
+  egress:
+  - {}
+  podSelector:
+    matchExpressions:
+    - key: app.kubernetes.io/component
+      operator: In
+      values:
+      - acl
+      - backup
+      - level-check
+      - restore
+      - scale
+      - secrets
+      - test
+      - version-check
+    matchLabels:
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
   labels:
     app.kubernetes.io/component: test
     app.kubernetes.io/instance: kvnode
@@ -121,6 +229,7 @@ spec:
       values:
       - acl
       - backup
+      - level-check
       - restore
       - scale
       - secrets

@@ -19,6 +19,7 @@ from typing import Any
 import yaml
 
 from kvnode import __version__
+from kvnode.feature_levels import LEVEL_FLOOR
 from tests.suites.deployment import containers
 from tests.support import released
 from tests.support.deployment.charts import ROOT
@@ -29,6 +30,10 @@ STATE = ROOT / ".cache" / "kubernetes" / "state"
 CONTROL = "10.99.0.1"
 """The address of the control plane's network, where ``Namespace.sh`` runs commands."""
 IMAGE = f"docker.io/library/kvnode:{__version__}"
+PREVIOUS_CHART = released.tree(released.PREVIOUS) / "helm/kvnode"
+PREVIOUS_TAG = yaml.safe_load((PREVIOUS_CHART / "Chart.yaml").read_text())["appVersion"]
+BELOW_FLOOR_TAG = "0.7.0-dev"
+"""A stand-in for an older release: the previous one, limited to the feature level below the floor."""
 MODE = os.environ.get("KVNODE_TEST_KUBERNETES", "")
 SET = "kv-kvnode"
 UPGRADE = "helm upgrade kv helm/kvnode --reset-then-reuse-values --wait"
@@ -74,15 +79,23 @@ def load_images(directory: Path) -> None:
 
 
 def save_images(directory: Path) -> Path:
-    """Build an archive with the current image, one for each release, and the pods' sandbox image."""
+    """Build an archive with the current image, the two older ones, and the pods' sandbox image."""
     containers.podman("tag", containers.IMAGE, IMAGE)
     recipes = {"localhost/pause:1": 'ENTRYPOINT ["sleep", "infinity"]\nCMD []'}
-    for version in released.versions():
-        tree = shutil.copytree(released.tree(version), directory / "context" / version)
-        tag = yaml.safe_load((tree / "helm/kvnode/Chart.yaml").read_text())["appVersion"]
+    sources = {
+        tag: shutil.copytree(released.tree(released.PREVIOUS), directory / "context" / tag)
+        for tag in (PREVIOUS_TAG, BELOW_FLOOR_TAG)
+    }
+    for file, old, new in (
+        ("__init__.py", PREVIOUS_TAG, BELOW_FLOOR_TAG),
+        ("feature_levels.py", "LEVEL: Final = max(RELEASES)", f"LEVEL: Final = {LEVEL_FLOOR - 1}"),
+    ):
+        path = sources[BELOW_FLOOR_TAG] / "kvnode" / file
+        path.write_text(edited(path.read_text(), old, new))
+    for tag in sources:
         # The release's code runs with the current dependencies.
         recipes[f"docker.io/library/kvnode:{tag}"] = (
-            f"COPY {version}/kvnode /released/kvnode\nENV PYTHONPATH=/released\n"
+            f"COPY {tag}/kvnode /released/kvnode\nENV PYTHONPATH=/released\n"
             "USER 0\nRUN python3 -m compileall -q /released\nUSER 10001:10001"
         )
     for name, recipe in recipes.items():

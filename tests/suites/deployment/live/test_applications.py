@@ -10,9 +10,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.suites.deployment.live.cluster import SET, UPGRADE, Namespace, until
+from tests.suites.deployment.live.cluster import PREVIOUS_CHART, SET, UPGRADE, Namespace, until
 from tests.suites.deployment.live.rotation import Applications
-from tests.support import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 PENDING_S = 120
@@ -22,7 +21,7 @@ key_prefix "lock/" {{ policy = "write" }}
 session_prefix "{SET}-" {{ policy = "write" }}
 node_prefix "{SET}-" {{ policy = "read" }}
 """
-"""A policy that was written for 0.4.0, so it names only the pods."""
+"""A policy that names only the pods, and not the node that they share."""
 
 
 @contextmanager
@@ -81,12 +80,12 @@ def create_token(kv: Namespace) -> str:
     "acl", ["false", pytest.param("true", marks=pytest.mark.gate)], ids=["open", "acls"]
 )
 def test_instances_and_locks_survive_the_loss_of_any_pod(kv: Namespace, acl: str) -> None:
-    chart = f"{released.tree('0.4.0')}/helm/kvnode"
-    kv.sh(f"helm install kv {chart} --wait --set acl.enabled={acl},podLabels.test={kv.name}")
+    kv.sh(
+        f"helm install kv {PREVIOUS_CHART} --wait --set acl.enabled={acl},podLabels.test={kv.name}"
+    )
     with Applications(kv, create_token(kv) if acl == "true" else "") as applications:
         applications.start("old")
         applications.await_locks()
-        # Until it is finalized, the upgrade itself may still fail heartbeats and end sessions.
         kv.sh(UPGRADE)
         kv.await_members(3)
         finalized_at = applications.await_locks()

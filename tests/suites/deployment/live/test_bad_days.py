@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tests.suites.deployment.live.cluster import (
-    IMAGE,
+    PREVIOUS_TAG,
     SET,
     UPGRADE,
     Namespace,
@@ -16,7 +16,7 @@ from tests.suites.deployment.live.cluster import (
     guide,
     until,
 )
-from tests.support import archives, released
+from tests.support import archives
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 INSTALL = "helm install kv helm/kvnode --wait"
@@ -60,27 +60,12 @@ def test_mistyped_tag_costs_one_pod(kv: Namespace) -> None:
 
 
 @pytest.mark.parametrize("helm", ["helm", "helm3"])
-def test_upgrade_removes_the_partition_of_a_released_chart(kv: Namespace, helm: str) -> None:
-    chart = f"{released.tree('0.3.0')}/helm/kvnode"
-    kv.sh(f"HELM={helm}; helm install kv {chart} --set replicas=0; {NO_WAIT}")
+def test_upgrade_removes_a_partition_that_the_chart_no_longer_sets(
+    kv: Namespace, helm: str
+) -> None:
+    install = "helm install kv helm/kvnode --set replicas=0,updateStrategy.partition=1"
+    kv.sh(f"HELM={helm}; {install}; {NO_WAIT} --set updateStrategy.partition=0")
     assert kv.get(f"statefulset {SET}")["spec"]["updateStrategy"] == {"type": "RollingUpdate"}
-
-
-def test_rollback_past_finalization_is_rejected(kv: Namespace) -> None:
-    kv.sh(f"{INSTALL} --set replicas=1,versionCheck.enabled=true,image.tag=0.3.0-dev")
-    assert "helm rollback" in kv.sh(f"{UPGRADE} --set image.tag={IMAGE.rpartition(':')[2]}")
-    kv.await_members(1)
-    writer = Writer(kv)
-    kv.kvnode("operator upgrade finalize")
-    before = images(kv)
-    rejection = kv.sh("helm rollback kv 1", check=False)
-    assert "version-check" in rejection
-    assert "cannot open the data" in rejection
-    assert images(kv) == before
-    print(kv.sh("helm history kv"))
-    kv.sh(f"helm rollback kv 2; {UPGRADE}")
-    assert images(kv) == before
-    writer.stop()
 
 
 def test_restoring_release_rejects_clients_and_backups(kv: Namespace) -> None:
@@ -153,7 +138,7 @@ def test_rendered_manifests_work_with_kubectl_apply(kv: Namespace) -> None:
     can_create = f"kubectl auth can-i create secrets --as {account}"
     until(lambda: kv.sh(can_create, check=False).startswith("no"), "the end of the permission")
     writer.stop()
-    apply("first", tag="0.3.0-dev")
+    apply("first", tag=PREVIOUS_TAG)
 
 
 def test_stale_reads_work_through_the_service_without_a_quorum(kv: Namespace) -> None:

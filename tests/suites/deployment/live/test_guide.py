@@ -20,7 +20,6 @@ from tests.suites.deployment.live.cluster import (
     section,
     until,
 )
-from tests.support import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 
@@ -181,14 +180,6 @@ def test_restarted_pod_is_ready_while_dns_returns_its_old_address(kv: Namespace)
     print(f"ready after {time.monotonic() - began:.0f} s")
     assert kv.get(f"pod {SET}-1")["status"]["podIP"] != old
     assert kv.sh(f"dig +short @127.0.0.1 {name}").strip() == old
-
-
-def test_first_release_is_upgraded(kv: Namespace) -> None:
-    kv.sh(f"helm install kv {released.tree()}/helm/kvnode --wait")
-    writer = Writer(kv)
-    kv.sh(guide("2. Replace one node at a time")[0])
-    kv.await_members(3)
-    writer.stop()
 
 
 def test_recovery_from_one_volume(kv: Namespace) -> None:

@@ -16,6 +16,7 @@ from kvnode import __version__
 from kvnode.tls import authority
 from tests.suites.deployment.live.cluster import (
     CONTROL,
+    PREVIOUS_CHART,
     SCRIPT,
     SET,
     UPGRADE,
@@ -54,14 +55,14 @@ def status(kv: Namespace, token: str, path: str) -> int:
     ))  # fmt: skip
 
 
-@pytest.mark.parametrize(
-    "release", ["0.2.0", pytest.param(released.versions()[-1], marks=pytest.mark.gate)]
-)
-def test_upgrade_scaling_backup_uninstall_and_restore(kv: Namespace, release: str) -> None:
+@pytest.mark.gate
+def test_upgrade_scaling_backup_uninstall_and_restore(kv: Namespace) -> None:
     kv.define_kinds("monitoring.coreos.com", "ServiceMonitor", "PrometheusRule")
     (install,) = guide("Production")
-    old = install.strip().replace(" helm/kvnode ", f" {released.tree(release)}/helm/kvnode ")
-    (kv.directory / "released.yaml").write_text(yaml.safe_dump(production_values(release)))
+    old = install.strip().replace(" helm/kvnode ", f" {PREVIOUS_CHART} ")
+    (kv.directory / "released.yaml").write_text(
+        yaml.safe_dump(production_values(released.PREVIOUS))
+    )
     old = old.replace(VALUES, "released.yaml")
     kv.sh(f"{old} --set spread.hosts=soft")  # five voters must fit on three hosts
     kv.sh(guide("TLS and the peer secret")[1])

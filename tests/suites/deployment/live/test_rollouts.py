@@ -16,15 +16,14 @@ from tests.suites.deployment.live.cluster import (
     until,
     values_in,
 )
-from tests.support import released
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 NO_WAIT = UPGRADE.removesuffix(" --wait")
 
 
-def assert_wrong_setting_costs_one_pod(kv: Namespace, options: str = "") -> None:
+def assert_wrong_setting_costs_one_pod(kv: Namespace) -> None:
     """Roll out a value that the schema accepts but a node rejects, and delete pod 0."""
-    kv.sh(f"{NO_WAIT} --set settings.value_bytes_max=1Gi {options}")
+    kv.sh(f"{NO_WAIT} --set settings.value_bytes_max=1Gi")
     logs = f"kubectl logs {SET}-2"
     until(lambda: "above the maximum" in kv.sh(logs, check=False), "the failed rollout")
     kv.sh(f"kubectl delete pod {SET}-0 --grace-period=5")
@@ -40,30 +39,6 @@ def test_wrong_setting_leaves_the_cluster_writable(kv: Namespace) -> None:
     kv.sh(f"kubectl rollout status statefulset {SET}")
     kv.await_members(3)
     assert kv.accepts_value(600_000, f"{SET}-2")
-    writer.stop()
-
-
-def test_wrong_setting_spares_the_pods_of_a_released_chart(kv: Namespace) -> None:
-    chart = released.tree("0.6.0") / "helm/kvnode"
-    kv.sh(f"helm install kv {chart} --wait --set settings.value_bytes_max=1MiB")
-    writer = Writer(kv)
-    config_map = f"configmap {SET}-settings"
-    text = kv.get(config_map)["data"]["settings.json"]
-    before = {"settings.json": base64.b64encode(text.encode()).decode()}
-    assert_wrong_setting_costs_one_pod(kv, "--set updateStrategy.partition=2")
-    kv.sh(f"{NO_WAIT} --set settings.value_bytes_max=2Gi")
-    assert kv.get(config_map)["binaryData"] == before
-    kv.sh("helm rollback kv 1")
-    kv.await_members(3)
-    assert kv.accepts_value(600_000, f"{SET}-2")
-
-    # Even without any settings, the ConfigMap stays until the last earlier pod is gone.
-    kv.sh("helm upgrade kv helm/kvnode --reset-values --wait")
-    kv.await_members(3)
-    assert kv.get(config_map)["binaryData"] == before
-    assert not kv.accepts_value(600_000)
-    kv.sh(f"kubectl rollout status statefulset {SET}; {UPGRADE}")
-    assert "NotFound" in kv.sh(f"kubectl get {config_map}", check=False)
     writer.stop()
 
 
