@@ -49,7 +49,7 @@ RUN python3 -m venv /opt/build \
         done; \
     fi
 
-COPY pyproject.toml README.md ./
+COPY hatch_build.py pyproject.toml README.md ./
 COPY kvnode kvnode
 RUN HATCH_BUILD_HOOKS_ENABLE=${COMPILED} \
         /opt/build/bin/pip wheel --no-deps --no-index --no-build-isolation --wheel-dir /dist . \

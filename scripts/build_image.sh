@@ -31,7 +31,8 @@ hash_inputs() {
     # shellcheck disable=SC2086 # $sum may have arguments
     {
         echo "$(uname -m) ${DOCKER_DEFAULT_PLATFORM:-} $*"
-        find Dockerfile README.md pyproject.toml docker kvnode -name __pycache__ -prune -o -type f -exec $sum {} +
+        find Dockerfile README.md hatch_build.py pyproject.toml docker kvnode \
+            -name __pycache__ -prune -o -type f -exec $sum {} +
     } | LC_ALL=C sort | $sum
 }
 

@@ -2,9 +2,8 @@
 
 Usage: python scripts/compile.py [--quick] FOLDER
 
-To use the build, set ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1``. The build runs on a copy of the
-source, so the checkout stays interpreted. ``--quick`` compiles the same C code without optimizations,
-which takes half the time and suits tests, but not benchmarks.
+To use the build, set ``PYTHONPATH=FOLDER`` and ``PYTHONSAFEPATH=1``. ``--quick`` compiles the same C code
+without optimizations, which takes half the time and suits tests, but not benchmarks.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ COMPILED_AS_LOOPS = {"all", "any", "next"}
 
 def compiled_files() -> list[Path]:
     build = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["hatch"]["build"]
-    paths = [ROOT / name[1:] for name in build["targets"]["wheel"]["hooks"]["mypyc"]["include"]]
+    paths = [ROOT / name[1:] for name in build["targets"]["wheel"]["hooks"]["custom"]["include"]]
     return [file for path in paths for file in (path.glob("*.py") if path.is_dir() else [path])]
 
 

@@ -217,7 +217,8 @@ def test_parts_are_those_of_the_manual() -> None:
 def test_parts_of_the_gate_keep_their_scope() -> None:
     steps = {each.name: each.steps(1) for each in gate_parts()}
     assert "KVNODE_TEST_KUBERNETES=compiled" in steps["kubernetes"]["cluster"]
-    assert {command[-1] for command in steps["install"].values()} == {"wheel", "git-url"}
+    sources = {command[-1] for command in steps["install"].values()}
+    assert sources == {"wheel", "git-url", "scripts.release_check.checkout"}
     assert "--count=250" in steps["simulator"]["seeds"]
     for name in ("aliases", "applications", "guide", "image", "production"):
         assert "mark.gate" in (ROOT / f"tests/suites/deployment/live/test_{name}.py").read_text()

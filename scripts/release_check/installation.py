@@ -27,17 +27,17 @@ def install(version: str, source: str, folder: Path) -> Path:
     python = find_python(version)
     if python is None:
         sys.exit(f"Python {version} is unavailable; install it, or micromamba")
-    commit = _run(ROOT, "git", "rev-parse", "HEAD").strip()
+    commit = run(ROOT, "git", "rev-parse", "HEAD").strip()
     url = f"git+file://localhost{quote(str(ROOT))}@{commit}"  # Python 3.11's pip requires the host
-    _run(folder, python, "-m", "venv", "venv")
+    run(folder, python, "-m", "venv", "venv")
     pip = folder / "venv/bin/pip"
     if source != "git-url":
         hooks = f"HATCH_BUILD_HOOKS_ENABLE={str(source == 'compiled-wheel').lower()}"
         # pip caches the wheel of a commit, whether or not it was compiled.
-        _run(folder, "env", hooks, pip, "wheel", "--no-deps", "--no-cache-dir", url)
+        run(folder, "env", hooks, pip, "wheel", "--no-deps", "--no-cache-dir", url)
         (wheel,) = folder.glob("*.whl")
         url = wheel.as_uri()
-    _run(folder, pip, "install", "--quiet", f"kvnode[s3] @ {url}")
+    run(folder, pip, "install", "--quiet", f"kvnode[s3] @ {url}")
     return folder / "venv/bin/kvnode"
 
 
@@ -47,17 +47,18 @@ def try_node(kvnode: str | Path, folder: Path) -> None:
     ports = (f"--http-port={http_port}", f"--peer-port={peer_port}", "--dns-port=-1")
     address = f"--http-addr=127.0.0.1:{http_port}"
     try:
-        _run(folder, kvnode, "dev", "--detach", "--nodes=1", *ports)
-        _run(folder, kvnode, "kv", "put", address, "greeting", "hello")
-        assert _run(folder, kvnode, "kv", "get", address, "greeting").strip() == "hello"
-        _run(folder, kvnode, "snapshot", "save", address, "backup.snap")
+        run(folder, kvnode, "dev", "--detach", "--nodes=1", *ports)
+        run(folder, kvnode, "kv", "put", address, "greeting", "hello")
+        assert run(folder, kvnode, "kv", "get", address, "greeting").strip() == "hello"
+        run(folder, kvnode, "snapshot", "save", address, "backup.snap")
         for path in ("ui/", "ui/app.js"):
             urllib.request.urlopen(f"http://127.0.0.1:{http_port}/{path}", timeout=60).close()
     finally:
-        _run(folder, kvnode, "dev", "stop")
+        run(folder, kvnode, "dev", "stop")
 
 
-def _run(folder: Path, *command: str | Path) -> str:
+def run(folder: Path, *command: str | Path) -> str:
+    """Run a command in a folder and return its output, or exit if it fails."""
     # With PYTHONPATH, the checkout's modules could replace the installed ones.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
     done = subprocess.run(
@@ -77,7 +78,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         kvnode = install(options.version, options.source, folder) if options.version else "kvnode"
-        build = json.loads(_run(folder, kvnode, "version", "--output=json"))
+        build = json.loads(run(folder, kvnode, "version", "--output=json"))
         assert not options.version or f" {options.version}." in build["python"], build
         assert build["compiled"] == (options.source == "compiled-wheel"), build
         try_node(kvnode, folder)

@@ -37,7 +37,7 @@ def gate_parts() -> list[Part]:
         Part("ci", partial(_targets, ["check-ui", "manual", "test", "test-integration"])),
         Part("not-in-ci", _not_in_ci, _TOOLS),
         Part("kubernetes", _kubernetes),
-        Part("install", partial(_installations, ["wheel", "git-url"]), ["make", "install"]),
+        Part("install", _gate_installations, ["make", "install"]),
         Part("simulator", partial(_simulator, 250), ["make", "install-dev"]),
     ]
 
@@ -81,6 +81,11 @@ def _installations(sources: Sequence[str], _seed: int) -> Steps:
         for major, minor in sorted(SUPPORTED)
         for source in sources
     }
+
+
+def _gate_installations(seed: int) -> Steps:
+    checkout = [PYTHON, "-m", "scripts.release_check.checkout"]
+    return _installations(["wheel", "git-url"], seed) | {"checkout": checkout}
 
 
 def _simulator(count: int, seed: int) -> Steps:

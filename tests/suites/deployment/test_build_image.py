@@ -17,6 +17,7 @@ PROGRAMS: Final = ("make", "sh", "sed", "dirname", "find", "sort", "uname", "mkt
 SOURCES: Final = (
     "Dockerfile",
     "README.md",
+    "hatch_build.py",
     "pyproject.toml",
     "docker/requirements.txt",
     "kvnode/ui/a b.js",

@@ -214,13 +214,14 @@ def prepare_checkouts(folder: Path, release: str) -> None:
         shutil.copytree(source / "kvnode", folder / name / "kvnode", ignore=ignore)
         # The archive of a release has neither its unit nor its packaging.
         shutil.copytree(ROOT / "systemd", folder / name / "systemd")
-        shutil.copy(ROOT / "README.md", folder / name)
+        for file in ("README.md", "hatch_build.py"):
+            shutil.copy(ROOT / file, folder / name)
         (folder / name / "pyproject.toml").write_text(project)
     declared = tomllib.loads(project)
     packages = declared["project"]["dependencies"] + declared["build-system"]["requires"]
     packages += declared["project"]["optional-dependencies"]["s3"]
     wheel = declared["tool"]["hatch"]["build"]["targets"]["wheel"]
-    packages += wheel["hooks"]["mypyc"]["dependencies"]
+    packages += wheel["hooks"]["custom"]["dependencies"]
     pip = [sys.executable, "-m", "pip", "wheel", "-qq", "--prefer-binary", "-w", folder / "wheels"]
     subprocess.run([*pip, *packages], check=True)
 

@@ -38,7 +38,7 @@ def test_printed_command_deploys_a_changed_source(kv: Namespace) -> None:
     checkout = kv.directory / "checkout"
     for name in ("docker", "kvnode", "scripts"):
         shutil.copytree(ROOT / name, checkout / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("Dockerfile", "Makefile", "README.md", "pyproject.toml"):
+    for name in ("Dockerfile", "Makefile", "README.md", "hatch_build.py", "pyproject.toml"):
         shutil.copy(ROOT / name, checkout)
     # Another version keeps this build from replacing the image of the other tests.
     (checkout / "kvnode/__init__.py").write_text('__version__ = "99.0.0"\n')
