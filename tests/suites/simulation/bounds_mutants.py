@@ -10,27 +10,22 @@ from unittest import mock
 from kvnode.raft import replication
 from kvnode.raft.core import Core
 from kvnode.raft.progress import Progress
-from kvnode.transport import framing
 from tests.suites.simulation.mutant import plant
 from tests.suites.simulation.swarm import ABSENCE
 
 
 @contextmanager
 def _by_bytes_only() -> Iterator[None]:
-    """Reproduce a 0.1.0 bug: the leader limits batches by bytes, but followers reject them by count."""
+    """The leader limits batches by bytes, but followers reject them by count."""
     real = replication._send_append
 
     def send_append(core: Core, node: Any, progress: Progress) -> bool:
         object.__setattr__(core.config, "append_entries_max", 1 << 30)
         return real(core, node, progress)
 
-    def refuse(_body: Any) -> Any:
-        raise ValueError("too many elements")
-
     with (
         mock.patch.object(replication, "_send_append", send_append),
         mock.patch.object(Progress, "lost"),
-        mock.patch.object(framing, "_unpack_long", refuse),
     ):
         yield
 

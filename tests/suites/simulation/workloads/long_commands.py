@@ -5,7 +5,7 @@ together. It then destroys the session, and copies and deletes prefixes. The oth
 keys.
 
 Without other faults, these commands must not cause an election (RC-69). Mixed-version clusters are
-exempt, because version 0.1.0 applies each command in one event-loop iteration.
+exempt, because changing a version restarts the node.
 
 The writes end with the faults. They keep every node busy, so there might never be a moment at which all nodes
 have applied nearly every committed entry.
