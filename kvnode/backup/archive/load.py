@@ -89,8 +89,8 @@ class LoadedArchive(NamedTuple):
 
     pieces: Callable[..., Iterator[bytes]]
     """``pieces(newest, name=b"", value=b"", before=())`` yields the pieces of sessions, lock-delays and keys,
-    and reads the file while it does. Key indexes above ``newest`` are lowered to it. ``name`` and ``value``
-    add one key. The rows in ``before`` come first. The marker of an earlier migration is omitted."""
+    and reads the file while it does. ``name`` and ``value`` add one key, whose index is ``newest``. The
+    rows in ``before`` come first. The marker of an earlier migration is omitted."""
     keys: int
     sessions: int
     all_sessions: Table[Session]
@@ -243,7 +243,7 @@ class _FirstPass:
         self.session_count += 1
 
     def _key(self, fields: Fields) -> None:
-        key, _ = _row(fields, None, 1)
+        key, _ = _row(fields, None)
         self.highest_index = max(self.highest_index, number(fields, b"ModifyIndex"))
         holder = text(fields, b"Session")
         if holder and holder.encode() not in self.sessions:
@@ -310,7 +310,7 @@ def _service_check(value: object) -> tuple[str, str]:
     return text(value, b"ID"), text(value, b"Namespace")
 
 
-def _row(fields: Fields, sessions: Container[bytes] | None, newest: int) -> Row:
+def _row(fields: Fields, sessions: Container[bytes] | None) -> Row:
     """Encode the row of a key. If ``sessions`` is None, only validate the key and return an empty
     record.
 
@@ -327,7 +327,7 @@ def _row(fields: Fields, sessions: Container[bytes] | None, newest: int) -> Row:
             f"the value of {key[:60]!r} has {len(value)} bytes; the limit is {VALUE_BYTES_MAX}"
         )
     flags, lock_index = number(fields, b"Flags"), number(fields, b"LockIndex")
-    modify = min(max(1, number(fields, b"ModifyIndex")), newest)
+    modify = max(1, number(fields, b"ModifyIndex"))
     create = min(max(1, number(fields, b"CreateIndex")), modify)
     holder = text(fields, b"Session")
     ttl_ns = number(records.extra(fields), b"TTL", 0, INT64_MAX) if records.EXTRA in fields else 0
@@ -356,12 +356,12 @@ def _pieces(
 ) -> Iterator[bytes]:
     rows: list[Row] = []
     size = 0
-    keys: Iterable[Row] = _keys(state, check.sessions, positions, newest)
+    keys: Iterable[Row] = _keys(state, check.sessions, positions)
     keys = itertools.filterfalse(is_marker, keys)
     if name:
         fields = {b"Key": name, b"Value": value, b"CreateIndex": newest, b"ModifyIndex": newest}
         others = filter(lambda row: row[0] != KV + name, keys)
-        keys = heapq.merge(others, [_row(fields, {}, newest)])
+        keys = heapq.merge(others, [_row(fields, {})])
     for row in itertools.chain(before, _sessions(check), _delays(check), keys):
         length = len(row[0]) + len(row[1])
         if rows and size + length > PIECE_BYTES:
@@ -385,22 +385,19 @@ def _delays(check: _FirstPass) -> Iterator[Row]:
 
 
 def _keys(
-    state: IO[bytes],
-    sessions: Container[bytes],
-    positions: list[tuple[bytes, int, int]] | None,
-    newest: int,
+    state: IO[bytes], sessions: Container[bytes], positions: list[tuple[bytes, int, int]] | None
 ) -> Iterator[Row]:
     if positions is not None:
         for _, at, size in positions:
             state.seek(at)
             data = state.read(size)
             fields = msgpack.unpackb(data[1:], raw=True, strict_map_key=False)
-            yield _row(fields, sessions, newest)
+            yield _row(fields, sessions)
         return
     state.seek(0)
     for _, found, _, _ in Reader(state, frozenset({records.KV})).records():
         if found is not None:
-            yield _row(found, sessions, newest)
+            yield _row(found, sessions)
 
 
 def _sorted_positions(state: IO[bytes]) -> list[tuple[bytes, int, int]]:

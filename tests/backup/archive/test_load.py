@@ -22,7 +22,7 @@ from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.commands.sessions import KvLock, KvPut, SessionCreate, SessionDestroy
-from kvnode.store.encoding.records import DELETE, KV, RELEASE, SESSIONS, decode_key, ttl_of
+from kvnode.store.encoding.records import DELETE, KV, RELEASE, SESSIONS, ttl_of
 from kvnode.store.encoding.validation import INT64_MAX
 from kvnode.store.snapshot import read_chunk
 from kvnode.store.store import Store
@@ -164,19 +164,6 @@ def test_pieces_are_bounded_and_hold_every_row_once() -> None:
     assert sum(len(part) > PIECE_BYTES + 21_000 for part in parts) == 1
     rows = [row for part in parts for row in read_chunk(part)[1]]
     assert [raw[:1] for raw, _ in rows] == [SESSIONS] + [KV] * 101
-
-
-@pytest.mark.parametrize("names", [(b"a", b"b"), (b"b", b"a")], ids=["sorted", "unsorted"])
-def test_indexes_above_the_given_one_are_lowered_to_it(names: tuple[bytes, bytes]) -> None:
-    content = state([
-        key(names[0], CreateIndex=3, ModifyIndex=7), key(names[1], CreateIndex=8, ModifyIndex=9000),
-    ])  # fmt: skip
-    rows = [row for part in loaded(content).pieces(7) for row in read_chunk(part)[1]]
-    found = {
-        pair.key: (pair.create_index, pair.modify_index)
-        for pair in (decode_key(*row) for row in rows)
-    }
-    assert found == {names[0]: (3, 7), names[1]: (7, 7)}
 
 
 def test_an_empty_archive_empties_the_store() -> None:
