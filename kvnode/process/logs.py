@@ -41,6 +41,7 @@ ACCESS_EVENT = "request_completed"
 """The event of the access log."""
 _AUDIT_PREFIXES = (
     "access_",
+    "object_changed",
     ACCESS_EVENT,
     "lock_lost",
     "check_status_changed",

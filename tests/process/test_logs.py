@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import aclosing
 from pathlib import Path
@@ -14,6 +15,7 @@ from typing import Any
 import pytest
 import structlog
 
+from kvnode.auth import audit
 from kvnode.process.logs import FOLLOWER_LINES_MAX, Logs
 from tests.support.waiting import HANG_S
 
@@ -57,8 +59,14 @@ async def test_follower_has_its_own_level(logs: Logs, tmp_path: Path) -> None:
     assert written(tmp_path) == ["stumbled"]
 
 
+AUDIT_SOURCE = Path(audit.__file__).with_name("audit.py").read_text()
+AUDIT_EVENTS = sorted(set(re.findall(r'_LOG\.\w+\(\s*"(\w+)"', AUDIT_SOURCE)))
+
+
 @pytest.mark.parametrize("with_audit", [False, True])
-@pytest.mark.parametrize("event", ["lock_lost", "check_status_changed", "service_deregistered"])
+@pytest.mark.parametrize(
+    "event", ["lock_lost", "check_status_changed", "service_deregistered", *AUDIT_EVENTS]
+)
 async def test_names_of_applications_are_streamed_only_with_the_audit_log(
     logs: Logs, event: str, with_audit: bool
 ) -> None:
