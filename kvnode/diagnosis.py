@@ -17,6 +17,7 @@ from kvnode.net.error_texts import ContactFailure, contact_failure
 _YIELDED: Final = "cluster_yielded"
 _SECOND_CLUSTER: Final = "second_cluster"
 _REPORT_MISSING: Final = "report_missing"
+_VERSION_TOO_OLD: Final = "version_too_old"
 UNRELIABLE_VOTER_CODES: Final = frozenset(
     {
         "copying_data",
@@ -25,6 +26,7 @@ UNRELIABLE_VOTER_CODES: Final = frozenset(
         "out_of_service",
         _REPORT_MISSING,
         "space_short",
+        _VERSION_TOO_OLD,
         _YIELDED,
     }
 )
@@ -153,11 +155,13 @@ def analyze(pods: Sequence[PodJson]) -> Diagnosis:
         # The usual remedy for a missing leader, a recovery, would do harm here.
         others = [p for node in members for p in _node_problems(node, True, has_quorum=False)]
         return Diagnosis(nodes, [conflict._replace(is_outage=not leader), *others], leader)
+    # The version explains a rejected node's missing connections, and a rolling upgrade would not help it.
+    current = [n for n in members if n["reachable"] and _VERSION_TOO_OLD not in _codes_of(n)]
     problems = [
         *_quorum_problems(total, nodes, voters, leader),
         *(p for node in nodes for p in _node_problems(node, bool(total), has_quorum=has_quorum)),
-        *_link_problems([node for node in voters if node["reachable"] and is_up(node)]),
-        *_differences([node for node in members if node["reachable"]]),
+        *_link_problems([node for node in current if is_voter(node) and is_up(node)]),
+        *_differences(current),
     ]
     return Diagnosis(nodes, problems, leader)
 
@@ -220,7 +224,7 @@ def _link_problems(voters: list[PodJson]) -> Iterator[Problem]:
 
 def _is_too_old_to_check(node: PodJson) -> bool:
     """Whether a member has responded without the fields of 0.9.0, or the queried node has dropped them."""
-    has_responded = node["reachable"] and _REPORT_MISSING not in _codes_of(node)
+    has_responded = node["reachable"] and not _codes_of(node) & {_REPORT_MISSING, _VERSION_TOO_OLD}
     is_member = bool(node["membership"])
     return is_member and has_responded and node.get("disconnected") is None
 
@@ -377,7 +381,7 @@ def _node_problems(node: PodJson, is_formed: bool, *, has_quorum: bool) -> Itera
     if not node["reachable"]:
         yield _failed_probe(node, has_quorum=has_quorum)
         return
-    if is_voter(node) and not is_up(node):
+    if is_voter(node) and not is_up(node) and _VERSION_TOO_OLD not in _codes_of(node):
         action = "It may be starting. If this persists, check the network between the two."
         yield Problem(f"{name} is running, but the leader does not hear from it.", action)
     conditions = _problems_of(node)

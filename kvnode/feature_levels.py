@@ -161,7 +161,7 @@ def version_too_old_message(name: str, version: str, level: int) -> str:
     remedy = "start that version there"
     if level == LEVEL_FLOOR:
         remedy = (
-            "stop every node of an older version, then start the new one on the same data (Upgrade from "
-            "an older release in docs/operations/upgrades.md)"
+            "stop every node of an older version, then start the new version on the same data (Upgrade "
+            "from an older release in docs/operations/upgrades.md)"
         )
     return f"{name} runs kvnode {version_of(version)}, but its peers need {release_of(level)}: {remedy}"

@@ -393,8 +393,7 @@ class TransportHandler(Protocol):
         """Handle a member's report that its cluster has removed this incarnation (RC-47).
 
         The cluster is this node's own, or any cluster if the node has none. Called for every connection
-        that is rejected for this reason, and also when a cluster that was recovered from this node's
-        cluster is too old to compare standings with it (``kvnode.replica.membership.joining.yield_rule``).
+        that is rejected for this reason.
         """
         ...
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from kvnode.catalog.findings import Finding
 from kvnode.conditions import ActiveCondition, Severity, declare
 from kvnode.errors import KvnodeError, PeerUnreachable, Timeout
-from kvnode.feature_levels import version_of
+from kvnode.feature_levels import LEVEL_FLOOR, version_of
 from kvnode.net.cluster_ids import are_different
 from kvnode.net.error_texts import is_connection_refused
 from kvnode.ports import Done, Hello
@@ -58,6 +58,13 @@ _REPORT_MISSING: Final = declare(
     meaning="The node responds, but its conditions could not be fetched. The gauge omits this code.",
     remedy="Try again. If this persists, check its load, and whether the network drops large packets "
     "(MTU).",
+)
+_VERSION_TOO_OLD: Final = declare(
+    "version_too_old",
+    Severity.PROBLEM,
+    meaning="The node runs a version that its peers reject. The gauge omits this code.",
+    remedy="If the cluster already serves with the new version, start that on this node too. Otherwise "
+    "follow Upgrade from an older release in docs/operations/upgrades.md.",
 )
 
 
@@ -290,7 +297,8 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
         seen.add((row.cluster_id, row.node_id))
         unique.append(row)
     cluster = node.cluster_id
-    ours = [row for row in unique if row.reachable and row.cluster_id == cluster and cluster]
+    members = [row for row in unique if row.reachable and row.cluster_id == cluster and cluster]
+    ours = [row for row in members if row.level >= LEVEL_FLOOR]
     if not ours:
         done([_with_report(unique[0], node.report()), *unique[1:]], None)
         return
@@ -298,7 +306,11 @@ def _compare(node: NodeContext, rows: list[PodStatus], done: Done[list[PodStatus
     newest = max(row.applied_index for row in ours)
     digests: dict[str, str] = {}
     reports: dict[str, Any] = {own_address: _own_report(node)}
-    reporting = [row for row in unique[1:] if row.cluster_id]
+    for row in members:
+        if row.level < LEVEL_FLOOR:
+            message = f"it runs kvnode {row.version}, so the nodes of this version reject it"
+            reports[row.address] = _report_of([_VERSION_TOO_OLD.with_message(message)])
+    reporting = [row for row in unique[1:] if row.cluster_id and row.address not in reports]
     expected = len(reports) + len(reporting)
 
     def finish_if_complete() -> None:

@@ -24,7 +24,7 @@ WARNINGS: Final = frozenset({
     "member_unreachable", "removal_not_reached", "removed_from_cluster", "restore_given_up",
     "scale_unknown", "snapshot_send_failed", "transfer_abandoned", "volume_handed_over",
     "state_discarded", "old_data_not_removed", "space_not_reclaimed",
-    "autopilot_settings_overridden", "node_not_invited", "copy_seen",
+    "autopilot_settings_overridden", "node_not_invited", "copy_seen", "level_below_floor",
     "check_status_changed", "service_deregistered", "lock_lost", "log_lines_dropped",
 })  # fmt: skip
 _RETRIED: Final = frozenset({

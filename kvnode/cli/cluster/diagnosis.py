@@ -27,6 +27,10 @@ _TLS_REASONS: Final = (
 """The reasons which mean that a server responded, but not with the expected TLS setup."""
 
 
+class _UnsupportedResponse(KvnodeError):
+    """``/pods`` responded with a document that this version cannot read."""
+
+
 async def diagnose(cluster: ClusterAccess) -> Diagnosis:
     """Query all addresses concurrently, so that a node that hangs does not delay the others.
 
@@ -41,13 +45,25 @@ async def diagnose(cluster: ClusterAccess) -> Diagnosis:
                 return views[-1]
     if any(view.nodes for view in views):
         return widest_view(views)
-    return Diagnosis(problems=list(dict.fromkeys(p for view in views for p in view.problems)))
+    return without_nodes(views)
+
+
+def without_nodes(views: list[Diagnosis]) -> Diagnosis:
+    """Combine the problems of views that list no nodes. There is no outage if one node is ready."""
+    problems = [problem for view in views for problem in view.problems]
+    if any(map(_is_ready, views)):
+        problems = [problem._replace(is_outage=False) for problem in problems]
+    return Diagnosis(problems=list(dict.fromkeys(problems)))
+
+
+def _is_ready(view: Diagnosis) -> bool:
+    return not any(problem.is_outage for problem in view.problems)
 
 
 def widest_view(views: list[Diagnosis]) -> Diagnosis:
     """Return the view that reaches the most nodes, and report a ready node that gave none."""
     widest = max(views, key=lambda view: sum(node["reachable"] for node in view.nodes))
-    if any(not view.nodes and not any(p.is_outage for p in view.problems) for view in views):
+    if any(not view.nodes and _is_ready(view) for view in views):
         doubt = Problem(
             "Another of the given addresses is ready but did not list the nodes, so it may have a leader.",
             "Try again with a longer --timeout before you act on the following.",
@@ -71,7 +87,7 @@ async def _view(cluster: ClusterAccess) -> Diagnosis:
         try:
             diagnosis = analyze(pods.json())
         except (ValueError, KeyError, TypeError):
-            pods = KvnodeError("the response is not from a supported version of kvnode")
+            pods = _UnsupportedResponse("the response is not from a supported version of kvnode")
         else:
             return await _with_limits(cluster, diagnosis)
     if not isinstance(pods, KvnodeError):
@@ -117,7 +133,12 @@ def problems_from_probe(address: str, report: str, error: KvnodeError) -> Iterat
         yield Problem(f"{address}: {'; '.join(failures)}.", action, is_outage=True)
     if readiness.is_starting:
         return
-    if failures or isinstance(error, PermissionDenied):
+    if isinstance(error, _UnsupportedResponse):
+        action = (
+            "Use the command of the node's own version, and see Upgrade from an older release in "
+            "docs/operations/upgrades.md."
+        )
+    elif failures or isinstance(error, PermissionDenied):
         action = "With ACLs, set KVNODE_HTTP_TOKEN to a token with operator:read."
     else:
         action = "Try again with a longer --timeout, or query another node."

@@ -89,5 +89,5 @@ async def _request(kv: KvnodeClient, path: str, method: str = "GET") -> dict[str
         return await request_object(kv, path, method)  # finalizing is idempotent
     except BadRequest as error:
         if error.reason == Reason.UNKNOWN_ROUTE:
-            fail("operator upgrade requires a kvnode server")
+            fail("operator upgrade requires a kvnode server of 0.2.0 or newer")
         fail(str(error))

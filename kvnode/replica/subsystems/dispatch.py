@@ -71,7 +71,7 @@ class Dispatch:
 
     def tick(self) -> None:
         """Propose the writes that have waited for the level floor, for disk space or for a batch."""
-        self._level_floor.raise_if_due(self.dispatcher.propose_now)
+        self._level_floor.tick(self.dispatcher.propose_now)
         self._space_gate.tick()
         self.dispatcher.propose_delayed()
 

@@ -92,7 +92,7 @@ class Members:
             foundation.sender.is_sending_to,
             requests.first_catch_up.finish,
         )
-        self.removal = OwnRemoval(node, self.formation, self.lag, self.yield_decision)
+        self.removal = OwnRemoval(node, self.formation, self.lag)
         self.removal_check = RemovalCheck(
             node, book, requests.contact, self.outage, requests.intake.read
         )
@@ -100,7 +100,7 @@ class Members:
         self.shutdown = GracefulShutdown(
             node, leadership, manager, self.scaling, self.quorum_check, self.removal
         )
-        self.upgrade = Upgrade(node, book, leadership, requests.intake.write)
+        self.upgrade = Upgrade(node, book, leadership, requests.intake.write, requests.level_floor)
         self.admission = Admission(node, leadership, manager, self.upgrade)
         node.serve(NAMESAKE, partial(serve_namesake, node, book))
         self.cluster_search = SecondClusterSearch(

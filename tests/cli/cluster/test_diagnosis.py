@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kvnode.cli.cluster.diagnosis import problems_from_probe, widest_view
+from kvnode.cli.cluster.diagnosis import problems_from_probe, widest_view, without_nodes
 from kvnode.cli.commands.status import as_json, as_text, traffic
 from kvnode.client.failures import not_connected
 from kvnode.conditions import DECLARED
@@ -220,3 +220,28 @@ def test_view_of_a_minority_is_doubted_if_another_node_is_ready(report, is_doubt
     minority = analyze(pods({"role": "pre_candidate"}, DOWN, DOWN))
     slow = Diagnosis(problems=list(problems_from_probe("n1", report, Timeout("timed out"))))
     assert ("longer --timeout" in as_text(widest_view([slow, minority]))) is is_doubted
+
+
+@pytest.mark.parametrize(("other", "headline"), [("ready\n", "UNKNOWN"), ("", "UNAVAILABLE")])
+def test_one_unready_node_is_no_outage_if_another_is_ready(other, headline) -> None:
+    reports = ("not ready: leader\nFAIL leader: no leader known for 9.0 s\n", other)
+    views = [
+        Diagnosis(problems=list(problems_from_probe("n1", report, Timeout("timed out"))))
+        for report in reports
+    ]
+    assert as_text(without_nodes(views)).startswith(headline)
+
+
+def test_voter_of_a_rejected_version_is_named_and_does_not_count() -> None:
+    old = reporting("version_too_old") | {"disconnected": None, "version": "0", "contact": "silent"}
+    text = as_text(analyze(pods({"disconnected": ["1"]}, old)))
+    assert text.startswith("DEGRADED: n0 is the leader, and no voter can")
+    assert "n1: its message." in text
+    assert not re.search("network|firewall|Finish the upgrade|Note:", text)
+
+
+def test_one_upgraded_node_does_not_report_an_outage_of_the_old_ones() -> None:
+    old = reporting("version_too_old") | {"disconnected": None, "version": "0"}
+    text = as_text(analyze(pods(old, old, {"disconnected": ["0", "1"]})))
+    assert text.startswith("DEGRADED: n0 is the leader")
+    assert not re.search("recover|firewall|Finish the upgrade", text)

@@ -4,8 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from kvnode.errors import NoLeader
+from kvnode.errors import LevelTooLow, NoLeader
 from kvnode.feature_levels import LEVEL, LEVEL_FLOOR
+from kvnode.replica.codec import encode
 from kvnode.replica.facade import Consistency
 from kvnode.replica.membership.joining.bootstrap import Pledge, cluster_id_of
 from kvnode.store.commands.kv import KvSet
@@ -74,6 +75,42 @@ def test_quorum_raises_the_level_before_the_first_write(level):
     assert len({machine.replica.store.digest for machine in cluster.machines}) == 1
 
 
+@pytest.mark.parametrize("stored", [0, 1], ids=["no-op", "floor"])
+def test_leader_appends_nothing_else_and_counts_no_time_until_the_floor_is_applied(stored):
+    cluster = stopped_cluster(level=3)
+    leader, follower, _ = cluster.machines
+    leader.start()
+    follower.start()
+    cluster.run(0.01)
+    before = leader.replica.raft.log.last_index
+    leader.replica.raft.campaign()
+    leader.replica.wake()
+    cluster.until(lambda: leader.replica.raft.log.last_index > before + stored)
+    follower.journal.hold = True
+    write = leader.write(b"k")
+    cluster.run(0.8)
+    assert leader.replica.raft.log.last_index == before + stored + 1
+    assert leader.replica.timers.leader_clock.now == 0
+    follower.journal.hold = False
+    follower.journal.release()
+    cluster.until(lambda: write.calls)
+    assert write.error is None
+
+
+@pytest.mark.parametrize("level", [2, OLD])
+def test_empty_node_in_an_unfinalized_cluster_names_the_cause(level):
+    cluster = unfinalized_cluster(level, log_entries_max=4)
+    for number in range(20):
+        cluster.submit(cluster.machines[0], KvSet(b"%d" % number, b""))
+    cluster.until(lambda: cluster.machines[0].replica.raft.log.base.index)
+    new = cluster.add("new")
+    new.start()
+    cluster.until(lambda: condition(new))
+    assert condition(new).startswith(f"the cluster is at feature level {level}, and kvnode")
+    cluster.machines[0].replica.finalize_upgrade(Completion())
+    cluster.until(lambda: is_caught_up(new))
+
+
 def test_node_without_a_quorum_leaves_its_volume_to_the_old_version():
     cluster = stopped_cluster()
     alone = cluster.machines[0]
@@ -115,7 +152,16 @@ def test_follower_holds_requests_until_the_previous_release_is_finalized():
     assert leader.replica.raft.log.last_index == last_index
     assert not is_caught_up(follower)
     assert "run kvnode operator upgrade finalize on n0" in follower.replica.status().reason
+    assert follower.events("level_below_floor") == [{"reason": condition(follower)}]
     assert follower.record.level == OLD, "it can still be rolled back"
+
+    finalized = Completion()
+    follower.replica.finalize_upgrade(finalized)
+    forwarded = follower.serve(leader.transport.hello, "write", [encode(KvSet(b"k", b"peer"))])
+    cluster.run(0.01)
+    assert isinstance(finalized.error, LevelTooLow)
+    assert "finalize on n0" in str(finalized.error)
+    assert forwarded.value[0][0] == "not_leader", "a peer's write is returned, not held"
 
     write = follower.write(b"k", b"new")
     leader.replica.finalize_upgrade(Completion())
@@ -141,6 +187,12 @@ def test_member_below_the_floor_gets_no_entries_and_does_not_stop_the_others():
     cluster.submit(first, KvSet(b"k", b"new"))
     cluster.run(5)
     assert not condition(first)
+    pods = Completion()
+    first.replica.pods((), pods)
+    cluster.until(lambda: pods.calls)
+    codes = {pod.name: [each.code for each in pod.conditions] for pod in pods.value}
+    assert codes == {"n0": [], "n1": [], "n2": ["version_too_old"]}
+    assert [bool(pod.digest) for pod in pods.value] == [True, True, False]
     assert (old.fatal, old.replica.raft.log.last_index) == (None, last_index)
     old.level = LEVEL
     upgrade(old)
@@ -198,14 +250,19 @@ def test_only_a_node_at_the_floor_gets_a_pledge(level, is_given):
     assert response.value is is_given
 
 
-def test_forgotten_old_member_does_not_keep_an_empty_node_from_joining():
+@pytest.mark.parametrize("is_invited", [False, True])
+def test_forgotten_old_member_does_not_keep_an_empty_node_from_joining(is_invited):
     cluster = stopped_cluster()
     old = cluster.machines[0]
     old.build, old.level = PREVIOUS_BUILD, OLD
     for machine in cluster.machines:
         machine.start()
-    new = empty_node(cluster, "new")
+    new = empty_node(
+        cluster, "new", **({"bootstrap_expect": 0, "retry_join": ()} if is_invited else {})
+    )
     new.start()
+    if is_invited:
+        new.serve(old.transport.hello, "who", (True, False))  # the old member calls first
     cluster.until(lambda: is_caught_up(new))
     assert new.replica.store.get(b"k").value == b"old"
 

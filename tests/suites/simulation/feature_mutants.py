@@ -301,7 +301,7 @@ plant(
 plant(
     "the level stays below the floor",
     "RC-88",
-    replacing(LevelFloor, "raise_if_due", lambda *_: None),
+    replacing(LevelFloor, "tick", lambda *_: None),
     faults=("version",),
     workloads=("keys", "upgrades"),
 )

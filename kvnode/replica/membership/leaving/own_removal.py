@@ -5,10 +5,8 @@ from __future__ import annotations
 from functools import partial
 
 from kvnode.errors import Removed
-from kvnode.net.cluster_ids import is_successor
 from kvnode.replica.lifecycle import Trigger
 from kvnode.replica.membership.joining.formation import Formation
-from kvnode.replica.membership.joining.yield_decision import YieldDecision
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.space.quarantine_cleanup import CommittedEntry, write_receipt
@@ -22,7 +20,6 @@ class OwnRemoval:
         node: NodeContext,
         formation: Formation,
         lag: LagMonitor,
-        yield_decision: YieldDecision,
     ) -> None:
         """Store the dependencies.
 
@@ -32,7 +29,6 @@ class OwnRemoval:
         self._node = node
         self._formation = formation
         self._lag = lag
-        self._yield_decision = yield_decision
         self._leaves = 0
 
     def count_leave(self, change: int) -> None:
@@ -43,9 +39,6 @@ class OwnRemoval:
         """Handle a report that ``cluster_id`` has removed this node: persist the removal, then stop."""
         node = self._node
         if node.stopped or node.life.is_removed:
-            return
-        if is_successor(cluster_id, node.cluster_id):
-            self._yield_decision.yield_to(cluster_id)
             return
         if not node.cluster_id and not self._formation.may_start_over(cluster_id):
             return

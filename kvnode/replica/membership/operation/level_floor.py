@@ -30,8 +30,10 @@ _LEVEL_BELOW_FLOOR: Final = declare(
     "level_below_floor",
     Severity.PROBLEM,
     meaning="The cluster's feature level is below the lowest one at which this version serves clients.",
-    remedy="If the other nodes run the previous release, run kvnode operator upgrade finalize on one of "
-    "them. If they are older, see Upgrade from an older release in docs/operations/upgrades.md.",
+    remedy="If the other nodes run 0.8.0 or 0.9.0, run kvnode operator upgrade finalize on one of them; if a "
+    "member that is down prevents that, start this version on the leader too. If they are older, start the "
+    "old version on this node again, and follow Upgrade from an older release in "
+    "docs/operations/upgrades.md.",
     is_public=True,
     urgency=30,
 )
@@ -44,11 +46,15 @@ class LevelFloor:
         self._node = node
         self._book = book
         self._is_proposing = False
-        node.conditions.watch(_LEVEL_BELOW_FLOOR, self._describe)
+        self._logged = ""
+        node.conditions.watch(_LEVEL_BELOW_FLOOR, self.describe)
 
-    def raise_if_due(self, propose_now: Callable[[Command, Done[Result]], None]) -> None:
-        """Propose the floor if this node is the leader and no earlier entry has set it."""
+    def tick(self, propose_now: Callable[[Command, Done[Result]], None]) -> None:
+        """Log a new cause of the wait. On the leader, propose the floor unless an earlier entry sets it."""
         node = self._node
+        if (reason := self.describe()) and reason != self._logged:
+            self._logged = reason
+            node.trace("level_below_floor", {"reason": reason})
         if self._is_proposing or not node.is_leader or not node.is_below_floor:
             return
         if node.raft.log.term_at(Index(node.store.applied_index)) == node.raft.term:
@@ -62,31 +68,27 @@ class LevelFloor:
 
     def held_error(self) -> NoLeader:
         """Return the error of a request that was held until its deadline, although a leader is known."""
-        if reason := self._describe():
+        if reason := self.describe():
             return NoLeader(cannot_serve(reason), reason=Reason.AWAITING_DATA)
         return no_data_error()
 
-    def _describe(self) -> str:
+    def describe(self) -> str:
         """Return the cause of the wait, unless the store merely has to catch up with a higher level."""
         node = self._node
         if not node.is_below_floor:
             return ""
-        own = node.transport.hello
-        hellos = {
-            member.node_id: hello
-            for member in node.raft.membership.members
-            if (hello := self._book.hello_of(member.node_id)) is not None
-        }
-        if any(hello.cluster_level >= LEVEL_FLOOR for hello in (own, *hellos.values())):
+        own, leader_id = node.transport.hello, node.raft.leader_id
+        leader = None if leader_id is None else self._book.hello_of(leader_id)
+        members = [self._book.hello_of(member.node_id) for member in node.raft.membership.members]
+        hellos = [hello for hello in (own, leader, *members) if hello is not None]
+        if any(hello.cluster_level >= LEVEL_FLOOR for hello in hellos):
             return ""
-        leader_id = node.raft.leader_id
-        leader = None if leader_id is None else hellos.get(leader_id)
-        outdated = [hello for hello in hellos.values() if hello.level < LEVEL_FLOOR]
-        if outdated and leader_id is None:
-            return version_too_old_message(outdated[0].name, outdated[0].version, LEVEL_FLOOR)
-        if leader is None or leader.version == own.version or not node.store.applied_index:
-            return ""
+        outdated = next((hello for hello in hellos if hello.level < LEVEL_FLOOR), None)
+        if outdated is not None and leader_id is None:
+            return version_too_old_message(outdated.name, outdated.version, LEVEL_FLOOR)
+        if leader is None or leader.version == own.version:
+            return ""  # a leader of this version raises the level by itself
         return (
-            f"the cluster is at feature level {node.store.level()}, and kvnode {own.version} needs "
+            f"the cluster is at feature level {leader.cluster_level}, and kvnode {own.version} needs "
             f"{LEVEL_FLOOR}; run kvnode operator upgrade finalize on {leader.name}"
         )

@@ -22,6 +22,7 @@ from kvnode.raft.types import Member, NodeId, Role
 from kvnode.replica.facade import UpgradeStatus
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.membership.operation.leadership import Leadership
+from kvnode.replica.membership.operation.level_floor import LevelFloor
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.store.commands.base import Command
@@ -40,12 +41,14 @@ class Upgrade:
         book: AddressBook,
         leadership: Leadership,
         write: Callable[[Command, Done[Result]], None],
+        floor: LevelFloor,
     ) -> None:
         """Store the dependencies. ``write`` replicates a command from any node."""
         self._node = node
         self._book = book
         self._leadership = leadership
         self._write = write
+        self._floor = floor
         self._common = 0
         """The highest level that all members support."""
         self._since = 0
@@ -196,6 +199,9 @@ class Upgrade:
         Errors are those of ``ReplicaFacade.write``, plus ``LevelTooLow`` while a member is too old.
         """
         node = self._node
+        if reason := self._floor.describe():  # this node would hold the write
+            node.scheduler.call_soon(done, None, LevelTooLow(reason))
+            return
         level = node.store.level()
         supported = [self._supported_level(member) for member in node.raft.membership.members]
         if not supported:
