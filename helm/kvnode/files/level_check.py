@@ -1,6 +1,7 @@
 """Fail if this image is too old for the chart, or if the release's pods cannot be replaced one at a time.
 
-The check needs proof. It passes if the pods do not respond, because the upgrade may be what repairs them.
+The check needs evidence: the report of a pod or, without any report, the tag of the pods' image. Otherwise it
+passes, because the upgrade may be what repairs the pods.
 It uses only the standard library, because the values may pin the image of any release.
 
 The argument is the release's description in JSON: see ``Release``.
@@ -40,6 +41,8 @@ class Release(NamedTuple):
     data_dir: str
     headless_services: list[str]
     port: int
+    deployed_image: str
+    """The voters' image before the upgrade. Empty without ``lookup``."""
 
 
 class Report(NamedTuple):
@@ -134,8 +137,10 @@ def procedure(release: Release, version: str) -> str:
     start = f"{upgrade} --set replicas={release.replicas}"
     # The pods of the first two charts have no writable /tmp.
     env = f"env TMPDIR={release.data_dir} " if parse_version(version) < (0, 3) else ""
+    save = f"{kubectl} exec {release.fullname}-0 -- {env}kvnode snapshot save -"
     commands = [
-        f"{kubectl} exec {release.fullname}-0 -- {env}kvnode snapshot save - > before-upgrade.snap",
+        # A second attempt must not truncate the snapshot, which may be the only copy of the data by then.
+        f"(set -C; {save} > before-upgrade.snap)",
         f"{upgrade} --set replicas=0",
         f"{kubectl} delete pod -l '{pods}'",
     ]
@@ -157,7 +162,8 @@ def procedure(release: Release, version: str) -> str:
         f"{summary}:\n",
         " &&\n".join(f"    {command}" for command in commands),
         "\nAdd this upgrade's own options, such as the image, to the first helm command. Also stop any "
-        "agents outside the release. See docs/operations/upgrades.md#upgrade-from-an-older-release.",
+        "agents outside the release. After an interruption, continue with the command that did not finish. "
+        "See docs/operations/upgrades.md#upgrade-from-an-older-release.",
     ])  # fmt: skip
 
 
@@ -175,9 +181,16 @@ def cluster_problem(release: Release) -> str:
     """Return the reason why a rolling upgrade would stall, and the remedy, or an empty string."""
     if not release.replicas:
         return ""  # stopping all pods is the remedy
+    addresses = pod_addresses(release)
     with ThreadPoolExecutor(32) as pool:
-        responses = pool.map(lambda address: query_pod(release, address), pod_addresses(release))
+        responses = pool.map(lambda address: query_pod(release, address), addresses)
     reports = [report for report in responses if report]
+    tag = re.search(r":v?(\d+\.\d+\.\d+)[^:/]*\Z", release.deployed_image.partition("@")[0])
+    if addresses and not reports and tag and parse_version(tag[1]) < FLOOR_VERSION:
+        return (
+            f"A rolling upgrade needs feature level {LEVEL_FLOOR}. No pod reported its level, and their "
+            f"image's tag names kvnode {tag[1]}.\n" + procedure(release, tag[1])
+        )
     if any(report.level >= LEVEL_FLOOR for report in reports):
         return ""
     if old_members := [member for report in reports for member in report.old_members.items()]:

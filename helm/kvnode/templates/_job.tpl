@@ -36,8 +36,8 @@ annotations:
 {{- end -}}
 
 {{/*
-Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool), and optionally "account" name and
-"persists".
+Common fields of a Job's pod spec. Arguments: (dict "root" $ "fsGroup" bool), and optionally "account" name,
+"persists" and "omitsNodePriority".
 */}}
 {{- define "kvnode.jobPod" -}}
 {{- $jobs := include "kvnode.jobs" .root | fromYaml -}}
@@ -51,7 +51,7 @@ serviceAccountName: {{ . | quote }}
 imagePullSecrets:
   {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with $jobs.priorityClassName | default .root.Values.priorityClassName }}
+{{- with $jobs.priorityClassName | default (and (not .omitsNodePriority) .root.Values.priorityClassName) }}
 priorityClassName: {{ . | quote }}
 {{- end }}
 {{- $security := $jobs.podSecurityContext | default .root.Values.podSecurityContext }}

@@ -249,8 +249,10 @@ never scales up from 0.
 {{- end -}}
 {{- end -}}
 
-{{/* Non-empty if the existing voters mount the settings ConfigMap, as they do until an upgrade removes that volume. */}}
+{{/* Non-empty if existing voters may mount the settings ConfigMap, as they do until a rollout has removed that volume. */}}
 {{- define "kvnode.mountsSettings" -}}
+{{- $status := (include "kvnode.liveStatefulSet" (list . (include "kvnode.fullname" .)) | fromJson).status | default dict -}}
+{{- if ne (toString $status.currentRevision) (toString $status.updateRevision) }}true{{ end -}}
 {{- range include "kvnode.liveVoters" . | fromJson | dig "template" "spec" "volumes" list -}}
 {{- if eq (dig "configMap" "name" "" .) (include "kvnode.settingsName" $) }}true{{ end -}}
 {{- end -}}

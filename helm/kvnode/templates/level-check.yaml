@@ -18,7 +18,7 @@ the first.
   "pod" (include "kvnode.levelCheckPod" .)) }}
 {{- end }}
 
-{{/* The Secrets are optional, because this upgrade or sync may be about to create them. */}}
+{{/* The Secrets are optional, and the nodes' PriorityClass is omitted, because this upgrade or sync may create them. */}}
 {{- define "kvnode.levelCheckPod" -}}
 {{- $domain := printf "%s.svc.%s" .Release.Namespace .Values.clusterDomain -}}
 {{- $release := dict
@@ -31,8 +31,9 @@ the first.
   "headless_services" (list
     (printf "%s.%s." (include "kvnode.headless" .) $domain)
     (printf "%s.%s." (include "kvnode.readHeadless" .) $domain))
-  "port" (int .Values.ports.http) -}}
-{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false) }}
+  "port" (int .Values.ports.http)
+  "deployed_image" ((include "kvnode.liveContainer" . | fromJson).image | default "") -}}
+{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false "omitsNodePriority" true) }}
 containers:
   - name: level-check
     {{- include "kvnode.imageFields" . | nindent 4 }}

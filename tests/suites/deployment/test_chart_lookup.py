@@ -359,6 +359,17 @@ def test_config_map_has_the_settings_only_if_a_pod_may_mount_it(
     assert mounted_settings(api, values) == content
 
 
+@pytest.mark.parametrize(("current", "content"), [("old", "debug"), ("new", "notice")])
+def test_config_map_keeps_the_settings_for_pods_of_an_earlier_revision(
+    api: str, monkeypatch: pytest.MonkeyPatch, current: str, content: str
+) -> None:
+    live = stateful("s-kvnode", 3) | {
+        "status": {"currentRevision": current, "updateRevision": "new"}
+    }
+    monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/s-kvnode", live)
+    assert mounted_settings(api, DEBUG) == content
+
+
 @pytest.mark.parametrize("name", HELMS)
 @pytest.mark.parametrize(
     ("chart", "live_tag", "values", "is_checked"),

@@ -1,4 +1,4 @@
-"""The level check's Job stops an upgrade only if a pod proves that the cluster is below the floor."""
+"""The level check's Job stops an upgrade only with evidence that the cluster is below the floor."""
 
 from __future__ import annotations
 
@@ -65,6 +65,7 @@ def check(
     pods: Sequence[Response | None],
     values: dict[str, Any] | None = None,
     tokens: list[str] | None = None,
+    image: str = "",
     **variables: str,
 ) -> tuple[int, str]:
     """Run the Job's command against pods with these responses. A pod with None does not listen."""
@@ -79,7 +80,8 @@ def check(
             if response:
                 stack.enter_context(pod(number, port, response, [] if tokens is None else tokens))
         addresses = [f"127.0.0.{number + 2}" for number in range(len(pods))]
-        release = json.dumps(json.loads(release) | {"headless_services": addresses, "port": port})
+        changes = {"headless_services": addresses, "port": port, "deployed_image": image}
+        release = json.dumps(json.loads(release) | changes)
         done = subprocess.run(
             [sys.executable, "-c", script, release], capture_output=True, text=True, check=False,
             env=os.environ | variables,
@@ -146,6 +148,59 @@ def test_unfinalized_cluster_is_told_to_finalize() -> None:
 )  # fmt: skip
 def test_upgrade_proceeds_without_proof(pods: list[Response | None]) -> None:
     assert check(pods)[0] == 0
+
+
+DENIED = (403, "Permission denied")
+
+
+@pytest.mark.parametrize(
+    ("pods", "image", "code"),
+    [
+        ([DENIED], "kvnode:0.7.0-dev", 3),
+        ([None], "example.test:5000/kvnode:v0.4.0@sha256:00", 3),
+        ([DENIED], "kvnode:0.9.0", 0),
+        ([DENIED], "10.0.0.1:5000/kvnode:latest", 0),
+        ([], "kvnode:0.7.0", 0),
+        ([status(LEVEL_FLOOR, PREVIOUS)], "kvnode:0.1.0", 0),
+    ],
+    ids=["denied", "other port", "previous release", "no version", "no pods", "own numbering"],
+)
+def test_tag_decides_if_no_pod_reports(pods: list[Response | None], image: str, code: int) -> None:
+    assert check(pods, image=image)[0] == code
+
+
+def test_second_attempt_keeps_the_snapshot_of_the_first(tmp_path: Path) -> None:
+    _, output = check([status(BELOW, OLD)], {"persistence": {"mode": "ephemeral"}})
+    commands = "\n".join(line for line in output.splitlines() if line.startswith("    "))
+    script = f"kubectl() {{ echo $CONTENT; }}; helm() {{ echo helm; false; }}\n{commands}"
+    for content, printed in (("first", "helm\n"), ("second", "")):
+        done = subprocess.run(
+            ["/bin/sh", "-c", script], capture_output=True, text=True, check=False, cwd=tmp_path,
+            env={"CONTENT": content},
+        )  # fmt: skip
+        assert (done.stdout, (tmp_path / "before-upgrade.snap").read_text()) == (printed, "first\n")
+
+
+def test_manual_has_the_commands_of_the_log() -> None:
+    _, output = check([status(BELOW, OLD)])
+    job = the(render("helm-4", {}), "Job", "kvnode-level-check")
+    release = json.loads(job["spec"]["template"]["spec"]["containers"][0]["command"][-1])
+    commands = "\n".join(line for line in output.splitlines() if line.startswith("    "))
+    for own, documented in (
+        (f"-n {release['namespace']} ", "-n kv "),
+        (f" {release['fullname']}-0", " kv-kvnode-0"),
+        (f"upgrade {release['name']} ", "upgrade kv "),
+        (f"instance={release['name']},", "instance=kv,"),
+    ):
+        commands = commands.replace(own, documented)
+    assert commands in (CHART.parents[1] / "docs/operations/upgrades.md").read_text()
+
+
+@pytest.mark.parametrize("own", [None, "jobs"])
+def test_job_does_not_need_the_priority_class_of_the_nodes(own: str | None) -> None:
+    values = {"priorityClassName": "nodes", "jobs": {"priorityClassName": own or ""}}
+    job = the(render("helm-4", values), "Job", "kvnode-level-check")
+    assert job["spec"]["template"]["spec"].get("priorityClassName") == own
 
 
 def test_older_pods_may_be_stopped() -> None:

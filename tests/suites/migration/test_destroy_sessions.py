@@ -63,5 +63,7 @@ def test_new_session_fails_the_command_only_if_it_is_hidden(
 def test_filter_destroys_nothing_on_a_server_without_creators(old: Api) -> None:
     session_id = old("PUT", "session/create", {"TTL": "1h"})["ID"]
     result = invoke(old, "session", "destroy", "--address", "127.0.0.1", "--yes")
-    assert (result.exit_code, "0.8.0 or newer" in result.stderr) == (2, True), result.stderr
+    assert (result.exit_code, "require a kvnode server" in result.stderr) == (2, True), (
+        result.stderr
+    )
     assert old("GET", f"session/info/{session_id}")

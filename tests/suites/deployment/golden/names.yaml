@@ -72,7 +72,7 @@ spec:
         - python3
         - -c
         - level_check.py
-        - '{"data_dir":"/data","fullname":"store","headless_services":["store-headless.default.svc.cluster.test.","store-read-headless.default.svc.cluster.test."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":9500,"replicas":3}'
+        - '{"data_dir":"/data","deployed_image":"","fullname":"store","headless_services":["store-headless.default.svc.cluster.test.","store-read-headless.default.svc.cluster.test."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":9500,"replicas":3}'
         image: registry.example:5000/kv/kvnode@sha256:0000000000000000000000000000000000000000000000000000000000000000
         imagePullPolicy: Always
         name: level-check

@@ -59,7 +59,7 @@ spec:
         - python3
         - -c
         - level_check.py
-        - '{"data_dir":"/data","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":1}'
+        - '{"data_dir":"/data","deployed_image":"","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":1}'
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         name: level-check
