@@ -18,6 +18,7 @@ there. Neither prints the notes.
   claimSize         ignores a smaller size, rejects a larger one  uses the size in the values
   readerCount       keeps the autoscaler's count                  omits the count if autoscaling is enabled
   checksLevel       only for a new chart version or an old tag    runs on every sync of Argo CD
+  deployedImage     lets the level check use the tag              is empty
   mountsSettings    keeps `settings` for pods that mount them     does not
 
 Argo CD knows the cluster's APIs, but a plain `helm template` does not:
@@ -258,6 +259,11 @@ never scales up from 0.
 {{- end -}}
 {{- end -}}
 
+{{/* The image of the existing voters, or nothing. */}}
+{{- define "kvnode.deployedImage" -}}
+{{- (include "kvnode.liveContainer" . | fromJson).image | default "" -}}
+{{- end -}}
+
 {{/*
 Non-empty if the Job of level-check.yaml runs. It is omitted if this version of the chart has already deployed the
 voters, unless the tag of their present or future image names an older version. A tag proves nothing, so the Job decides.
@@ -267,7 +273,7 @@ voters, unless the tag of their present or future image names an older version. 
 {{- $voters := include "kvnode.liveStatefulSet" (list . (include "kvnode.fullname" .)) | fromJson -}}
 {{- if ne (dig "metadata" "labels" "app.kubernetes.io/version" "" $voters) .Chart.AppVersion }}true{{ end -}}
 {{- $own := semver .Chart.Version -}}
-{{- range list (include "kvnode.liveContainer" . | fromJson).image (include "kvnode.image" .) -}}
+{{- range list (include "kvnode.deployedImage" .) (include "kvnode.image" .) -}}
 {{- with regexFind `:v?[0-9]+\.[0-9]+\.` (toString .) | trimAll ":v." | splitList "." | compact -}}
 {{- $major := atoi (first .) -}}
 {{- if or (lt $major $own.Major) (and (eq $major $own.Major) (lt (atoi (last .)) $own.Minor)) }}true{{ end -}}

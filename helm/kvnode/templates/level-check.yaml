@@ -32,7 +32,7 @@ the first.
     (printf "%s.%s." (include "kvnode.headless" .) $domain)
     (printf "%s.%s." (include "kvnode.readHeadless" .) $domain))
   "port" (int .Values.ports.http)
-  "deployed_image" ((include "kvnode.liveContainer" . | fromJson).image | default "") -}}
+  "deployed_image" (include "kvnode.deployedImage" .) -}}
 {{ include "kvnode.jobPod" (dict "root" . "fsGroup" false "omitsNodePriority" true) }}
 containers:
   - name: level-check

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import Any
 
 from kvnode.store.commands.base import Command
-from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv import KvSet
 from tests.support.cluster import Machine, SimulatedCluster
 from tests.support.store.restores import key_row, session_row
@@ -37,11 +36,11 @@ def submit(cluster: SimulatedCluster, machine: Machine, commands: list[Command])
 def tight(
     free: Callable[[], int] = lambda: RESERVE, reserve: int = RESERVE, **settings: Any
 ) -> tuple[SimulatedCluster, Machine, Machine]:
-    """Return a cluster at feature level 2, its leader, and a follower with this much free space."""
+    """Return a cluster, its leader, and a follower with this much free space."""
     cluster = SimulatedCluster(3, **settings)
     follower = cluster.machines[2]
     follower.reserve_bytes = reserve
     leader = cluster.found().led_by(0)
-    submit(cluster, leader, [RaiseLevel(2), KvSet(b"old/4", b"v")])
+    submit(cluster, leader, [KvSet(b"old/4", b"v")])
     follower.free_bytes = free
     return cluster, leader, follower

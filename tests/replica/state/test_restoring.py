@@ -344,6 +344,7 @@ def test_node_without_space_at_the_final_entry_stops() -> None:
             raise DiskFull("no space")
 
     victim.replica.storage.restorer._state._engines = Full(victim, "")  # type: ignore[assignment]
+    victim.replica.storage.restorer.discard()  # it may have prepared an engine already
     leader.submit(finish)
     cluster.until(lambda: victim.fatal is not None)
     assert isinstance(victim.fatal, DiskFull)
