@@ -27,13 +27,12 @@ RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
 
 
 def cluster(*supported: int, **settings: Any) -> SimulatedCluster:
-    """Return a cluster at the floor whose nodes support the given levels. The first is the
-    leader.
-    """
+    """Return a cluster at the floor whose nodes support the given levels. The first is the leader."""
     found = SimulatedCluster(len(supported), level=OLD, **{"finalize_after_s": AFTER_S, **settings})
     for machine, level in zip(found.machines, supported, strict=True):
         machine.level = level
     found.found(level=OLD).led_by(0)
+    found.until(lambda: set(cluster_levels(found)) == {OLD})
     return found
 
 
@@ -267,7 +266,6 @@ def test_data_directory_is_marked_before_data_of_the_new_level_arrives() -> None
 def test_follower_sends_an_old_leader_nothing_that_it_cannot_read() -> None:
     found = cluster(OLD, NEW, NEW)
     follower = found.machines[1]
-    found.run(1)
     rejected = follower.submit(KvDelete(b"k", 7))
     finalized = finalize(follower)
     found.run(1)
