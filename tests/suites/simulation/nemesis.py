@@ -516,7 +516,8 @@ class Nemesis:
 
         def on_response(_value: Any, error: KvnodeError | None) -> None:
             self.sim.trace(f"removal of {target}: {error or 'done'}")
-            self.removing.discard(node.name)
+            if getattr(error, "took_effect", "no") == "no":  # otherwise it may still be pending
+                self.removing.discard(node.name)
 
         replica.remove_member(target, on_response)
 

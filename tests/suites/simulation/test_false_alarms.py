@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvnode.errors import PeerUnreachable
 from kvnode.feature_levels import LEVEL
 from kvnode.raft.types import Member, NodeId
 from kvnode.replica.clocks.session_timers import NODE_CHECK
@@ -143,3 +144,15 @@ def test_level_may_rise_after_the_uncommitted_removal_of_an_old_member() -> None
     raft.propose_membership(raft.membership.without(old.node_id))
     index = raft.propose([encode(RaiseLevel(LEVEL + 1))]).index
     simulation.invariants.disk_writing(raft.id, raft.log.slice(index, index + 1, 1000))
+
+
+@pytest.mark.parametrize("took_effect", ["no", "unknown"])
+def test_no_volume_is_wiped_while_a_removal_may_be_pending(took_effect: str) -> None:
+    """Together, the removal and the lost volume would cost the quorum."""
+    simulation = running(3)
+    error = PeerUnreachable("the connection broke", took_effect=took_effect)
+    for node in simulation.machines:
+        node.replica.remove_member = lambda _target, done: done(None, error)
+    simulation.nemesis._fault_remove()
+    simulation.nemesis._fault_wipe()
+    assert ("wiped" in simulation.notes) is (took_effect == "no")
