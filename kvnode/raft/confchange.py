@@ -67,9 +67,9 @@ def _check_change(core: Core, new: Membership) -> None:
 
 
 def after_commit(core: Core) -> None:
-    """Step down if this node is a leader whose own removal has been committed (RC-46)."""
-    committed = core.log.commit_index >= core.log.membership_index
+    """Step down if this leader is not a voter, once its membership and its no-op are committed (RC-46)."""
+    committed = core.log.commit_index >= max(core.log.membership_index, core.term_start)
     if core.role is Role.LEADER and committed and not core.is_voter:
-        core.trace("stepped_down_removed", {"term": core.term})
+        core.trace("stepped_down_not_voter", {"term": core.term})
         election.send_timeout_now_to_successor(core)
         core.become_follower(core.term, None)

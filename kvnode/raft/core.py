@@ -79,6 +79,9 @@ class RaftConfig:
 class Core:
     """The state of one node: the fields of Raft fig. 2, plus those of the extensions."""
 
+    timeout: int
+    """The current election timeout in ticks; see ``redraw_timeout``."""
+
     def __init__(
         self,
         config: RaftConfig,
@@ -104,8 +107,9 @@ class Core:
         self.tick_count = 0
         self.elapsed = 0
         """Ticks since this node last heard from the leader, granted a vote or started a campaign."""
-        self.timeout = 0
         self.votes: dict[NodeId, bool] = {}
+        self.last_at_rejection: LogId | None = None
+        """The end of the log when this node last rejected a pre-vote because its own log was newer."""
 
         self.progress: dict[NodeId, Progress] = {}
         """Leader only: the replication state of every other member."""
@@ -157,13 +161,20 @@ class Core:
 
     @property
     def may_campaign(self) -> bool:
-        """Whether this node may start an election: it is a voter, or its removal is not committed yet.
+        """Whether this node may start an election: it is a voter, or its newer log can block the voters.
 
         A node that is being removed may hold the only copy of that entry. When the leader of two nodes
-        removes itself, the other node cannot win against the longer log (thesis §4.2.2). The removed
-        node does not count its own vote.
+        removes itself, the other node cannot win against the longer log (thesis §4.2.2).
+
+        A learner is asked for its vote by a voter that holds its promotion. If a later leader has
+        overwritten that entry on the learner, the voter needs a vote that it can never get. The
+        learner then campaigns, until its log changes.
+
+        Neither node counts its own vote, and both step down after their first commit (RC-20, RC-46).
         """
         log = self.log
+        if self.last_at_rejection == log.last and self.id in self.membership.learners:
+            return True
         return self.is_voter or (
             log.membership_index > log.commit_index
             and self.id in log.membership_at(log.commit_index).voters

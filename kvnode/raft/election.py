@@ -21,7 +21,7 @@ def tick_follower(core: Core) -> None:
 
     A node does not campaign until its term and vote are durable. It could not send any request, and on
     a disk slower than the timeout every candidate would give up before its requests were sent. A
-    learner never campaigns, but it must not keep reporting a leader that has gone silent (RC-35).
+    node that may not campaign must not keep reporting a leader that has gone silent (RC-35).
     """
     core.elapsed += 1
     if core.elapsed < core.timeout:
@@ -83,10 +83,13 @@ def suspect_leader(core: Core, node: NodeId) -> None:
 
 
 def handle_pre_vote(core: Core, message: PreVote) -> None:
-    """Respond whether this node would vote for the sender, without changing any state (RC-13, RC-15)."""
+    """Respond whether this node would vote for the sender. The term and vote stay (RC-13, RC-15)."""
     if has_active_leader(core):
         return
-    granted = message.term > core.term and core.log.is_up_to_date(message.last)
+    is_up_to_date = core.log.is_up_to_date(message.last)
+    if not is_up_to_date:
+        core.last_at_rejection = core.log.last
+    granted = message.term > core.term and is_up_to_date
     # A rejection carries this node's term, so that a candidate with an older term catches up (RC-18).
     term = message.term if granted else core.term
     core.send(PreVoteReply(core.id, message.sender, term, granted))
@@ -198,7 +201,7 @@ def advance_transfer(core: Core) -> None:
 
 
 def send_timeout_now_to_successor(core: Core) -> None:
-    """Send TimeoutNow to the most up-to-date voter when a removed leader steps down (thesis §4.2.2).
+    """Send TimeoutNow to the most up-to-date voter when a leader without a vote steps down (thesis §4.2.2).
 
     This saves the cluster an election timeout. Losing the message is harmless.
     """

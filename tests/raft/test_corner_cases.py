@@ -16,6 +16,7 @@ from kvnode.raft.messages import (
     Heartbeat,
     HeartbeatReply,
     InstallSnapshot,
+    PreVote,
 )
 from kvnode.raft.progress import Progress, ProgressState
 from kvnode.raft.types import Index, Role, SnapshotMeta, Term
@@ -340,3 +341,43 @@ def test_leader_of_two_is_reelected_while_its_own_removal_is_uncommitted() -> No
     cluster.heal()
     cluster.run(100)
     assert cluster.leader is cluster[2]
+
+
+@fails_with(Core.may_campaign, "self.last_at_rejection == log.last", "False")
+def test_two_of_three_voters_elect_a_leader_despite_an_overwritten_promotion() -> None:
+    """RC-20: n1 needs the vote of the learner n4, which has the newest log."""
+    cluster = RaftCluster(3, learners=[4])
+    leader = cluster.elect(1)
+    cluster.isolate(1)
+    leader.raw.propose_membership(leader.raw.membership.with_voter(nid(4)))
+    cluster.settle()
+    cluster.raw(3).forget_leader()
+    cluster.raw(2).campaign()
+    cluster.pump(cluster[2])
+    while cluster.raw(2).role is not Role.LEADER:
+        cluster.deliver(cluster.network.pop(0))
+    cluster.cut([1], [3], [2, 4])
+    cluster.settle()
+    cluster[2].crash()
+    assert [cluster.raw(n).log.last for n in (1, 3, 4)] == [lid(2, 1), lid(1, 1), lid(2, 2)]
+    cluster.heal()
+    cluster.run(100)
+    assert cluster.leader in (cluster[1], cluster[3])
+    assert cluster.leader.raw.has_term_commit
+    assert cluster.leader.raw.membership.learners == {nid(4)}
+
+
+@pytest.mark.parametrize("case", ["not asked", "granted", "log changed"])
+def test_learner_that_blocks_no_voter_does_not_campaign(case: str) -> None:
+    cluster = RaftCluster(3, learners=[4])
+    cluster.elect(1)
+    learner = cluster.raw(4)
+    learner.forget_leader()
+    if case != "not asked":
+        last = learner.log.last if case == "granted" else lid(0, 0)
+        learner.step(PreVote(nid(2), nid(4), Term(2), last))
+    if case == "log changed":
+        cluster.propose(1, "x")
+        cluster.settle()
+    cluster.tick([4], 100)
+    assert learner.role is Role.FOLLOWER
