@@ -126,11 +126,10 @@ tls:
 
 # A shared secret with which nodes authenticate each other on the peer port. It works with or without `tls`.
 peerSecret:
-  # -- Generate a peer secret with a Job on first install. Upgrades and uninstall keep it.
-  generate: false
-  # -- Generate a peer secret for a new install with `acl.enabled`, even without `generate`. An existing release does
-  # not get one, because its old and new pods would reject each other (docs/operations/kubernetes/tls.md).
-  withAcl: true
+  # -- Generate a peer secret with a Job. Upgrades and uninstall keep it, and a running release gets it without downtime
+  # (docs/operations/kubernetes/tls.md). `null` means `true`, unless `settings` or the extras supply one. `false` has no
+  # effect on a release that has the secret, or whose ACLs need it.
+  generate: null
   # -- Existing Secret to use instead of a generated one.
   existingSecret: ""
   # -- Key in the Secret. The value may list several secrets, one per line. Nodes present the first and accept all of
@@ -142,14 +141,16 @@ peerSecret:
 acl:
   # -- Enable ACLs (docs/operations/acls.md). A Job generates tokens once and stores them in the Secret `…-acl`:
   # `management` (full access), `metrics` (for Prometheus), `jobs` (for tests and scaling down) and, with `dnsService`,
-  # `dns`. Upgrades and uninstall keep them.
-  enabled: false
+  # `dns`. Upgrades and uninstall keep them. `null` means `true`, but stops the upgrade of a release without ACLs
+  # (docs/operations/kubernetes/acls.md), and yields to `acl_enabled` in `settings` or the extras. With ACLs, stale
+  # reads end 30 s after the quorum is lost.
+  enabled: null
   # -- Decision when no rule matches: `deny`, `allow`, or `warn`, which allows the request but logs it if `deny` would
   # have denied it.
   defaultPolicy: deny
   # -- Let a token destroy a session, or acquire another key with it, only if it may write the keys that the session
-  # holds. Enable it if teams share the cluster (docs/operations/teams.md).
-  protectSessions: false
+  # holds (docs/operations/teams.md).
+  protectSessions: true
   # -- Existing Secret with a management token (a UUID) to use instead of a generated one.
   existingSecret: ""
   # -- Key of the management token in `existingSecret`.
@@ -532,7 +533,7 @@ levelCheck:
 versionCheck:
   # -- Before an upgrade or a rollback to this revision changes any pod, run a Job with the revision's image. Helm stops if the
   # image cannot start, rejects the settings or is too old for the data.
-  enabled: false
+  enabled: true
 
 # -- Seconds that a pod must be ready before a rollout continues. This gives followers time to catch up.
 minReadySeconds: 5

@@ -133,18 +133,17 @@ Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run tha
 {{- end -}}
 
 {{/*
-Turn on peerSecret.generate, and set peerSecret.automatic, for a new install with ACLs: without a secret, the peer port
-bypasses them. The bootstrap ConfigMap records the decision for later upgrades; unlike the StatefulSet, it is not
-deleted to grow volumes. Without `lookup` (Argo CD, helm template) every rendering looks like a new install. The Job
-therefore checks whether pods run without a secret, and if so creates one that still accepts them.
+Decide whether the chart generates a peer secret. The bootstrap ConfigMap records that it did, because pods with and
+without it would reject each other; unlike the StatefulSet, it is not deleted to grow volumes. `withAcl` comes with
+`generate: false` from the defaults of chart 0.9.0, as after `--reuse-values`, so that `false` is not a choice.
 */}}
 {{- define "kvnode.settlePeerSecret" -}}
 {{- $secret := .Values.peerSecret -}}
-{{- if and $secret.withAcl (not $secret.generate) (not $secret.existingSecret) -}}
+{{- if not (or $secret.generate $secret.existingSecret) -}}
 {{- $present := include "kvnode.liveConfigMap" (list . (include "kvnode.bootstrapName" .)) | fromJson -}}
 {{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" $present -}}
-{{- $isNew := and .Release.IsInstall (not $present) (not (include "kvnode.mayHaveOwnPeerSecret" .)) -}}
-{{- if or $recorded (and .Values.acl.enabled $isNew) -}}
+{{- $isWanted := or (kindIs "invalid" $secret.generate) $secret.withAcl .Values.acl.enabled -}}
+{{- if or $recorded (and $isWanted (not (include "kvnode.mayHaveOwnPeerSecret" .))) -}}
 {{- $_ := set $secret "generate" true -}}
 {{- $_ := set $secret "automatic" true -}}
 {{- end -}}

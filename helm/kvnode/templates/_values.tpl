@@ -35,6 +35,7 @@ Normalize .Values in place. Every template includes this first.
 {{- /*
 These come last, because they evaluate the templates in `extraArgs` and `extraEnv`, which may read any value.
 */ -}}
+{{- include "kvnode.settleAcl" . -}}
 {{- include "kvnode.settlePeerSecret" . -}}
 {{- include "kvnode.settleDnsToken" . -}}
 {{- end -}}
