@@ -18,6 +18,7 @@ from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.cli.acl.file import KINDS, AclFile
 from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
 from kvnode.cli.acl.objects import id_of, replacing, warn_about_rules
+from kvnode.cli.acl.restored import cluster_label, labeled, without_restored
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
 from kvnode.cli.connection import ClusterAccess, expect_requests
@@ -66,7 +67,7 @@ class Reconciler:
         self._cluster, self._kv, self._owner = cluster, kv, owner
 
     async def apply(
-        self, file: AclFile, *, prune: bool, dry_run: bool
+        self, file: AclFile, *, prune: bool, dry_run: bool, keep_restored: bool = False
     ) -> AsyncIterator[ObjectChange]:
         """Write the file's objects, then delete obsolete ones. A failed write prevents all deletions.
 
@@ -76,6 +77,10 @@ class Reconciler:
             BadRequest: The file is ambiguous, or an object has another owner. Nothing was changed.
         """
         document = file.objects
+        label = await cluster_label(self._kv) if keep_restored and document.get("Tokens") else ""
+        if label:
+            tokens = [labeled(_normalized(token), label) for token in document["Tokens"]]
+            document = document | {"Tokens": tokens}
         listed = {
             kind: await self._kv.acl_list(kind)
             for name, kind in KINDS.items()
@@ -92,6 +97,8 @@ class Reconciler:
         ]
         self._validate(steps)
         obsolete = list(self._obsolete(steps, listed, prune=prune))
+        if label:
+            obsolete = without_restored(obsolete, label)
         self._protect_foreign_rules(obsolete, listed.get("binding-rule", ()))
         _protect_linked_templates(steps, obsolete, listed)
         if self._cluster.token and any(kind == "token" for kind, _ in obsolete):

@@ -26,6 +26,15 @@ def apply(
         bool,
         typer.Option("--prune", help="Delete the objects of --owner that are not in the file."),
     ] = False,
+    keep_restored: Annotated[
+        bool,
+        typer.Option(
+            "--keep-restored",
+            envvar="KVNODE_KEEP_RESTORED",
+            help="Let --prune keep the tokens that were applied with this option in another cluster, "
+            "until it deletes a token of this cluster or the file has none.",
+        ),
+    ] = False,
     dry_run: Annotated[
         bool,
         typer.Option("--dry-run", help="Validate the file and print the changes, but make none."),
@@ -47,6 +56,8 @@ def apply(
     """
     if prune and not owner:
         fail("--prune requires --owner NAME, so that it deletes only this file's objects", code=2)
+    if keep_restored and not prune:
+        fail("--keep-restored requires --prune", code=2)
     if owner and not is_owner_name(owner):
         fail("--owner must be 1 to 128 letters, digits and the characters . _ - / :", code=2)
     document = read_acl_file(file)
@@ -54,7 +65,7 @@ def apply(
 
     async def apply_all(kv: KvnodeClient) -> None:
         async for change in Reconciler(cluster, kv, owner).apply(
-            document, prune=prune, dry_run=dry_run
+            document, prune=prune, dry_run=dry_run, keep_restored=keep_restored
         ):
             changes.append(change)
             print_message(_as_text(change, dry_run=dry_run))

@@ -1,0 +1,55 @@
+"""Tells a token that a restore has brought from another cluster apart from one that was replaced.
+
+A restore into a new cluster keeps the tokens, but the new cluster's file may have a newly generated secret.
+To ``--prune``, that looks like a rotation. With ``--keep-restored``, a token's description therefore names
+the cluster in which it was last applied. A recovery, or a restore into the same cluster, does not change
+that name, so a rotation after an incident still revokes the old token.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from kvnode.cli.acl.text import Item
+from kvnode.client import KvnodeClient
+from kvnode.client.acl import AclKind
+from kvnode.errors import KvnodeError
+from kvnode.net.documents.pods import PodJson
+
+_ID_LENGTH: Final = 8
+"""A recovery only appends to a cluster's ID, so it keeps this many characters at the start."""
+_LABEL: Final = re.compile(r"\(cluster (\S+)\) \[managed by [^]]+]\Z")
+
+
+async def cluster_label(kv: KvnodeClient) -> str:
+    """Return the start of the cluster's ID. This needs ``operator:read``."""
+    reply = await kv.request("GET", "/pods", params={"format": "json"})
+    pods: list[PodJson] = reply.json() if reply.status == 200 else []
+    # Discovery can also find the nodes of another cluster.
+    name = reply.headers.get("X-Kvnode-Node")
+    labels = {pod["cluster_id"][:_ID_LENGTH] for pod in pods if pod["name"] == name} - {""}
+    if len(labels) != 1:
+        raise KvnodeError("--keep-restored needs the cluster's ID, which the node did not report")
+    return labels.pop()
+
+
+def labeled(token: Item, cluster: str) -> Item:
+    """Return a token of the file, with the cluster's label in its description."""
+    return token | {"Description": f"{token.get('Description') or ''} (cluster {cluster})".lstrip()}
+
+
+def without_restored(
+    obsolete: Sequence[tuple[AclKind, Item]], cluster: str
+) -> list[tuple[AclKind, Item]]:
+    """Return the objects to delete. Restored tokens are among them only if a token of this cluster is.
+
+    They come first, so that the repetition of an interrupted run still deletes them.
+    """
+    restored, others = [], []
+    for kind, item in obsolete:
+        label = _LABEL.search(item.get("Description") or "")
+        is_restored = kind == "token" and label is not None and label[1] != cluster
+        (restored if is_restored else others).append((kind, item))
+    return restored + others if any(kind == "token" for kind, _ in others) else others
