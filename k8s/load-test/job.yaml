@@ -51,6 +51,10 @@ spec:
             - --verify
             - --output=json
           env:
+            # This token may write the keys under load-test/. A cluster without ACLs has no such Secret.
+            - name: KVNODE_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef: {name: kvnode-acl, key: jobs, optional: true}
             - name: POD_NAME
               valueFrom:
                 fieldRef:

@@ -1,6 +1,7 @@
 # Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails if the
 # cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is used.
-# It exits with 3 if the restore skipped records. The Job does not retry that, because a retry would report success.
+# It exits with 3, which the Job does not retry, if the operator must decide: the snapshot has no tokens, or the restore
+# skipped records. A retry of the latter would report success.
 if [ -n "${S3_CA_CERT:-}" ]; then
     AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\n' "$S3_CA_CERT" > "$AWS_CA_BUNDLE"
 fi
@@ -62,13 +63,20 @@ until [ "$attempts" -ge 5 ]; do
         if [ -d "$SNAPSHOT" ]; then
             SNAPSHOT=$(newest "$SNAPSHOT")
         fi
-        kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" "$SNAPSHOT" || {
+        summary=$(kvnode snapshot inspect ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" "$SNAPSHOT") || {
             case $SNAPSHOT in
             s3://*/) echo "in the chart, the address is restore.s3Url, and --source is restore.source" >&2 ;;
             esac
             echo "if the snapshot is encrypted, restore.identity must name the Secret with its private key" >&2
             exit 1
         }
+        printf '%s\n' "$summary"
+        if [ -n "${REQUIRE_TOKENS:-}" ] && ! printf '%s\n' "$summary" | grep -q '^ *ACLToken '; then
+            echo "nothing was restored: the snapshot has no ACL tokens, so this release would deny its clients." \
+                "Uninstall it, and install it again with acl.enabled=true (clients need a new token)" \
+                "or acl.enabled=false (every client may read and write all data)" >&2
+            exit 3
+        fi
         # --once writes the key kvnode/restored with the data, so the next attempt can detect success if the response is
         # lost.
         kvnode snapshot restore ${TIMEOUT:+--timeout "$TIMEOUT"} "$@" --once "$SNAPSHOT" && exit 0

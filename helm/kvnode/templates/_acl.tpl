@@ -33,9 +33,46 @@ dns:
 {{- end }}
 {{- end -}}
 
-{{/* Secret name and key of a token. Arguments: (dict "root" $ "key" "management" | "metrics" | "jobs" | "dns"). */}}
+{{/* Non-empty if the secrets Job generates the token for applications. */}}
+{{- define "kvnode.hasAppToken" -}}
+{{- $enabled := .Values.acl.applicationToken.enabled -}}
+{{- if kindIs "invalid" $enabled }}{{ $enabled = not (include "kvnode.lacksAppToken" .) }}{{ end -}}
+{{- if and (include "kvnode.acl" .) $enabled -}}true{{- end -}}
+{{- end -}}
+
+{{/* The cluster may already have the user's own policy under the obvious name, which this must not widen. */}}
+{{- define "kvnode.appPolicyName" -}}
+kvnode-applications-managed-by-helm
+{{- end -}}
+
+{{/*
+The input document for the token for applications. It has its own owner, so that a rollback to a chart without that
+token does not revoke it. It is empty if the ACL Job should leave the token as it is.
+*/}}
+{{- define "kvnode.appDocument" -}}
+{{- $token := .Values.acl.applicationToken -}}
+{{- if include "kvnode.hasAppToken" . -}}
+{{- $name := include "kvnode.appPolicyName" . -}}
+{{- toPrettyJson (dict
+  "Policies" (list (dict "Name" $name "Description" "For applications" "Rules" $token.rules))
+  "Tokens" (list (dict
+    "SecretID" "@/etc/kvnode/application/token"
+    "Description" "kvnode-applications"
+    "Policies" (list (dict "Name" $name))))) -}}
+{{- else if kindIs "bool" $token.enabled -}}
+{}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Secret name and key of a token.
+Arguments: (dict "root" $ "key" "management" | "metrics" | "jobs" | "dns" | "application").
+*/}}
 {{- define "kvnode.tokenRef" -}}
-{{- if and (eq .key "management") .root.Values.acl.existingSecret -}}
+{{- if eq .key "application" -}}
+name: {{ include "kvnode.applicationSecretName" .root }}
+key: token
+{{- else if and (eq .key "management") .root.Values.acl.existingSecret -}}
 name: {{ .root.Values.acl.existingSecret | quote }}
 key: {{ .root.Values.acl.existingSecretKey | quote }}
 {{- else -}}

@@ -14,6 +14,7 @@ there. Neither prints the notes.
   awaitsRestore     waits only if the pods already do             follows restore.enabled
   settlePeerSecret  keeps the decision of the install             adds a secret with ACLs, unless the user may have one
   settleDnsToken    adds no token to DNS that runs without one    adds a token with ACLs, unless the user may have one
+  lacksAppToken     adds no Secret if ACLs run without one        adds it, but the ACL Job may not register its token
   claimClass        keeps the class of an existing claim          defaults to global.storageClass
   claimSize         ignores a smaller size, rejects a larger one  uses the size in the values
   readerCount       keeps the autoscaler's count                  omits the count if autoscaling is enabled
@@ -177,6 +178,13 @@ unless the pods already use the chart's token.
   (regexMatch `(?i)acl.(dns.|default.)?token\b|\btokens\b` $given.hcl) -}}
 {{- $mayHaveOwn := include "kvnode.hasHiddenSettings" . -}}
 {{- $_ := set $acl "dnsToken" (and (not $hasOwn) (or $isUsed (not (or $mayHaveOwn $servesDns)))) -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Non-empty if the release already has the chart's ACLs, but no token for applications. */}}
+{{- define "kvnode.lacksAppToken" -}}
+{{- with (include "kvnode.liveConfigMap" (list . (include "kvnode.aclName" .)) | fromJson).data -}}
+{{- if not (get . "applications.json" | default "{}" | fromJson) -}}true{{- end -}}
 {{- end -}}
 {{- end -}}
 

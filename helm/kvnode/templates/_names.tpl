@@ -65,6 +65,11 @@ that kind, the prefix is truncated and a hash is added to keep names unique.
 {{- include "kvnode.fullname" . }}-acl
 {{- end -}}
 
+{{/* Name of the Secret with the token for applications. */}}
+{{- define "kvnode.applicationSecretName" -}}
+{{- include "kvnode.fullname" . }}-app-token
+{{- end -}}
+
 {{/* Labels that select all pods of this release. Never change them: selectors are immutable. */}}
 {{- define "kvnode.releaseLabels" -}}
 app.kubernetes.io/name: {{ include "kvnode.name" . | quote }}

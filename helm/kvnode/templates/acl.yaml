@@ -14,6 +14,10 @@ metadata:
 data:
   access.json: |
     {{- include "kvnode.aclDocument" . | nindent 4 }}
+  {{- with include "kvnode.appDocument" . }}
+  applications.json: |
+    {{- . | nindent 4 }}
+  {{- end }}
 {{- if gt (int .Values.replicas) 0 }}
 ---
 {{- /*
@@ -34,7 +38,7 @@ upgrade that starts them runs it.
   "retries" 8
   "deadline" $deadline
   "pod" (include "kvnode.aclPod" .)
-  "input" (include "kvnode.aclDocument" .)) }}
+  "input" (print (include "kvnode.aclDocument" .) (include "kvnode.appDocument" .))) }}
 {{- end }}
 {{- if .Values.acl.kubernetes.enabled }}
 ---
@@ -86,6 +90,23 @@ containers:
         {{- if and .Values.restore.enabled (include "kvnode.isOffline" .) }}
         until kvnode kv list --count kvnode/restored; do sleep 2; done # kubectl starts this Job and the restore together
         {{- end }}
+        {{- if include "kvnode.appDocument" . }}
+        # An older image ignores the variable, whereas it would reject the option.
+        apply_application_token() {
+          KVNODE_KEEP_RESTORED=true kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json
+        }
+        {{- if kindIs "bool" .Values.acl.applicationToken.enabled }}
+        apply_application_token
+        {{- else }}
+        # Data that has the chart's ACLs without this token gets it only on request.
+        policies=$(kvnode acl policy list --output json)
+        case $policies in
+          *'[managed by helm/applications]'*) apply_application_token ;;
+          *'[managed by helm]'*) echo "no token for applications; acl.applicationToken.enabled=true adds one" ;;
+          *) apply_application_token ;;
+        esac
+        {{- end }}
+        {{- end }}
         exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
     env:
       {{- include "kvnode.jobEnv" (dict "root" . "key" "management") | nindent 6 }}
@@ -97,6 +118,11 @@ containers:
       - name: tokens
         mountPath: /etc/kvnode/acl
         readOnly: true
+      {{- if include "kvnode.hasAppToken" . }}
+      - name: application-token
+        mountPath: /etc/kvnode/application
+        readOnly: true
+      {{- end }}
       {{- if .Values.acl.kubernetes.enabled }}
       - name: reviewer
         mountPath: /etc/kvnode/reviewer
@@ -122,6 +148,11 @@ volumes:
         - key: {{ . }}
           path: {{ . }}
         {{- end }}
+  {{- if include "kvnode.hasAppToken" . }}
+  - name: application-token
+    secret:
+      secretName: {{ include "kvnode.applicationSecretName" . }}
+  {{- end }}
   {{- if .Values.acl.kubernetes.enabled }}
   - name: reviewer
     secret:

@@ -42,6 +42,10 @@ containers:
       - name: ALLOW_SKIPPED
         value: "true"
       {{- end }}
+      {{- if and .Values.acl.automatic (eq .Values.acl.defaultPolicy "deny") }}
+      - name: REQUIRE_TOKENS
+        value: "true"
+      {{- end }}
       {{- if $identity.existingSecret }}
       - name: KVNODE_AGE_IDENTITY_FILE
         value: {{ printf "/etc/kvnode/age/%s" $identity.key | quote }}

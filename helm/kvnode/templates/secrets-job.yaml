@@ -22,6 +22,11 @@ it without a restart.
 {{- /* RBAC cannot limit "create" to a name, so this permission exists only while the hook runs. */}}
 {{- $create := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
 {{- $rules := list $create $update }}
+{{- $hasAppToken := include "kvnode.hasAppToken" . }}
+{{- if $hasAppToken }}
+{{- $own := dict "resourceNames" (list (include "kvnode.applicationSecretName" .)) }}
+{{- $rules = append $rules (merge $own $update) }}
+{{- end }}
 {{- /* `kubectl apply` does not delete hooks, so the Job has its RoleBinding deleted with itself. */}}
 {{- $isOffline := include "kvnode.isOffline" . }}
 {{- if $isOffline }}
@@ -48,6 +53,7 @@ it without a restart.
   "name" $name
   "generated" $generated
   "automatic" .Values.peerSecret.automatic
+  "hasAppToken" $hasAppToken
   "temporary" $isOffline) }}
 {{ include "kvnode.hookJob" (dict "root" .
   "name" $name
@@ -137,6 +143,17 @@ containers:
       - name: api-access
         mountPath: /var/run/secrets/kubernetes.io/serviceaccount
         readOnly: true
+  {{- if .hasAppToken }}
+  {{- $token := include "kvnode.tokenRef" (dict "root" .root "key" "application") | fromYaml }}
+  - name: application-token
+    {{- include "kvnode.imageFields" .root | nindent 4 }}
+    args: [kubernetes, ensure-secrets, --token-secret={{ $token.name }}, --token-key={{ $token.key }}]
+    {{- include "kvnode.jobContainer" (dict "root" .root) | nindent 4 }}
+    volumeMounts:
+      - name: api-access
+        mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+        readOnly: true
+  {{- end }}
 volumes:
   - name: api-access
     {{- include "kvnode.apiAccess" .root | nindent 4 }}

@@ -21,6 +21,9 @@ spec:
           args: [sync, --once, shop/files/, /etc/shop]
           env: &store
             - {name: KVNODE_HTTP_ADDR, value: "http://kvnode:8500"}
+            - name: KVNODE_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef: {name: kvnode-app-token, key: token}
           securityContext: &restricted
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -574,6 +574,7 @@ def test_acl_job_prunes_and_restore_job_passes_its_timeout(tmp_path: Path) -> No
             command, env=env, check=True, capture_output=True, text=True
         ).stdout
     assert output.splitlines() == [
+        "acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json",
         "acl apply --owner=helm --prune /etc/kvnode/access/access.json",
         "snapshot inspect --timeout 9 a.snap",
         "snapshot restore --timeout 9 --once a.snap",
@@ -592,7 +593,8 @@ def test_restore_job_retries_failures_but_not_skipped_records(
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     values = {"enabled": True, "existingClaim": "a", "file": "b", "allowSkipped": allows_skipped}
-    job = the(render("helm-4", {"restore": values}), "Job", "kvnode-restore")
+    objects = render("helm-4", {"acl": {"enabled": True}, "restore": values})
+    job = the(objects, "Job", "kvnode-restore")
     (container,) = job["spec"]["template"]["spec"]["containers"]
     env = environment(container) | {"PATH": f"{tmp_path}:/usr/bin:/bin"}
     done = subprocess.run(container["command"], env=env, check=False, capture_output=True)

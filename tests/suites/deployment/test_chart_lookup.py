@@ -464,3 +464,31 @@ def test_changed_image_or_volume_size_is_reported(
     assert ("is deployed" in output) is not ("grow-volumes.sh" in output), output
     messages = ["upgrade status", "they keep 1Gi", "grow-volumes.sh default n-kvnode 5Gi"]
     assert [message for message in messages if message in output] == expected
+
+
+@pytest.mark.parametrize(
+    ("files", "chosen", "has_token"),
+    [
+        (None, None, True),  # the release is new, or has no ACLs yet
+        (["access.json"], None, False),
+        (["access.json"], True, True),
+        (["access.json", "applications.json"], None, True),
+        (["access.json", "applications.json"], False, False),
+    ],
+)
+def test_release_with_acls_gets_a_token_for_applications_only_on_request(
+    api: str,
+    monkeypatch: pytest.MonkeyPatch,
+    files: list[str] | None,
+    chosen: bool | None,
+    has_token: bool,
+) -> None:
+    if files:
+        data = the(render("helm-4"), "ConfigMap", "kvnode-acl")["data"]
+        live = config_map("n-kvnode-acl", {}) | {"data": {file: data[file] for file in files}}
+        monkeypatch.setitem(Handler.responses, f"{CONFIG_MAPS}/n-kvnode-acl", live)
+    values = {"acl": {"enabled": True, "applicationToken": {"enabled": chosen}}}
+    assert ("n-kvnode-app-token" in json.dumps(upgraded("helm-4", api, "n", values))) is has_token
+    notes = output_of_upgrade(api, monkeypatch, ACL, values)
+    assert "X-Consul-Token" in notes
+    assert ("n-kvnode-app-token" in notes) is has_token
