@@ -41,7 +41,8 @@ class SingleNode(Kvnode):
             *("prlimit", f"--rss={LIMIT_MIB << 20}"),
             *(word for word in super()._argv(node) if not word.startswith("--dns-port")),
             *(f"--dns-port={self.gossip_ports[node]}", "--cluster-hosts=localhost"),
-            *("--acl-enabled", f"--acl-initial-management={_MANAGEMENT}"),
+            *("--acl-enabled", "--acl-default-policy=allow"),
+            f"--acl-initial-management={_MANAGEMENT}",
         ]
 
     @property

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from kvnode.errors import KvnodeError
 from kvnode.raft.messages import Message
-from kvnode.raft.types import Entry, HardState, LogId, Membership, NodeId, SnapshotMeta
+from kvnode.raft.types import Entry, EntryKind, HardState, LogId, Membership, NodeId, SnapshotMeta
 
 T = TypeVar("T")
 
@@ -97,6 +97,12 @@ class Recovered(NamedTuple):
     base: LogBase
     entries: list[Entry]
     """Contiguous, from ``base.last.index + 1``."""
+
+    @property
+    def membership(self) -> Membership:
+        """The latest membership in the log, which may be uncommitted."""
+        changes = [entry for entry in self.entries if entry.kind == EntryKind.MEMBERSHIP]
+        return Membership.decode(changes[-1].data) if changes else self.base.membership
 
 
 JOURNAL_CALLS_MAX = 100_000

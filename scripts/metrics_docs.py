@@ -34,7 +34,7 @@ Each node serves these metrics at `/metrics` in the Prometheus format, with the 
 
 def scrape(http_port: int, peer_port: int) -> str:
     """Start one node with TLS and ACLs, and return its metrics."""
-    environment = os.environ | {"KVNODE_ACL_ENABLED": "true"}
+    environment = os.environ | {"KVNODE_ACL_ENABLED": "true", "KVNODE_ACL_DEFAULT_POLICY": "allow"}
     with tempfile.TemporaryDirectory() as folder:
 
         def dev(*arguments: str) -> None:

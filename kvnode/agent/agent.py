@@ -38,6 +38,7 @@ from kvnode.agent.startup.bootstrap import BootstrapDecision, decide_bootstrap
 from kvnode.agent.startup.copy_check import CopyCheck
 from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.startup.heal_corruption import heal
+from kvnode.agent.startup.private_node import settle_bind
 from kvnode.agent.startup.startup_probe import ReportingSnapshotStore, StartupProbeServer
 from kvnode.agent.startup.wait_for_space import wait_for_free_space
 from kvnode.agent.tasks.acl_bypasses import AclBypassMonitor
@@ -180,6 +181,7 @@ class Agent:
         Raises:
             MustStop: The data directory cannot be used.
             OSError: A port cannot be bound.
+            SettingError: A certificate or secret is unusable, or the peer port needs one.
         """
         self._loop = loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._process.callback_failed)
@@ -261,7 +263,7 @@ class Agent:
             systemd.starting(step)
 
     async def _open_disk(self, progress: Callable[[str], None]) -> tuple[_Disk, Recovered]:
-        """Open the data directory, and adapt the settings to its node name and volume."""
+        """Open the data directory, and adapt the settings to its node name, volume and members."""
         config, loop, stack = self._config, self._loop, self._stack
         progress(f"opening {config.data_dir}")
         self._data_dir = data_dir = DataDir.open(config.data_dir, config.node_name)
@@ -276,6 +278,7 @@ class Agent:
         snapshots = ReportingSnapshotStore(data_dir.snapshots_path, progress)
         journal = ThreadJournal(core, loop)
         stack.callback(journal.close)
+        self._config = settle_bind(config, data_dir.record.node_id, recovered.membership)
         return _Disk(data_dir, worker, journal, snapshots), recovered
 
     def _build_transport(
@@ -380,7 +383,7 @@ class Agent:
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
         replica.member_settings.describe = lambda _request: describe_settings(
-            config, self._reloaded_config, self._access, self._dns_addresses
+            config, self._reloaded_config, self._access, self._dns_addresses, self._security.secrets
         )
         self._logs.name_nodes_with(partial(_name_of, replica))
         return replica

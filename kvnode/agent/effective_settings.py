@@ -12,6 +12,7 @@ from kvnode.config.listeners import wants_https
 from kvnode.config.protections import has_peer_tls
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.net.addresses import Address
+from kvnode.transport.secret import PeerSecrets
 
 _RELOADED: Final = (
     "log_level",
@@ -24,7 +25,11 @@ _RELOADED: Final = (
 
 
 def describe_settings(
-    started: Config, reloaded: Config, access: AccessControl | None, dns: Sequence[Address]
+    started: Config,
+    reloaded: Config,
+    access: AccessControl | None,
+    dns: Sequence[Address],
+    secrets: PeerSecrets,
 ) -> str:
     """Return a JSON object without secrets, paths and URLs. Tokens appear as their accessor IDs."""
     values = {
@@ -33,14 +38,13 @@ def describe_settings(
         if not setting.secret and setting.form not in ("path", "url")
     }
     has_https = bool(started.tls_cert_file) and wants_https(started)
-    has_secret = bool(started.peer_secret or started.peer_secret_file)
     values |= {
         "acl_default_token": access.agent_token_id(DEFAULT) if access else "",
         "acl_dns_token": access.agent_token_id(DNS) if access else "",
         "dns_port": dns[0].port if dns else -1,
         "tls_http": has_https and started.tls_http,
         "tls_verify_clients": has_https and started.tls_verify_clients,
-        "authenticates_peers": has_secret or has_peer_tls(started),
+        "authenticates_peers": not secrets.none_accepted or has_peer_tls(started),
     }
     if access is not None:
         values |= access.restrictions._asdict()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import errno
 import json
 import stat
 from pathlib import Path
@@ -21,26 +20,19 @@ _FORMATS = {".toml": "toml", ".json": "json", ".hcl": "hcl"}
 def find_files(path: Path, notices: list[Notice]) -> list[Path]:
     """Return a file, or the configuration files in a directory in order of name.
 
-    Consul's manifests may point ``-config-file`` at a mounted directory that is empty or missing, so
-    that case only produces a notice. A file that exists but cannot be read is an error, because it
-    might restrict access.
-
     Args:
         path: The file or directory.
         notices: Receives a notice for everything that is skipped.
 
     Raises:
-        SettingError: The path cannot be read.
+        SettingError: The path is missing or cannot be read. Its settings might restrict access.
     """
     try:
         if not stat.S_ISDIR(path.stat().st_mode):
             return [path]
         files = [child for child in sorted(path.iterdir()) if not child.is_dir()]
     except OSError as error:
-        if error.errno not in (errno.ENOENT, errno.ENOTDIR):
-            raise _unreadable(path, error) from error
-        notices.append(Notice("config_file_skipped", f"{path}: {error.strerror}"))
-        return []
+        raise _unreadable(path, error) from error
     read = [child for child in files if child.suffix.lower() in _FORMATS]
     skipped = ", ".join(child.name for child in files if child not in read)
     skipped = f"; skipped (not .toml, .json or .hcl): {skipped}" if skipped else ""
@@ -49,7 +41,20 @@ def find_files(path: Path, notices: list[Notice]) -> list[Path]:
     return read
 
 
+def is_missing(path: Path) -> bool:
+    """Whether a path certainly does not exist. One that cannot be examined may exist."""
+    try:
+        path.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
+
+
 def _unreadable(path: Path, error: OSError) -> SettingError:
+    if isinstance(error, FileNotFoundError):
+        return SettingError(
+            f"{path}: no such file or directory; restore or mount it, or remove the option that names it"
+        )
     return SettingError(f"{path}: cannot be read: {error.strerror}")
 
 

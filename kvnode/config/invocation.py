@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvnode.config.files import find_files
+from kvnode.config.files import find_files, is_missing
 from kvnode.config.notices import Notice
 from kvnode.text.decoding import trim
 
@@ -54,10 +54,12 @@ def image_files(environ: Mapping[str, str], notices: list[Notice]) -> list[Path]
     """Return the files in the image's configuration directory.
 
     Raises:
-        SettingError: The directory cannot be read.
+        SettingError: The directory cannot be read, or ``CONSUL_CONFIG_DIR`` names a missing one.
     """
     named = trim(environ.get("CONSUL_CONFIG_DIR", ""))
     directory, reported = Path(named or "/consul/config"), list[Notice]()
+    if not named and is_missing(directory):
+        return []
     files = find_files(directory, reported)
     if named or (directory.is_dir() and os.listdir(directory)):
         notices += reported

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from kvnode.config.declaration import Value
 from kvnode.config.definitions import Definition, take_definitions
 from kvnode.config.file_keys import apply_listeners, merge_files, read_file_keys
-from kvnode.config.files import find_files, parse_document, read_document
+from kvnode.config.files import find_files, is_missing, parse_document, read_document
 from kvnode.config.flags import has_consul_flags, read_flags
 from kvnode.config.invocation import (
     ADDRESS_VARIABLES,
@@ -26,6 +26,7 @@ from kvnode.config.invocation import (
 from kvnode.config.listeners import http_listeners, wants_https
 from kvnode.config.misspellings import intended_setting, widens_access
 from kvnode.config.notices import ConfigNotices, FileValue, Notice, UnknownName
+from kvnode.config.peer_port import may_be_private, open_port_error
 from kvnode.config.protections import check_protections, has_peer_tls, is_loopback
 from kvnode.config.settings import SETTINGS, Config
 from kvnode.config.values import convert
@@ -118,6 +119,7 @@ def load_with_errors(
     if "tls_verify_clients" not in {*variables, *flags, *keys}:
         config = _exempt_plain_http(config, notices)
     findings.errors += _conflicts(config, given)
+    findings.errors += _acl_errors(config)
     with findings.collecting():
         _check_https_port(config, keys)
         _report_implied_tls(config, given, findings)
@@ -211,6 +213,8 @@ def _read_files(
     texts = [("CONSUL_LOCAL_CONFIG", environ.get("CONSUL_LOCAL_CONFIG", ""))]
     files: list[Path] = []
     for path in where.config_file:
+        if _is_absent_bootstrap_file(Path(path), where.node_name):
+            continue
         with findings.collecting():
             files += find_files(Path(path), findings.notices)
     named = {os.path.realpath(file) for file in files}
@@ -224,6 +228,17 @@ def _read_files(
     with findings.collecting():
         apply_listeners(found, findings, early)
     return found, definitions
+
+
+def _is_absent_bootstrap_file(path: Path, node_name: str) -> bool:
+    """Whether a path is ``bootstrap/NODE_NAME.toml`` and does not exist.
+
+    All pods of a StatefulSet have the same arguments, but only those that may bootstrap the cluster have this
+    file. Without it a node only joins, so its absence exposes nothing.
+    """
+    if not node_name or path.parts[-2:] != ("bootstrap", f"{node_name}.toml"):
+        return False
+    return is_missing(path)
 
 
 def _drop_cloud_joins(given: dict[str, Value], notices: list[Notice]) -> None:
@@ -362,10 +377,22 @@ def _conflicts(config: Config, given: Mapping[str, Value]) -> Iterator[str]:
     if config.tls_port > 0 and config.tls_port in (config.http_port, config.peer_port):
         other = "HTTP" if config.tls_port == config.http_port else "peer"
         yield f"--tls-port: {config.tls_port} is also the {other} port"
-    if config.acl_default_policy == "deny" and "acl_enabled" not in given:
+    if not may_be_private(config) and (error := open_port_error(config)):
+        yield error
+
+
+def _acl_errors(config: Config) -> Iterator[str]:
+    """Yield an error if one of the two settings that together deny access is missing."""
+    if config.acl_default_policy == "deny" and "acl_enabled" not in config.given:
         yield (
             "--acl-default-policy: deny has no effect while ACLs are disabled; set --acl-enabled, or "
             "--acl-enabled=false to run without ACLs"
+        )
+    if config.acl_enabled and not config.read_replica and "acl_default_policy" not in config.given:
+        yield (
+            "--acl-default-policy (in Consul's files, acl.default_policy): required on a server with ACLs. "
+            "Set deny to reject what no rule allows, warn to allow and log it, or allow. An agent "
+            "(--server=false) takes it from its servers"
         )
 
 

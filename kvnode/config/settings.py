@@ -82,7 +82,8 @@ class Config:
         (),
         "Configuration file in TOML, JSON or HCL, by its extension; repeatable, and later files "
         "take precedence. For a directory, its *.toml, *.json and *.hcl files are read in order "
-        "of name. A missing file is logged and skipped; an unreadable one is a startup error.",
+        "of name. A missing or unreadable path is an error. Only bootstrap/NAME.toml, where NAME is "
+        "--node-name, may be missing, as it is for a pod that was added by scaling.",
         form="path",
         consul_flags=("config-dir",),
     )
@@ -132,7 +133,9 @@ class Config:
 
     bind: str = _network(
         "0.0.0.0",
-        "Listen address of the peer port. :: includes IPv4.",
+        "Listen address of the peer port. :: includes IPv4. A single node whose other ports are on "
+        "loopback defaults to 127.0.0.1, unless it has --advertise or peers to join. With ACLs or client "
+        "certificates, any address beyond loopback requires a peer secret or TLS between nodes.",
         form="host",
         consul_json=("bind_addr",),
     )
@@ -535,7 +538,8 @@ class Config:
     peer_secret: str = _security(
         "",
         "The shared secret itself. Prefer the environment variable, because every user of the "
-        "machine can read flags. Ignored if --peer-secret-file is set.",
+        "machine can read flags. Ignored if --peer-secret-file is set. The value allow-none leaves the "
+        "peer port open to every host, even on a node with ACLs.",
         consul_flags=("encrypt",),
         consul_json=("encrypt",),
         secret=True,
@@ -578,7 +582,7 @@ class Config:
     acl_default_policy: str = _security(
         "allow",
         "Decision for access that no rule of the token covers. warn allows it, and logs what deny "
-        "would block, once for each token and kind of access.",
+        "would block, once for each token and kind of access. A server with --acl-enabled must set it.",
         choices=("allow", "warn", "deny"),
         consul_json=("acl_default_policy", "acl.default_policy"),
     )

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from kvnode.client import ClientTls
 from kvnode.config import Config, LoadedConfig, SettingError, load
+from kvnode.config.loading import load_with_errors
 from kvnode.net.addresses import Address, listen_hosts, parse_address
 
 
@@ -34,7 +35,7 @@ def node_settings(
         raise SettingError("log_format: an embedded node logs through the logger kvnode.embedded")
     peers = peers.replace(",", " ").split() if isinstance(peers, str) else peers
     flags = _flags({**settings, "log_format": "json"}) + _flags({"retry_join": list(peers)})
-    given = load(flags, environ)
+    given, _errors = load_with_errors(flags, environ)  # the defaults below may resolve some
     defaults = {"http_port": 0, "dns_port": -1} | _cluster_defaults(address, given)
     flags += _flags({name: value for name, value in defaults.items() if name not in given.given})
     loaded = load(flags, environ)

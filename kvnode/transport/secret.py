@@ -16,7 +16,8 @@ The dialer proves first, so an attacker cannot obtain a proof from a listener fo
 
 Secrets are read from a file, one per line. The first is used for proofs and all are accepted; the
 listener responds with the one that the dialer used. The line ``allow-none`` stands for no secret, which
-lets a cluster enable or disable the secret one node at a time (``docs/operations/tls.md``).
+lets a cluster enable or disable the secret one node at a time (``docs/operations/tls.md``). As the only
+line, it leaves the port open on purpose.
 
 A byte-order mark and quotes are not part of a secret, so a node proves with the bare one. Nodes up to 0.9.0
 accept that, but prove with the line as it is written. A listener therefore accepts those ``spellings`` too.
@@ -82,7 +83,8 @@ def parse_secrets(text: str, where: str) -> PeerSecrets:
     """
     lines = [line.removeprefix(BYTE_ORDER_MARK).strip() for line in text.splitlines()]
     lines = [line for line in lines if line and not line.startswith("#")]
-    if not any(line != ALLOW_NONE for line in lines):
+    lines = [ALLOW_NONE if trim(line) == ALLOW_NONE else line for line in lines]
+    if not lines:
         raise SettingError(f"{where}: no secret found; create one with `kvnode tls secret`")
     if len(lines) > SECRETS_MAX:
         raise SettingError(f"{where}: {len(lines)} secrets, at most {SECRETS_MAX} are accepted")

@@ -38,6 +38,8 @@ def monitor_of(
         ("", DENY, True),
         ("", {}, False),
         (SECRET, DENY, False),
+        ("", DENY | {"bind": "127.0.0.1"}, False),
+        ("allow-none", DENY, True),
         (f"{SECRET}\nallow-none", DENY, True),
         ("", DENY | {"tls_cert_file": "c"}, False),
         ("", DENY | {"tls_cert_file": "c", "tls_peers": "prefer"}, True),
@@ -94,13 +96,12 @@ async def test_server_reports_an_agent_that_disables_acls_and_stays_ready(tmp_pa
             return bool(server.events("member_acl_weaker")) and await nodes.is_ready(server)
 
         await nodes.until(is_reported, "the report", 60)
-        assert server.events("peer_port_unprotected")
         assert server.events("member_acl_weaker")[0]["member"] == "agent"
         async with nodes.session.put(f"{server.url}/v1/kv/a") as response:
             assert response.status == 403
         async with nodes.session.get(f"{server.url}/health/ready") as response:
             report = await response.text()
-        assert "note peer_port: " in report
+        assert "note peer_port: " not in report, "the port is on loopback"
         assert "note acl_weaker: " in report
         async with nodes.session.get(f"{server.url}/v1/agent/members?token=root") as response:
             tags = {each["Name"]: each["Tags"]["acls"] for each in await response.json()}

@@ -41,7 +41,9 @@ ALL = "deny+key-list+sessions"
 def test_agent_takes_the_strictest_value_of_each_setting_that_it_lacks(
     file: str, servers: list[str], expected: str
 ) -> None:
-    config = load(["--data-dir=/d", "-server=false", f"-hcl=ui = true\n{file}"], {}).config
+    config = load(
+        ["--data-dir=/d", "-server=false", "-bind=::1", f"-hcl=ui = true\n{file}"], {}
+    ).config
     assert inherit(config, map(Restrictions.from_mode, servers)).mode == expected
 
 

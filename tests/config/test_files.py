@@ -68,14 +68,30 @@ def test_unreadable_file_is_a_startup_error(tmp_path: Path) -> None:
             read(tmp_path / name, text)
     (tmp_path / "folder").mkdir()
     (tmp_path / "folder" / "1.json").symlink_to("gone")
-    with pytest.raises(SettingError, match=r"1\.json: cannot be read: No such file"):
+    with pytest.raises(SettingError, match=r"1\.json: no such file"):
         load((DIR, f"--config-file={tmp_path / 'folder'}"), {})
     loop = tmp_path / "loop.json"
     loop.symlink_to(loop)
     with pytest.raises(SettingError, match=r"loop\.json: cannot be read: Too many levels"):
         load((DIR, f"--config-file={loop}"), {})
-    missing = load((DIR, f"--config-file={tmp_path / 'none.json'}"), {})
-    assert [notice.event for notice in missing.notices] == ["config_file_skipped"]
+
+
+@pytest.mark.parametrize(
+    "path", ["none.json", "none", "kv-3.toml", "bootstrap", "bootstrap/kv-2.toml"]
+)
+def test_missing_path_is_an_error(tmp_path: Path, path: str) -> None:
+    with pytest.raises(SettingError, match=f"{path}: no such file or directory"):
+        load((DIR, "--node-name=kv-3", f"--config-file={tmp_path / path}"), {})
+
+
+def test_bootstrap_file_of_a_pod_is_optional(tmp_path: Path) -> None:
+    file = tmp_path / "bootstrap/kv-3.toml"
+    flags = (DIR, "--node-name=kv-3", f"--config-file={file}")
+    assert load(flags, {}).config.bootstrap_expect == 0, "the chart's version check mounts nothing"
+    file.parent.mkdir()
+    assert load(flags, {}).config.bootstrap_expect == 0
+    file.write_text("bootstrap_expect = 5")
+    assert load(flags, {}).config.bootstrap_expect == 5
 
 
 def test_later_files_win_and_lists_are_concatenated(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from kvnode.config import SETTINGS, LoadedConfig, SettingError, load
 from kvnode.config.invocation import ENTRY_POINT, Invocation
 from kvnode.replica.settings import ReplicaSettings
 
-DENY = '{"acl": {"enabled": true, "default_policy": "deny"}}'
+DENY = '{"acl": {"enabled": true, "default_policy": "deny"}, "bind_addr": "127.0.0.1"}'
 
 
 @pytest.fixture
@@ -90,6 +90,12 @@ def test_variable_replaces_the_file_that_consuls_image_wrote(mounted: Path) -> N
     (mounted / "local.json").write_text(DENY)
     assert loaded(ENTRY_POINT, "", mounted).config.acl_enabled
     assert not loaded(ENTRY_POINT, "", mounted, CONSUL_LOCAL_CONFIG="{}").config.acl_enabled
+
+
+def test_only_a_named_directory_of_the_image_must_exist(mounted: Path) -> None:
+    with pytest.raises(SettingError, match="none: no such file or directory"):
+        loaded(ENTRY_POINT, "", mounted / "none")
+    assert loaded(ENTRY_POINT, "", mounted, CONSUL_CONFIG_DIR="").notices == ()
 
 
 def test_data_directory_of_the_image_is_the_last_resort(mounted: Path) -> None:

@@ -58,6 +58,7 @@ NOT_FILES = [
 
 
 NEEDS = {
+    "acl_enabled": ("--acl-default-policy=allow",),
     "tls_cert_file": ("--tls-key-file=k", "--tls-ca-file=a"),
     "tls_key_file": ("--tls-cert-file=c", "--tls-ca-file=a"),
     "tls_port": ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a"),
@@ -100,7 +101,7 @@ def test_the_consul_statefulset_manifest_is_understood(tmp_path: Path) -> None:
         "-server",
         "-bootstrap-expect=3",
         "-ui",
-        "-config-file=/consul/nowhere",
+        f"-config-file={tmp_path}",
         "-data-dir=/consul/data",
         "-log-file=/consul/log",
         "-bind=0.0.0.0",
@@ -118,7 +119,7 @@ def test_the_consul_statefulset_manifest_is_understood(tmp_path: Path) -> None:
     assert found.client == "0.0.0.0"
     assert found.advertise == "10.0.0.7"
     assert [join.split(".")[0] for join in found.retry_join] == ["consul-0", "consul-1", "consul-2"]
-    assert [notice.event for notice in loaded.notices] == ["config_file_skipped"]
+    assert [notice.event for notice in loaded.notices] == ["config_folder_read"]
 
 
 def test_configuration_of_consuls_client_test_suites_is_understood(tmp_path: Path) -> None:
@@ -131,7 +132,8 @@ def test_configuration_of_consuls_client_test_suites_is_understood(tmp_path: Pat
         "ports": {"http": 1234, "https": -1, "dns": 5, "grpc": -1, "serf_lan": 6, "server": 7},
         "performance": {"raft_multiplier": 1}, "log_level": "WARN", "session_ttl_min": "0.5s",
         "disable_update_check": True, "skip_leave_on_interrupt": True, "enable_debug": True,
-        "primary_datacenter": "dc7", "acl": {"enabled": True, "tokens": {"initial_management": "x"}},
+        "primary_datacenter": "dc7",
+        "acl": {"enabled": True, "default_policy": "allow", "tokens": {"initial_management": "x"}},
         "enable_script_checks": True, "connect": {"enabled": True}, "an_unknown_one": [1],
         "limits": {"kv_max_value_size": 1000, "txn_max_req_len": 2000},
     }  # fmt: skip

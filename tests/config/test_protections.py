@@ -12,6 +12,8 @@ from kvnode.config import LoadedConfig, SettingError, load
 
 TLS = ("--tls-cert-file=c", "--tls-key-file=k", "--tls-ca-file=a")
 
+ACLS = ("--acl-enabled", "--acl-default-policy=allow")
+
 
 def nested(keys: dict[str, Any]) -> str:
     """Return a JSON document for keys that are given as dotted paths."""
@@ -36,7 +38,10 @@ def configured(*files: dict[str, Any], flags: tuple[str, ...] = ()) -> LoadedCon
             {"acl_datacenter": "dc1", "acl_default_policy": "deny"},
             {"acl_enabled": True, "acl_default_policy": "deny"},
         ),
-        ({"acl_datacenter": "dc1", "acl.enabled": False}, {"acl_enabled": True}),
+        (
+            {"acl_datacenter": "dc1", "acl.enabled": False, "acl.default_policy": "allow"},
+            {"acl_enabled": True},
+        ),
         (
             {"acl.enabled": True, "acl.default_policy": "deny", "acl_default_policy": "allow"},
             {"acl_default_policy": "deny"},
@@ -106,7 +111,7 @@ def test_protection_takes_effect(keys: dict[str, Any], expected: dict[str, Any])
 )
 def test_protection_without_effect_stops_the_node(key: str, value: Any) -> None:
     with pytest.raises(SettingError, match=f"^{re.escape(key)} in -hcl: "):
-        configured({"acl.enabled": True, key: value})
+        configured({"acl.enabled": True, "acl.default_policy": "allow", key: value})
 
 
 @pytest.mark.parametrize(
@@ -168,11 +173,13 @@ def test_protection_that_another_setting_defeats_stops_the_node(
     ],
 )
 def test_key_that_leaves_access_unchanged_is_a_warning(key: str, value: Any) -> None:
-    (notice,) = configured({"acl.enabled": True, key: value}).notices
+    (notice,) = configured({"acl.enabled": True, "acl.default_policy": "allow", key: value}).notices
     assert notice.detail.startswith(f"{key} in -hcl")
 
 
-@pytest.mark.parametrize("node", [{"acl.enabled": True}, {"server": False}])
+@pytest.mark.parametrize(
+    "node", [{"acl.enabled": True, "acl.default_policy": "deny"}, {"server": False}]
+)
 @pytest.mark.parametrize("key", ["acl.down_policy", "acl_down_policy"])
 def test_extend_cache_names_the_setting_that_has_its_effect(key: str, node: dict[str, Any]) -> None:
     keys = {key: "extend-cache", **node}
@@ -186,11 +193,11 @@ def test_extend_cache_names_the_setting_that_has_its_effect(key: str, node: dict
 @pytest.mark.parametrize(
     ("key", "value", "flags"),
     [
-        ("acls.enabled", True, ("--acl-enabled",)),
-        ("acls", [{"enabled": True}], ("--acl-enabled",)),
-        ("acl.enabeld", True, ("--acl-enabled",)),
-        ("acl-enabled", True, ("--acl-enabled",)),
-        ("security.acl.enabled", True, ("--acl-enabled",)),
+        ("acls.enabled", True, ACLS),
+        ("acls", [{"enabled": True}], ACLS),
+        ("acl.enabeld", True, ACLS),
+        ("acl-enabled", True, ACLS),
+        ("security.acl.enabled", True, ACLS),
         ("acls.defaultpolicy", "deny", ("--acl-enabled", "--acl-default-policy=deny")),
         ("bind-addr", "127.0.0.1", ("--bind=127.0.0.1",)),
         ("encrpyt", "s", ("--peer-secret-file=f",)),
@@ -248,7 +255,7 @@ def test_listener_address_overrides_client_addr_of_a_later_file() -> None:
 
 def test_repeated_json_blocks_are_merged() -> None:
     text = '{"acl": {"enabled": true}, "acl": {"tokens": {"default": "t"}}}'
-    config = load(["--dev", f"-hcl={text}"], {}).config
+    config = load(["--dev", "--acl-default-policy=deny", f"-hcl={text}"], {}).config
     assert (config.acl_enabled, config.acl_default_token) == (True, "t")
 
 
@@ -272,9 +279,9 @@ def test_origins_are_normalized() -> None:
 @pytest.mark.parametrize(
     ("typo", "value", "without", "protection"),
     [
-        ("acl_key_list_policy", True, ("--acl-enabled",), "--acl-enable-key-list-policy"),
-        ("acl.tokens.management", "t", ("--acl-enabled",), "--acl-initial-management=t"),
-        ("acl_default", "deny", ("--acl-enabled",), "--acl-default-policy=deny"),
+        ("acl_key_list_policy", True, ACLS, "--acl-enable-key-list-policy"),
+        ("acl.tokens.management", "t", ACLS, "--acl-initial-management=t"),
+        ("acl_default", "deny", ACLS, "--acl-default-policy=deny"),
         ("tls_min_verison", "tls13", TLS, "--tls-min-version=tls13"),
         ("bind_adr", "localhost", ("--bind=0.0.0.0",), "--bind=127.0.0.1"),
         ("client_adr", "127.0.0.1", ("--client=0.0.0.0",), "--client=127.0.0.1"),
@@ -287,3 +294,17 @@ def test_misspelled_protection_is_an_error_only_while_it_is_missing(
     with pytest.raises(SettingError, match=typo):
         configured({typo: value}, flags=without)
     assert typo in str(configured({typo: value}, flags=(*without, protection)).notices)
+
+
+@pytest.mark.parametrize(
+    "keys", [{"acl_enabled": True}, {"acl.enabled": True}, {"acl_datacenter": "dc1"}]
+)
+def test_server_with_acls_needs_a_default_policy(keys: dict[str, Any]) -> None:
+    with pytest.raises(
+        SettingError, match=r"^--acl-default-policy .*acl\.default_policy.*: required"
+    ):
+        configured(keys)
+    for spelling in ("acl_default_policy", "acl.default_policy"):
+        assert configured(keys, {spelling: "allow"}).config.acl_enabled
+    for agent in ({"server": False}, {"read_replica": True}):
+        assert configured(keys, agent, flags=TLS).config.acl_enabled

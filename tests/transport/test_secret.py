@@ -138,7 +138,8 @@ def test_secret_file_is_parsed():
     assert found == PeerSecrets(ONE.encode(), (ONE.encode(), TWO.encode()), none_accepted=False)
     assert secret("allow-none", ONE).proving is None
     assert secret(ONE, "allow-none").none_accepted
-    for lines in (("",), ("short",), ("allow-none",), ("x" * 1025,), (ONE,) * 17):
+    assert secret("allow-none") == secret('"allow-none"') == PeerSecrets()
+    for lines in (("",), ("short",), ("x" * 1025,), (ONE,) * 17):
         with pytest.raises(SettingError):
             secret(*lines)
 

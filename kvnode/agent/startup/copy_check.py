@@ -42,7 +42,7 @@ from kvnode.disk.data_dir import DataDir
 from kvnode.disk.lock import TAKEOVER_WAIT_S
 from kvnode.errors import CopiedDirectory, DirectoryInUse, DiskFailed, MustStop, VolumeRolledBack
 from kvnode.ports import Recovered
-from kvnode.raft.types import EntryKind, Membership, NodeId
+from kvnode.raft.types import Membership, NodeId
 from kvnode.replica.membership.joining.namesake import NAMESAKE
 from kvnode.replica.membership.joining.rollback import LATEST_PROCESS
 from kvnode.replica.methods import POD
@@ -125,7 +125,7 @@ class CopyCheck:
         self._record = record = data_dir.record
         self._discover = discover
         self._has_adopted_name = has_adopted_name
-        self._stored = _stored_addresses(record.node_id, log)
+        self._stored = _stored_addresses(record.node_id, log.membership)
         self._last_index = log.base.last.index + len(log.entries)
         self._term = log.hard_state.term
         self._marker = CopyMarker.read(config.data_dir)
@@ -307,10 +307,8 @@ def _is_admitted(replica: Replica) -> bool:
     return replica.raft.leader_id is not None or any(replica.transport.connected().values())
 
 
-def _stored_addresses(node_id: NodeId, log: Recovered) -> list[str]:
+def _stored_addresses(node_id: NodeId, membership: Membership) -> list[str]:
     """Return the addresses with which this node and its peers joined, those of read replicas last."""
-    changes = [entry for entry in log.entries if entry.kind == EntryKind.MEMBERSHIP]
-    membership = Membership.decode(changes[-1].data) if changes else log.base.membership
     other_replicas = membership.read_replicas - {node_id}
     members = sorted(membership.members, key=lambda member: member.node_id in other_replicas)
     if node_id in membership.read_replicas:  # read replicas do not connect to each other

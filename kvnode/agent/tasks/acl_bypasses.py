@@ -18,6 +18,7 @@ from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.restrictions import POLICIES, Restrictions
 from kvnode.conditions import Conditions, Severity, declare
 from kvnode.config import Config
+from kvnode.config.protections import has_peer_tls, is_loopback
 from kvnode.replica.facade import MemberStatus
 from kvnode.transport.secret import PeerSecrets
 
@@ -30,13 +31,13 @@ _WEAKER_MEMBERS: Final = (
 )
 _OPEN_PORT: Final = (
     "ACLs are enabled, but any host that reaches the peer port can join the cluster and read and write all "
-    "data; set --peer-secret-file, or require TLS between nodes"
+    "data; give every node a peer secret and then remove allow-none, or require TLS between nodes"
 )
 
 _PEER_PORT: Final = declare(
     "peer_port",
     Severity.WARNING,
-    meaning="ACLs are enabled, but the peer port requires neither a secret nor TLS.",
+    meaning="ACLs are enabled, but the peer port accepts other hosts without a secret or TLS.",
     remedy="See docs/operations/tls.md.",
     is_public=True,
 )
@@ -88,9 +89,8 @@ class AclBypassMonitor(Collector):
             if member.acl_mode.partition("+")[0] in ("off", *POLICIES)
             and Restrictions.from_mode(member.acl_mode).is_weaker_than(own)
         ]
-        has_tls = bool(config.tls_cert_file) and config.tls_peers == "require"
-        is_port_open = not has_tls and self._secrets().none_accepted
-        return Bypasses(is_port_open, tuple(weaker))
+        is_closed = has_peer_tls(config) or is_loopback(config.bind)
+        return Bypasses(not is_closed and self._secrets().none_accepted, tuple(weaker))
 
     def report_to(self, conditions: Conditions) -> None:
         """Register the findings as conditions. They are public, so their messages name no member."""
@@ -127,7 +127,7 @@ class AclBypassMonitor(Collector):
         bypasses = self.find()
         yield GaugeMetricFamily(
             "kvnode_acl_peer_port_unprotected",
-            "1 if ACLs are enabled and the peer port requires neither a secret nor TLS.",
+            "1 if ACLs are enabled and the peer port accepts other hosts without a secret or TLS.",
             value=bypasses.is_port_open,
         )
         yield GaugeMetricFamily(

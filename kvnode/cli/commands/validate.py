@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from typing import Annotated
 
 import typer
@@ -33,16 +34,20 @@ def validate(
     Examples: kvnode validate /etc/kvnode/kvnode.toml
     """
     from kvnode.agent.startup.preflight import certificate_warnings, file_problems, value_problems
+    from kvnode.agent.startup.private_node import membership_problems
+    from kvnode.config.invocation import ENTRY_POINT, Invocation
     from kvnode.config.loading import load_with_errors
 
-    problems = [f"{file}: no such file" for file in files if not path(file).exists()]
-    flags = [f"--config-file={path(file)}" for file in files if path(file).exists()]
+    # For Consul, a file without `server` describes an agent, which needs no default ACL policy.
+    invocation = Invocation(as_consul=os.path.basename(sys.argv[0]) in ("consul", ENTRY_POINT))
+    flags = [f"--config-file={path(file)}" for file in files]
     flags += [f"--config-format={config_format}"] if config_format else []
     try:
-        loaded, errors = load_with_errors(flags, os.environ)
+        loaded, errors = load_with_errors(flags, os.environ, invocation)
     except SettingError as error:
         fail(f"invalid configuration: {error}")
-    problems += [f"invalid configuration: {error}" for error in errors]
+    errors += membership_problems(loaded.config)
+    problems = [f"invalid configuration: {error}" for error in errors]
     problems += value_problems(loaded)
     problems += file_problems(loaded.config) if strict else []
     if quiet and not problems:

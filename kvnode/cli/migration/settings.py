@@ -11,8 +11,9 @@ from kvnode.cli.migration.findings import MigrationFinding, difference, not_comp
 from kvnode.cli.migration.inventory import ConsulInventory, KvnodeInventory, Member
 from kvnode.cli.migration.records import Record
 from kvnode.cli.migration.setting_rules import HIDDEN, NOT_COMPARED, RULES
+from kvnode.config.peer_port import open_port_error
 from kvnode.config.protections import is_loopback
-from kvnode.config.settings import SETTINGS
+from kvnode.config.settings import SETTINGS, Config
 
 _NEEDS: Final = {
     "acl_enable_key_list_policy": "acl_enabled",
@@ -48,8 +49,27 @@ def setting_findings(
     for finding, names in members.items():
         where = "" if len(names) == len(kvnode.members) else f" (on {', '.join(names)})"
         yield finding._replace(message=finding.message + where)
+    if not successors:
+        yield from _startup_errors(consul, theirs)
     yield from map(_quota, kvnode.quotas)
     yield from _gaps(consul, theirs)
+
+
+def _startup_errors(consul: ConsulInventory, theirs: Record) -> Iterator[MigrationFinding]:
+    """Name the settings that a node needs in addition to this agent's files. The switch does not wait."""
+    name = consul.config["NodeName"]
+    as_node = Config(
+        bind=consul.config.get("BindAddr") or SETTINGS["bind"].default,
+        acl_enabled=theirs.get("acl_enabled", False),
+        tls_verify_clients=theirs["tls_verify_clients"],
+    )
+    if not theirs["peer_secret"] and (error := open_port_error(as_node)):
+        yield note(f"a node with only the configuration of {name} would not start: {error}")
+    if consul.config["ServerMode"] and consul.default_policy == "allow":
+        yield note(
+            f"a server with the configuration of {name} starts only if that sets acl.default_policy; "
+            "Consul's default is allow"
+        )
 
 
 def _is_successor(member: Member, consul: ConsulInventory) -> bool:

@@ -6,6 +6,8 @@ import json
 import re
 import signal
 import socket
+import subprocess
+import sys
 import urllib.error
 import urllib.request
 from collections.abc import Callable
@@ -281,7 +283,8 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
         "data_dir": str(tmp_path / "d"), "server": True, "bootstrap": True, "node_meta": {"zone": "a"},
         "bind_addr": "127.0.0.1", "addresses": {"http": "127.0.0.1"},
         "ports": {"http": 0, "https": -1, "dns": -1, "grpc": -1, "serf_lan": 1, "server": 0},
-        "performance": {"raft_multiplier": 1}, "acl": {"enabled": True}, "unheard_of": {"x": 1},
+        "performance": {"raft_multiplier": 1}, "unheard_of": {"x": 1},
+        "acl": {"enabled": True, "default_policy": "allow"},
     }  # fmt: skip
     file = tmp_path / "config.json"
     file.write_text(json.dumps(document))
@@ -295,7 +298,24 @@ def test_configuration_of_a_consul_test_suite_starts_a_node(start: Start, tmp_pa
     assert listed[0]["Meta"] == {"consul-network-segment": "", "zone": "a"}
     notices = [line for line in node.events() if "detail" in line and "term" not in line]
     logged = [(line["event"], line["detail"].split()[0]) for line in notices]
-    assert logged == [("member_ignored", "unheard_of.x"), ("peer_port_unprotected", "ACLs")]
+    assert logged == [("member_ignored", "unheard_of.x")]
+
+
+@pytest.mark.integration
+def test_missing_configuration_fails_a_reload_and_a_restart(start: Start, tmp_path: Path) -> None:
+    file = tmp_path / "web.json"
+    file.write_text('{"service": {"name": "web"}}')
+    flags = ("-dev", *PORTS, f"--config-file={file}")
+    node = start(*flags)
+    url = node.ready()
+    block_until(lambda: get_json(f"{url}/v1/catalog/service/web"))
+    file.unlink()
+    command = [sys.executable, "-m", "kvnode", "reload", f"--http-addr={url}"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, f"{file}: no such file" in done.stderr) == (2, True), done.stderr
+    assert get_json(f"{url}/v1/catalog/service/web")
+    node.kill()
+    assert start(*flags).process.wait(HANG_S) == 2
 
 
 def get_json(url: str) -> Any:

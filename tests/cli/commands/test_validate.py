@@ -14,6 +14,8 @@ from tests.support.certificates import Files
 
 pytestmark = pytest.mark.slow
 
+DENY = 'acl_enabled = true\nacl_default_policy = "deny"\n'
+
 
 @pytest.mark.parametrize(
     ("name", "text", "code", "message"),
@@ -26,6 +28,11 @@ pytestmark = pytest.mark.slow
         ("a.hcl", "bootstrap_expcet = 3", 0, "did you mean bootstrap_expect?"),
         ("a.hcl", "service { port = 1 }", 1, "Missing service name"),
         ("a.toml", 'peer_secret_file = "/missing"', 0, "would not start on this host"),
+        ("a.toml", "acl_enabled = true", 1, "required on a server with ACLs"),
+        ("a.toml", f'{DENY}client = "0.0.0.0"', 1, "neither a secret nor required TLS"),
+        ("a.toml", f'{DENY}client = "0.0.0.0"\npeer_secret = "allow-none"', 0, "is valid"),
+        ("a.toml", f'{DENY}data_dir = "/missing"\nbootstrap = true', 0, "is valid"),
+        ("a.toml", f'{DENY}data_dir = "/missing"', 1, "neither a secret nor required TLS"),
         ("a.json", "{", 1, "cannot be read"),
         ("other/a.json", None, 1, "no such file"),
     ],
@@ -37,6 +44,15 @@ def test_file_is_validated(
         (tmp_path / name).write_text(text)
     done = CliRunner().invoke(app, ["validate", str(tmp_path / name)])
     assert (done.exit_code, message in done.output) == (code, True), done.output
+
+
+@pytest.mark.parametrize(("program", "code"), [("consul", 0), ("kvnode", 1)])
+def test_file_without_server_is_an_agents_only_for_consul(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str, code: int
+) -> None:
+    monkeypatch.setattr("sys.argv", [f"/bin/{program}"])
+    (tmp_path / "a.hcl").write_text(f'acl {{ enabled = true }}\nencrypt = "{"s" * 32}"')
+    assert CliRunner().invoke(app, ["validate", str(tmp_path)]).exit_code == code
 
 
 def test_every_invalid_definition_is_reported(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from kvnode.agent.effective_settings import describe_settings
+from kvnode.agent.tasks.security import read_secrets
 from kvnode.cli.migration.comparison import compare_clusters, messages
 from kvnode.cli.migration.findings import Level
 from kvnode.cli.migration.inventory import (
@@ -71,7 +72,13 @@ def on(
 
 def members(name: str = "n1", **settings: Any) -> list[Member]:
     config = replace(Config(acl_enabled=True, acl_default_policy="deny"), **settings)
-    return [Member(name, True, json.loads(describe_settings(config, config, None, ())))]
+    return [
+        Member(
+            name,
+            True,
+            json.loads(describe_settings(config, config, None, (), read_secrets(config))),
+        )
+    ]
 
 
 def keys(**change: Any) -> Source:
@@ -112,6 +119,33 @@ def test_every_setting_with_a_consul_name_is_compared_or_has_a_reason() -> None:
     excused = {name for names in NOT_COMPARED.values() for name in names}
     assert declared - RULES.keys() == excused
     assert RULES.keys() <= SETTINGS.keys()
+
+
+@pytest.mark.parametrize(
+    ("change", "config", "expected"),
+    [
+        ({}, {"BindAddr": "0.0.0.0"}, "--peer-secret-file"),
+        ({}, {"BindAddr": "127.0.0.1"}, ""),
+        ({"encrypts_gossip": True}, {}, ""),
+        ({"default_policy": ""}, {"ACLsEnabled": False}, ""),
+        ({"encrypts_gossip": True, "default_policy": "allow"}, {}, "acl.default_policy"),
+    ],
+)
+def test_configuration_with_which_a_node_would_exit_is_named(
+    change: dict[str, Any], config: dict[str, Any], expected: str
+) -> None:
+    consul = replace(CONSUL, config=CONSUL.config | config, **change)
+    notes = messages(compare_clusters(consul, KVNODE), Level.NOTE)["settings"]
+    found = [expected in line for line in notes if "configuration of" in line]
+    assert found == ([True] if expected else [])
+
+
+def test_allow_none_does_not_count_as_authentication() -> None:
+    consul = replace(CONSUL, encrypts_gossip=True)
+    assert failed(consul, replace(KVNODE, members=members(peer_secret="s" * 32))) == []
+    assert failed(consul, replace(KVNODE, members=members(peer_secret="allow-none"))) == [
+        "settings"
+    ]
 
 
 def test_manual_names_every_compared_setting() -> None:

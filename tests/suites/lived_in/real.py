@@ -186,6 +186,8 @@ async def real_hosting(
             if with_tls:
                 materials.append(rotation.Material(machine.directory, (machine.address,)))
                 own_flags += materials[-1].flags
+            else:
+                own_flags.append(f"--peer-secret={rotation.ONE}")
             node = node_on(machine, name, own_flags, volume_mib=volume_mib, fake_clock=False)
             if release:
                 node.environment = released.environment(release)

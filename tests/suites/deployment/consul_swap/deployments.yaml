@@ -38,7 +38,11 @@ mounted-acl-file:
     a:
       command: agent -server -bootstrap-expect=1 -client=0.0.0.0 -data-dir=/consul/data
       volume: /consul/data
-      files: {/consul/config/acl.json: '{"acl": {"enabled": true, "default_policy": "deny"}}'}
+      environment: &open {KVNODE_PEER_SECRET: allow-none}
+      files: &acl {/consul/config/acl.json: '{"acl": {"enabled": true, "default_policy": "deny"}}'}
+acls-with-an-open-peer-port:
+  nodes: {a: {command: agent -server -bootstrap-expect=1 -client=0.0.0.0, files: *acl}}
+  differences: {exited: any host could join and bypass the ACLs}
 everything-in-mounted-files:
   services: [orders]
   nodes:
@@ -60,6 +64,7 @@ one-flag-and-two-files:
   nodes:
     a:
       command: agent -bootstrap-expect=1
+      environment: *open
       files:
         /consul/config/server.json: >
           {"node_name": "a", "server": true, "ui": true, "data_dir": "/consul/data", "addresses": {"http": "0.0.0.0"}}
