@@ -80,7 +80,8 @@ def test_quick_start_prints_what_it_shows(
     variables = {"KVNODE_HTTP_ADDR": cluster_of_one}
     deregister = "kvnode services deregister --id web"  # other tests share the node
     request.addfinalizer(lambda: run_example(deregister, variables, tmp_path))
-    requests = re.findall(r"^curl (.*)", at(cluster_of_one, README), re.MULTILINE)
+    local = README.partition("helm install")[0]
+    requests = re.findall(r"^curl (.*)", at(cluster_of_one, local), re.MULTILINE)
     assert [curl(shlex.split(each)).stdout.strip() for each in requests] == ["stored", "hello"]
     output = ""
     for command, shown in re.findall(r"^\$ (kvnode .*)\n((?:[^$`].*\n)*)", README, re.MULTILINE):

@@ -220,6 +220,10 @@ class Namespace:
     def secret(self, name: str, key: str) -> str:
         return self.sh(f"kubectl get secret {name} -o jsonpath={{.data.{key}}} | base64 -d")
 
+    def app_token(self, name: str = SET) -> str:
+        """Return a release's token for applications, or an empty string if it has none."""
+        return self.secret(f"{name}-app-token --ignore-not-found", "token")
+
     @contextmanager
     def cordoned(self, host: str) -> Iterator[None]:
         """Keep new pods off a host. Tests take turns, so that none ends another's cordon."""
@@ -301,10 +305,14 @@ class Namespace:
 
 
 class Writer:
-    """A process that writes numbered keys through the client Service until it is stopped."""
+    """A process that writes numbered keys through the client Service until it is stopped.
 
-    def __init__(self, namespace: Namespace, token: str = "", ca_file: str = "") -> None:
+    Without ``token``, it sends the token for applications if the release has one.
+    """
+
+    def __init__(self, namespace: Namespace, token: str | None = None, ca_file: str = "") -> None:
         self.namespace = namespace
+        token = namespace.app_token() if token is None else token
         address = namespace.get(f"service {SET}")["spec"]["clusterIP"]
         program = Path(__file__).with_name("writer.py")
         self.process = subprocess.Popen(

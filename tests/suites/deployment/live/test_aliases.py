@@ -77,7 +77,7 @@ class Deployment:
 
 @pytest.mark.gate
 def test_clients_survive_a_rolling_update_under_an_alias(kv: Namespace) -> None:
-    kv.sh("helm install kv helm/kvnode --wait")
+    kv.sh("helm install kv helm/kvnode --wait --set acl.enabled=false")  # the clients have no token
     target = f"{SET}.{kv.name}.svc.cluster.local"
     kv.sh(f"kubectl create service externalname consul --external-name {target}")
     deployment = Deployment(kv)

@@ -75,6 +75,7 @@ def test_restoring_release_rejects_clients_and_backups(kv: Namespace) -> None:
     writer.stop()
     kv.run_cron_job(f"{SET}-backup")
     values = f"--set replicas=1,restore.enabled=true,restore.existingClaim={SET}-backup"
+    values += ",acl.enabled=false,peerSecret.generate=false"  # no hook generates their Secrets
     kv.sh(f"helm install kv2 helm/kvnode --wait --no-hooks {values}")
     until(lambda: "await_restore" in curl(kv, "/v1/kv/beat", "kv2-kvnode"), "the Service")
     assert "await_restore" in curl(kv, "/v1/kv/beat", "kv2-kvnode", "-X PUT")
@@ -143,7 +144,8 @@ def test_rendered_manifests_work_with_kubectl_apply(kv: Namespace) -> None:
 
 def test_stale_reads_work_through_the_service_without_a_quorum(kv: Namespace) -> None:
     readers = "readReplicas.enabled=true,readReplicas.replicas=1"
-    kv.sh(f"{INSTALL} --set persistence.perPod.storageClass=local,spread.hosts=hard,{readers}")
+    values = f"persistence.perPod.storageClass=local,spread.hosts=hard,{readers}"
+    kv.sh(f"{INSTALL} --set {values},acl.enabled=false")  # with ACLs, stale reads end after 30 s
     writer = Writer(kv)
     kv.kvnode("kv put kept yes")
     until(lambda: curl(kv, "/v1/kv/kept?stale&raw", f"{SET}-read") == "yes", "the read replica")
@@ -174,10 +176,11 @@ def test_lost_host_with_local_volumes_that_are_70_percent_full(kv: Namespace) ->
     def used_percent() -> int:
         return int(kv.sh(f"kubectl exec {SET}-0 -- df --output=pcent /data").split()[1][:-1])
 
+    header = f"-H X-Consul-Token:{kv.app_token()}"
     batch = 0
     while used_percent() < 70:
         batch += 1
-        put = f"curl -sSf --retry 5 -T - {address}:8500/v1/kv/fill/{batch}/$n"
+        put = f"curl -sSf --retry 5 {header} -T - {address}:8500/v1/kv/fill/{batch}/$n"
         kv.sh(f"for n in $(seq 20); do head -c 500000 /dev/urandom | {put}; done")
     count = kv.kvnode("kv list --count fill/")
     host = kv.get(f"pod {SET}-1")["spec"]["nodeName"]

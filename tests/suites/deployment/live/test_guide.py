@@ -34,6 +34,7 @@ def test_tutorial(kv: Namespace) -> None:
     page = "tutorials/kubernetes.md"
     (commands,) = blocks(section(page, "Install"))
     kv.sh(re.sub(r"(?m)^(kind|make) .*", "", commands))
+    kv.sh(f"{UPGRADE} --set dnsService.enabled=true")  # this gives DNS queries a token
     writer = Writer(kv)
     steps = ("Write a key", "Register a service", "Delete a pod")
     written, registered, after = (kv.sh(blocks(section(page, step))[0]) for step in steps)
@@ -56,7 +57,8 @@ def test_tutorial(kv: Namespace) -> None:
 def test_everyday_operations(kv: Namespace) -> None:
     assert "kvnode works" in install(kv)
     assert "kvnode works" in kv.sh("HELM=helm3 helm test kv --logs")
-    assert f"{SET}-2" in kv.sh(guide("Install")[1])
+    assert re.search(f"(?s)hello.*{SET}-2", kv.sh(guide("Install")[1]))
+    assert kv.sh(guide("Install")[2]) == kv.secret(f"{SET}-acl", "management") + "\n"
     assert kv.kvnode("kv get greeting") == "hello"
     assert kv.sh(guide("Probes")[0]).strip()
     assert kv.sh(guide("Lost quorum")[0]).count(f"{SET}-2") >= 3
@@ -105,7 +107,7 @@ def test_tls_and_a_peer_secret_are_enabled_on_a_running_cluster(kv: Namespace) -
 def test_tls_with_a_shared_claim(kv: Namespace) -> None:
     command, client = guide("TLS and the peer secret")
     kv.sh(f"{command.strip()} --set persistence.mode=shared")
-    assert f"{SET}-2" in kv.sh(client)
+    assert kv.sh(client).splitlines()[-1].startswith("ready")
     kv.sh(f"kubectl exec {SET}-0 -- python3 -m kvnode.cli.container_probe")  # the HEALTHCHECK
     assert "kept" in kv.run_cron_job(f"{SET}-secrets")
 

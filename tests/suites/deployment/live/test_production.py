@@ -41,9 +41,7 @@ def restore_commands() -> str:
 
 def run_notes(kv: Namespace) -> None:
     """Run the commands that Helm prints after an install. They leave ca.crt in the directory."""
-    output = kv.sh(blocks(kv.sh("helm get notes kv"))[0])
-    assert "hello" in output
-    assert f"{SET}-0" in output
+    assert kv.sh(blocks(kv.sh("helm get notes kv"))[0]).endswith("hello")
 
 
 def status(kv: Namespace, token: str, path: str) -> int:

@@ -24,7 +24,7 @@ INSTALL = "helm install kv helm/kvnode --wait"
 def test_returning_pods_accept_writes_on_half_full_volumes(kv: Namespace) -> None:
     kv.sh(f"{INSTALL} --set persistence.perPod.size=256Mi")
     address = kv.get(f"service {SET}")["spec"]["clusterIP"]
-    put = f"curl -sS --fail-with-body -T - {address}:8500/v1/kv"
+    put = f"curl -sS --fail-with-body -H X-Consul-Token:{kv.app_token()} -T - {address}:8500/v1/kv"
     batch = 0
     while int(kv.sh(f"kubectl exec {SET}-2 -- df --output=pcent /data").split()[1][:-1]) < 49:
         batch += 1
