@@ -47,7 +47,8 @@ def without_restored(
 
     They come first, so that the repetition of an interrupted run still deletes them.
     """
-    restored, others = [], []
+    restored: list[tuple[AclKind, Item]] = []
+    others: list[tuple[AclKind, Item]] = []
     for kind, item in obsolete:
         label = _LABEL.search(item.get("Description") or "")
         is_restored = kind == "token" and label is not None and label[1] != cluster

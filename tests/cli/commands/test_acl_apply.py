@@ -418,7 +418,7 @@ def test_prune_keeps_a_template_that_is_still_linked(url: str, tmp_path: Path) -
 @pytest.mark.integration
 def test_chart_values_of_the_manual_are_applied(url: str, tmp_path: Path) -> None:
     text = (ROOT / "docs/operations/kubernetes/acls.md").read_text()
-    access = document(tmp_path, re.findall(r"```yaml\n((?s:.*?))```", text)[0])
+    access = document(tmp_path, re.findall(r"```yaml\n(acl:(?s:.*?))```", text)[0])
     done = apply(url, tmp_path, access, "--owner=chart", "--prune")
     assert "binding rule namespace-keys: created" in done.stderr, done.stderr
     preview = ("acl", "templated-policy", "preview", "--name=namespace-keys", "--var=name:shop")
@@ -595,3 +595,22 @@ def test_update_without_merging_removes_the_pattern(url: str) -> None:
     update = (*command, "update", "--id", json.loads(created.stdout)["ID"], *words, "--format=json")
     assert "BindPattern" in json.loads(run(*update).stdout)
     assert "BindPattern" not in json.loads(run(*update, "--no-merge").stdout)
+
+
+def test_keep_restored_spares_only_the_tokens_of_another_cluster(url: str, tmp_path: Path) -> None:
+    file = tmp_path / "tokens.json"
+    words = ("acl", "apply", "--owner", "restoring", str(file))
+
+    def apply(*descriptions: str, options: str = "--prune --keep-restored") -> list[str]:
+        """Return the descriptions of the deleted tokens, without their labels."""
+        file.write_text(json.dumps({"Tokens": [{"description": each} for each in descriptions]}))
+        done = run(url, MANAGEMENT, *words, *options.split())
+        assert done.exit_code == 0, done.output
+        return re.findall(r"token (\w+).*: deleted", done.output)
+
+    apply("unlabeled", "restored (cluster 00000000)", options="")
+    assert run(url, MANAGEMENT, *words, "--keep-restored").exit_code == 2
+    assert apply("own") == ["restored", "unlabeled"]
+    apply("restored (cluster 00000000)", options="")
+    assert apply("own") == []
+    assert sorted(apply(options="--prune")) == ["own", "restored"]
