@@ -223,7 +223,8 @@ init() {
     while :; do sleep 3600 & wait $! || true; done
 }
 
-is_up() { [ -e "$STATE/holder" ] && grep -qsF "$SELF" "/proc/$(<"$STATE/holder")/cmdline"; }
+# Checkouts that share .cache/kubernetes also share the cluster.
+is_up() { [ -e "$STATE/holder" ] && grep -qsF "${SELF##*/}" "/proc/$(<"$STATE/holder")/cmdline"; }
 
 up() {
     ! is_up || { echo "the cluster is already running" >&2; exit 1; }
