@@ -78,6 +78,7 @@ class Reason(StrEnum):
     ACL_NOT_FOUND = "acl_not_found"
     ACLS_DISABLED = "acls_disabled"
     ALREADY_BOOTSTRAPPED = "already_bootstrapped"
+    LAST_MANAGEMENT_TOKEN = "last_management_token"
     NOT_FROM_LOGIN = "not_from_login"
     CLIENT_CERTIFICATE_REQUIRED = "client_certificate_required"
     HTTPS_REQUIRED = "https_required"

@@ -51,8 +51,8 @@ class _ResourceRules:
         return None
 
 
-DefaultAccessCallback = Callable[[str, Access, bytes], None]
-"""Called with the resource, access and name of each access that only the default policy allows."""
+DefaultAccessCallback = Callable[[Permission], None]
+"""Called with each access that only the default policy allows."""
 
 
 Range = tuple[bytes, bytes | None]
@@ -87,18 +87,16 @@ class Authorizer:
         rules: Iterable[Rule] | MergedRules,
         *,
         default_allow: bool,
-        note: DefaultAccessCallback | None = None,
         requires_list: bool = False,
     ) -> None:
         """Merge the rules. Of two rules for the same name, deny wins, then the more permissive one.
 
-        ``note`` is called for each access that only the default policy allows. ``requires_list`` is the
-        key-list policy: enumerating keys needs ``list`` on the prefix.
+        ``requires_list`` is the key-list policy: enumerating keys needs ``list`` on the prefix.
         """
         self.requires_list = requires_list
         self._default_allow = default_allow
-        self._note = note
-        merged = rules if isinstance(rules, MergedRules) else MergedRules(rules)
+        self._note: DefaultAccessCallback | None = None
+        merged = self._merged = rules if isinstance(rules, MergedRules) else MergedRules(rules)
         self._names, self._readable = merged.names, merged.readable
         self._reads_all = merged.reads_all
         self._write_bounds = merged.write_bounds
@@ -144,7 +142,7 @@ class Authorizer:
         """Whether ``access`` is allowed for every possible name that starts with ``prefix``."""
         names = self._names.get(resource)
         if names is None:
-            return self._default(resource, access, prefix)
+            return self._default(resource, access, prefix, below=True)
         found = names.find_prefix(prefix)
         if found is not None and found < access:
             return False
@@ -152,7 +150,7 @@ class Authorizer:
             for name, granted in rules.items():
                 if granted < access and name.startswith(prefix):
                     return False
-        return found is not None or self._default(resource, access, prefix)
+        return found is not None or self._default(resource, access, prefix, below=True)
 
     def allows_any(self, resource: str, access: Access, prefix: bytes = b"") -> bool:
         """Whether ``access`` is allowed for at least one name that starts with ``prefix``."""
@@ -180,11 +178,23 @@ class Authorizer:
             if is_writable(prefix) and not (prefix and is_writable(prefix[:-1]))
         ]
 
+    def audited(self, note: DefaultAccessCallback | None) -> Authorizer:
+        """Return the same rules, with a callback for each access that only the default policy allows."""
+        copy = Authorizer(
+            self._merged, default_allow=self._default_allow, requires_list=self.requires_list
+        )
+        copy._note = note
+        return copy
+
     def unaudited(self) -> Authorizer:
         """Return the same rules without the audit of default accesses, to check without accessing."""
-        quiet = Authorizer((), default_allow=self._default_allow, requires_list=self.requires_list)
-        quiet._names, quiet._readable = self._names, self._readable
-        return quiet
+        return self.audited(None)
+
+    def covers(self, permission: Permission) -> bool:
+        """Whether a rule decides on a permission, so that the default policy makes no difference."""
+        names = self._names.get(permission.resource) or _ResourceRules()
+        find = names.find_prefix if permission.below else names.find
+        return find(permission.name) is not None
 
     def reads_all(self, resource: str) -> bool:
         """Whether every name of a resource may be read."""
@@ -243,6 +253,13 @@ class Authorizer:
         """
         return self._note is not None
 
+    def audit_list(self, resource: str, prefix: bytes = b"") -> None:
+        """Audit a list of the names under a prefix by the rules, even if it is cached or has no rows."""
+        if self._note is not None:
+            permission = Permission(resource, Access.READ, prefix, below=True)
+            if not self.covers(permission):
+                self._note(permission)
+
     def readable_keys(self) -> tuple[Range, ...]:
         """Return the ranges of all keys that may be read, in order."""
         if self._default_allow not in self._readable:
@@ -282,10 +299,10 @@ class Authorizer:
                 begin = None
         return (*found, (begin, None)) if begin is not None else tuple(found)
 
-    def _default(self, resource: str, access: Access, name: bytes) -> bool:
+    def _default(self, resource: str, access: Access, name: bytes, *, below: bool = False) -> bool:
         is_allowed = self._default_allow and resource not in _NEVER_BY_DEFAULT
         if is_allowed and self._note is not None:
-            self._note(resource, access, name)
+            self._note(Permission(resource, access, name, below))
         return is_allowed
 
 

@@ -415,7 +415,20 @@ def reads_all_below(source: ReadableStore | View, prefix: bytes) -> bool:
 def reads_any_below(source: ReadableStore | View, prefix: bytes) -> bool:
     """Whether the token behind a store or view may read some key under a prefix, by its rules alone."""
     authorizer = authorizer_of(source)
-    return authorizer is None or authorizer.reads_any_below(prefix)
+    if authorizer is None:
+        return True
+    authorizer.audit_list("key", prefix)
+    return authorizer.reads_any_below(prefix)
+
+
+def audit_read(store: ReadableStore, key: bytes, *, is_prefix: bool) -> None:
+    """Audit a read of a key or a prefix that only the default policy allows, without reading."""
+    authorizer = authorizer_of(store)
+    if authorizer is not None and authorizer.audits_defaults:
+        if is_prefix:
+            authorizer.audit_list("key", key)
+        else:
+            authorizer.allows("key", Access.READ, key)
 
 
 def unreadable_prefix(prefix: bytes) -> PermissionDenied:

@@ -1,7 +1,7 @@
 """Decides which tokens see the same rows of a list, so that they can share its entry in the read cache.
 
-Each function returns equal values only for tokens that see the same items and the same index. A token whose
-default accesses are audited shares nothing, because each of its reads must be logged under its own name.
+Each function returns equal values only for tokens that see the same items and the same index. A cached list
+reads no rows, so the functions that share it also audit its default accesses.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from itertools import islice
 from typing import Final
 
 from kvnode.acl.filtered_store import authorizer_of
+from kvnode.acl.rules import Access
 from kvnode.store.encoding.catalog import fold
 from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
@@ -24,8 +25,9 @@ _RANGES_MAX: Final = 16
 def key_viewer(at: ReadableStore | View, prefix: bytes) -> Hashable:
     """Return the viewer of the keys under a prefix."""
     rules = authorizer_of(at)
-    if rules is None or rules.audits_defaults:
+    if rules is None:
         return at.viewer
+    rules.audit_list("key", prefix)
     hidden = tuple(islice(rules.hidden_below(prefix), _RANGES_MAX + 1))
     return hidden if len(hidden) <= _RANGES_MAX else at.viewer
 
@@ -33,7 +35,12 @@ def key_viewer(at: ReadableStore | View, prefix: bytes) -> Hashable:
 def service_viewer(at: ReadableStore | View, name: str) -> Hashable:
     """Return the viewer of the instances of a service."""
     rules = authorizer_of(at)
-    if rules is None or rules.audits_defaults or not rules.reads_all("node"):
+    if rules is None:
+        return at.viewer
+    if rules.audits_defaults:
+        rules.audit_list("node")
+        rules.allows("service", Access.READ, name.encode("utf-8", "surrogateescape"))
+    if not rules.reads_all("node"):
         return at.viewer
     if rules.reads_all("service"):
         return _EVERYTHING
@@ -43,6 +50,6 @@ def service_viewer(at: ReadableStore | View, name: str) -> Hashable:
 def catalog_viewer(at: ReadableStore | View) -> Hashable:
     """Return the viewer of a list of nodes or checks."""
     rules = authorizer_of(at)
-    if rules is None or rules.audits_defaults:
+    if rules is None or rules.audits_defaults:  # its rows decide which of the rules it needs
         return at.viewer
     return _EVERYTHING if rules.reads_all("node") and rules.reads_all("service") else at.viewer

@@ -41,8 +41,6 @@ _OBJECTS_MAX: Final = 200
 """Rows examined per command. Deleting an auth method can delete any number of tokens."""
 _UNLOGGED_KINDS: Final = (SECRET, QUERY_KIND, BOOTSTRAP[0])
 """These ACL rows are internal, or their ID grants access."""
-_WARNINGS_MAX: Final = 10_000
-"""Number of remembered ``access_would_be_refused`` events, which are not repeated."""
 _NameOf = Callable[[str, str], str]
 """Returns the name of the policy or role with a kind and an ID."""
 
@@ -71,7 +69,6 @@ class AuditLog:
         self._person_of = person_of
         self._is_on = level != "off"
         self.logs_all_writes: Final = level == "writes"
-        self._warned: set[tuple[str, str, Access]] = set()
 
     def granted(self, caller: Caller, accessor: str, needs: Iterable[Permission]) -> None:
         """Log one event for each distinct write permission that a request has used."""
@@ -142,15 +139,10 @@ class AuditLog:
             fields = {"lacks": lacks, "auth_method": method, "reason": str(error)}
             _LOG.warning("access_refused", **_fields(caller, "", person, **fields))
 
-    def allowed_by_default(self, accessor: str, resource: str, access: Access, name: bytes) -> None:
-        """Warn, once for each token and kind of access, that a default policy of deny would reject it."""
-        kind = (accessor, resource, access)
-        if kind not in self._warned:
-            if len(self._warned) >= _WARNINGS_MAX:
-                self._warned.clear()
-            self._warned.add(kind)
-            lacks = str(Permission(resource, access, name))[:_FIELD_CHARACTERS_MAX]
-            _LOG.warning("access_would_be_refused", accessor=accessor, lacks=lacks)
+    def allowed_by_default(self, address: str, accessor: str, permission: Permission) -> None:
+        """Warn that a default policy of deny would reject an access."""
+        lacks = str(permission)[:_FIELD_CHARACTERS_MAX]
+        _LOG.warning("access_would_be_refused", accessor=accessor, client=address, lacks=lacks)
 
 
 def _claims(identity: Identity) -> str:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable
-from functools import partial
+from functools import cache, partial
 from typing import Final, final
 
 from kvnode.acl.authorizer import Authorizer, with_cluster_node
@@ -31,16 +31,20 @@ from kvnode.acl.session_protection import authorize_sessions
 from kvnode.acl.shared_rules import RuleSet, SharedRules
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
+from kvnode.auth.denials import Denials
 from kvnode.auth.freshness import AclFreshness
+from kvnode.auth.lockout import locks_out
 from kvnode.auth.restrictions import Restrictions
 from kvnode.auth.revocation import any_changed, row_versions
 from kvnode.auth.scope import idempotency_scope
 from kvnode.config import Config
 from kvnode.errors import BadRequest, NoLeader, PermissionDenied, Reason, cannot_serve
 from kvnode.limits import HIDDEN_RANGES, LimitError
+from kvnode.net.addresses import canonical_ip
 from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
-from kvnode.store.commands.acl import Permitted, read_acl_index
+from kvnode.replica.member_reports import DenialsQuery, NodeDenials
+from kvnode.store.commands.acl import AclWrite, Permitted, read_acl_index
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.catalog import Register
 from kvnode.store.commands.cluster_node import read_front_nodes
@@ -56,6 +60,10 @@ from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
 _UNVERIFIED_TOKENS_MAX: Final = 1_000
+_OBSERVATION_S: Final = 30.0
+"""Under ``warn``, a client's cached responses last this long, because serving one audits no row."""
+_DNS_CLIENTS: Final = "DNS"
+"""Stands for the address of DNS clients, which all use the node's token."""
 
 
 @final
@@ -103,6 +111,7 @@ class AccessControl:
         self.restrictions = Restrictions.of(settings)
         self.is_enabled = settings.acl_enabled
         self.denies = self.restrictions.denies
+        self._warns = self._policy == "warn"
         self.is_known = True
         """False while an agent has yet to learn its servers' restrictions. It then serves no data."""
         self.has_managed_server = False
@@ -112,6 +121,11 @@ class AccessControl:
         self._datacenter = settings.datacenter
         self._limits_stale_reads = not settings.acl_unlimited_stale_reads
         self.audit = AuditLog(settings.acl_audit, self._person)
+        self._clock = clock
+        self._denials = Denials(clock)
+        self._observed: dict[tuple[_Resolved, str], _Resolved] = {}
+        """Under ``warn``, a copy of each token for each address, which audits its default accesses."""
+        self._observed_since = clock()
         self.freshness = AclFreshness(replica, clock)
         self.freshness.is_needed = self.is_enabled and self._limits_stale_reads
         self.agent_tokens = AgentTokens(settings)
@@ -140,13 +154,20 @@ class AccessControl:
         """Enforce other restrictions, also on cached responses and on requests that are waiting."""
         if restrictions == self.restrictions:
             return
+        if self._policy not in ("warn", "deny"):
+            self._denials.restart()
         self.restrictions = restrictions
         self.is_enabled = restrictions.acl_enabled
         self.denies = restrictions.denies
+        self._warns = self._policy == "warn"
         self.freshness.is_needed = self.is_enabled and self._limits_stale_reads
         self._forget_tokens()
         for listener in self.on_restricted:
             listener()
+
+    @property
+    def _policy(self) -> str:
+        return self.restrictions.acl_default_policy if self.is_enabled else "off"
 
     def _forget_tokens(self) -> None:
         self._generation += 1
@@ -263,9 +284,11 @@ class AccessControl:
 
     def _limit_rules(self) -> None:
         """Drop the oldest tokens until the rules of the others are within their limit."""
-        for cache in (self._unverified, self._token_cache):
-            while cache and self._rules.is_full:
-                del cache[next(iter(cache))]
+        if self._rules.is_full:
+            self._observed.clear()
+        for tokens in (self._unverified, self._token_cache):
+            while tokens and self._rules.is_full:
+                del tokens[next(iter(tokens))]
 
     def _resolve(self, key: str) -> _Resolved:
         store = self._replica.store
@@ -275,7 +298,6 @@ class AccessControl:
         # A discarded store has lost the rules that restrict the anonymous token.
         if token is None or (store.is_discarded and key != self._management):
             raise acl_not_found()
-        warns = self.restrictions.acl_default_policy == "warn"
         allows = self.restrictions.acl_default_policy != "deny"
         rules = rules_of(store.engine, token, self._datacenter)
         shared = self._rules.merge(
@@ -284,13 +306,35 @@ class AccessControl:
         authorizer = Authorizer(
             shared.merged,
             default_allow=allows,
-            note=partial(self.audit.allowed_by_default, public_id_of(token)) if warns else None,
             requires_list=self.restrictions.acl_enable_key_list_policy,
         )
         # The ACL index is part of the cache key, so new rules invalidate cached responses.
         viewer = f"{token.row_id}@{self._as_of}.{self._generation}"
         filtered = AclFilteredStore(store, authorizer, viewer)
         return _Resolved(token, authorizer, filtered, row_versions(store.engine, token), shared)
+
+    def _find_at(self, secret: str, address: str) -> _Resolved:
+        """Like ``_find``, but under ``warn`` its default accesses are recorded with a client's address."""
+        found = self._find(secret)
+        if not self._warns:
+            return found
+        now = self._clock()
+        if now - self._observed_since > _OBSERVATION_S or len(self._observed) >= _CACHED_TOKENS_MAX:
+            self._observed.clear()
+            self._observed_since = now
+        observed = self._observed.get((found, address))
+        if observed is None:
+            note = partial(self._allowed_by_default, found.public_id, canonical_ip(address))
+            authorizer = found.authorizer.audited(note)
+            viewer = f"{found.store.viewer} {address} {self._observed_since}"
+            store = AclFilteredStore(self._replica.store, authorizer, viewer)
+            observed = _Resolved(found.token, authorizer, store, found.versions, found.rules)
+            self._observed[found, address] = observed
+        return observed
+
+    def _allowed_by_default(self, accessor: str, address: str, permission: Permission) -> None:
+        if self._denials.add(accessor, address, permission):
+            self.audit.allowed_by_default(address, accessor, permission)
 
     def is_current(self, secret: str) -> bool:
         """Whether the local ACLs may authorize a stale read with this secret.
@@ -311,14 +355,14 @@ class AccessControl:
 
     # -- authorization --------------------------------------------------------------------------------
 
-    def store(self, secret: str) -> ReadableStore:
-        """Return the store, filtered by the ACLs of the token with this secret."""
-        return self._find(secret).store if self.is_enabled else self._replica.store
+    def store(self, secret: str, address: str) -> ReadableStore:
+        """Return the store, filtered by the ACLs of the token with this secret, for a client's address."""
+        return self._find_at(secret, address).store if self.is_enabled else self._replica.store
 
     def dns_store(self) -> ReadableStore:
         """Return the store, filtered by the ACLs of the DNS token or else the default token."""
         self.require_known()
-        return self.store(self.agent_tokens.secrets[DNS])
+        return self.store(self.agent_tokens.secrets[DNS], _DNS_CLIENTS)
 
     def check(
         self, caller: Caller, needs: Iterable[Permission], *, is_audited: bool = True
@@ -330,7 +374,7 @@ class AccessControl:
         """
         required = []
         for permission in needs:  # one at a time: a route may parse the body to find the next one
-            self._find(caller.secret).authorizer.require(permission)
+            self._find_at(caller.secret, caller.address).authorizer.require(permission)
             required.append(permission)
         if required and is_audited:
             self.audit.granted(caller, self._find(caller.secret).public_id, required)
@@ -352,7 +396,7 @@ class AccessControl:
             PermissionDenied: The command is not allowed.
             BadRequest: A transaction reads trees that the token's rules split into too many ranges.
         """
-        found = self._find(caller.secret)
+        found = self._find_at(caller.secret, caller.address)
         idempotent = command if isinstance(command, Idempotent) else None
         declared = DECLARATIONS[type(inner := unwrap(command))]
         if declared.permissions is None:
@@ -401,6 +445,11 @@ class AccessControl:
         value = result_if_absent(authorizer, command, store)
         return None if value is None else Result(value, store.data_index)
 
+    def locks_out(self, secret: str, change: AclWrite) -> bool:
+        """Whether a caller's change takes away the last management token; see ``lockout``."""
+        engine = self._replica.store.engine
+        return locks_out(engine, change, self.token(secret), self.built_in(), self._datacenter)
+
     # -- the audit log --------------------------------------------------------------------------------
 
     def accessor(self, secret: str) -> str:
@@ -423,8 +472,30 @@ class AccessControl:
         self._replica.write(command, done)
 
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
-        """Write a final denial to the audit log."""
-        self.audit.denied(caller, self.accessor(caller.secret), denied.lacks)
+        """Record a final denial, and write it to the audit log."""
+        accessor = self.accessor(caller.secret)
+        self._denials.add(accessor, canonical_ip(caller.address), denied.lacks or "a known token")
+        self.audit.denied(caller, accessor, denied.lacks)
+
+    def denials(self, query: DenialsQuery) -> NodeDenials:
+        """Report the clients that lack a permission, except for those that their token has gained."""
+        engine = self._replica.store.engine
+
+        @cache
+        def rules_under_deny(accessor: str) -> Authorizer:
+            token = self.by_accessor(engine, accessor)
+            try:
+                rules = () if token is None else rules_of(engine, token, self._datacenter)
+                merged = with_cluster_node(rules, self._front_nodes, default_allow=False)
+            except PermissionDenied:  # one of its templates is missing
+                merged = ()
+            return Authorizer(merged, default_allow=False)
+
+        def has_rule(accessor: str, permission: Permission) -> bool:
+            return rules_under_deny(accessor).covers(permission)
+
+        report = self._denials.report(query.since_s, query.limit, has_rule)
+        return report._replace(policy=self._policy)
 
 
 def enforced(access: AccessControl | None) -> AccessControl | None:

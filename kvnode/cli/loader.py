@@ -50,6 +50,7 @@ _PARTS: Final = {
     "acl apply": "acl_apply:apply",
     "acl auth-method": "acl_auth_method:app",
     "acl binding-rule": "acl_binding_rule:app",
+    "acl denials": "acl_denials:denials",
     "acl policy": "acl_policy:app",
     "acl role": "acl_role:app",
     "acl templated-policy": "acl_templated_policy:app",

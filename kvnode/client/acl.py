@@ -6,7 +6,7 @@ ACL objects are dictionaries with the fields of the HTTP API, as in the files of
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Literal
 
 from kvnode.client.network.requester import Requester
@@ -87,19 +87,31 @@ class Acl:
         return await self._object("PUT", f"/v1/acl/{_checked(kind)}", fields)
 
     async def acl_update(
-        self, kind: AclKind, object_id: str, fields: Mapping[str, Any]
+        self,
+        kind: AclKind,
+        object_id: str,
+        fields: Mapping[str, Any],
+        *,
+        keep_management: bool = False,
     ) -> dict[str, Any]:
-        """Replace an ACL object, and return it. Omitted fields are cleared."""
+        """Replace an ACL object, and return it. Omitted fields are cleared.
+
+        With ``keep_management``, kvnode rejects a change after which no token could manage the ACLs.
+        """
         try:
-            return await self._object("PUT", _path(kind, object_id), fields)
+            return await self._object(
+                "PUT", _path(kind, object_id), fields, _guard(keep_management)
+            )
         except BadRequest as error:
             if kind == "templated-policy" and error.reason == Reason.METHOD_NOT_ALLOWED:
                 raise BadRequest("defining a template requires a kvnode server") from error
             raise
 
-    async def acl_delete(self, kind: AclKind, object_id: str) -> None:
-        """Delete an ACL object."""
-        await self.requester.request("DELETE", _path(kind, object_id))
+    async def acl_delete(
+        self, kind: AclKind, object_id: str, *, keep_management: bool = False
+    ) -> None:
+        """Delete an ACL object. See ``acl_update`` for ``keep_management``."""
+        await self.requester.request("DELETE", _path(kind, object_id), _guard(keep_management))
 
     async def acl_clone_token(self, accessor_id: str, *, description: str = "") -> dict[str, Any]:
         """Create a token with the permissions of another one, and return it."""
@@ -129,11 +141,19 @@ class Acl:
         await self.requester.request("POST", "/v1/acl/logout")
 
     async def _object(
-        self, method: str, path: str, fields: Mapping[str, Any] | None = None
+        self,
+        method: str,
+        path: str,
+        fields: Mapping[str, Any] | None = None,
+        query: Sequence[tuple[str, str]] = (),
     ) -> dict[str, Any]:
         body = None if fields is None else json.dumps(dict(fields)).encode()
-        reply = await self.requester.request(method, path, body=body, safe=method == "GET")
+        reply = await self.requester.request(method, path, query, body=body, safe=method == "GET")
         return _parse(reply.body)
+
+
+def _guard(keep_management: bool) -> list[tuple[str, str]]:
+    return [("keep-management", "")] if keep_management else []
 
 
 def _checked(kind: str) -> str:

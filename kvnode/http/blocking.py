@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict, deque
+from contextlib import suppress
 from functools import partial
 
 from kvnode.auth.revocation import Revocations
@@ -193,6 +194,12 @@ class BlockingQueryManager:
         self._closing = True
         for query in list(self._parked):
             self._expire(query)
+
+    def audit_parked(self) -> None:
+        """Read the data of each parked query again, so that its client's default accesses are current."""
+        for query in self._parked:
+            with suppress(KvnodeError):
+                query.watch.has_changed(self._replica.store, self._replica.watches.changed_since)
 
     # -- evaluation -------------------------------------------------------------------------------
 

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from kvnode.acl.filtered_store import reads_all_below
+from kvnode.acl.filtered_store import audit_read, reads_all_below
+from kvnode.auth.audit import Caller
 from kvnode.auth.enforcer import AccessControl
-from kvnode.http.operations import ChangedSince, Listing, WatchCondition
+from kvnode.http.operations import KEYS, ChangedSince, Listing, WatchCondition
 from kvnode.store.readable import ReadableStore
 
 
-def filtered_watch(access: AccessControl, secret: str, watch: WatchCondition) -> WatchCondition:
+def filtered_watch(access: AccessControl, caller: Caller, watch: WatchCondition) -> WatchCondition:
     """Return a watch that wakes on every change, but reports only changes that the token may read."""
 
     def has_changed(_unfiltered: ReadableStore, changed_since: ChangedSince) -> bool | Listing:
-        store = access.store(secret)
+        store = access.store(caller.secret, caller.address)
+        if watch.watches is KEYS:  # a key that has not changed is not read
+            audit_read(store, watch.key, is_prefix=watch.is_prefix)
 
         def visibly_changed_since(index: int, prefix: bytes) -> bool | None:
             """Return None (unknown) if the prefix has hidden keys, because their changes must not count."""

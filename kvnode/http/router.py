@@ -117,6 +117,8 @@ class Route(NamedTuple):
     """True if a management token may read stale data even if the node cannot confirm its ACLs."""
     before_restore: bool = False
     """True if the route operates or observes the cluster, so that it does not wait with ``await_restore``."""
+    ignores_token: bool = False
+    """True if the route runs as the anonymous token, so that it works for a caller whose token is invalid."""
     before_acls: bool = False
     """True if the route serves no data, so that a new agent serves it before it knows the servers' ACL
     settings.

@@ -107,9 +107,9 @@ class Runner:
         self._memory = memory or FairBudget(settings.pending_bytes_max)
         self._long_responses = WorkQueue(settings.list_budget_s)
 
-    def store_of(self, secret: str) -> Callable[[], ReadableStore]:
-        """Return the value of ``Request.store`` for a token."""
-        return lambda: self._store(secret)
+    def store_of(self, secret: str, address: str) -> Callable[[], ReadableStore]:
+        """Return the value of ``Request.store`` for a token at an address."""
+        return lambda: self._store(secret, address)
 
     def client_of(self, caller: Caller) -> str:
         """Return the name under which a caller shares the node: its token, or else its address."""
@@ -279,9 +279,9 @@ class Runner:
             if query is not None:
                 self.cancel(query)
 
-    def _store(self, secret: str) -> ReadableStore:
+    def _store(self, secret: str, address: str) -> ReadableStore:
         """Return the store, filtered by the current ACLs of a token."""
-        return self._replica.store if self._access is None else self._access.store(secret)
+        return self._replica.store if self._access is None else self._access.store(secret, address)
 
     async def authorize(self, route: Route, request: Request, *, is_audited: bool = True) -> None:
         """Check that the caller has the permissions that a route declares in addition to those for its
@@ -390,7 +390,7 @@ class Runner:
             watch = operation.watch
             if watch is not None:
                 if access is not None:
-                    watch = filtered_watch(access, caller.secret, watch)
+                    watch = filtered_watch(access, caller, watch)
                 response = Cancellable(respond)
                 done = self._read_callback(operation, response.send, caller)
                 query = self._blocking.start(
@@ -496,7 +496,7 @@ class Runner:
                 # The local state is too old, so repeat the read with default consistency.
                 self.start(read.fresh(), respond, None, caller)
                 return
-            store = self._store(caller.secret)
+            store = self._store(caller.secret, caller.address)
             result = read.build_response(store, view, options)
             if isinstance(result, ReadResult):
                 response = _read_response(read, view, result)
@@ -550,7 +550,7 @@ class Runner:
             lambda listed, error: self._send(
                 read, respond, caller, self._listed(read, listing, view, caller, listed, error)
             ),
-            self.store_of(caller.secret) if listing.store is None else None,
+            self.store_of(caller.secret, caller.address) if listing.store is None else None,
         )
 
     def _listed(

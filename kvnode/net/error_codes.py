@@ -59,7 +59,9 @@ REASON_DESCRIPTIONS: Final = {
     Reason.LEADERSHIP_LOST: "The leader changed during the request.",
     Reason.ACL_NOT_FOUND: "The token is unknown or has expired, or the requested ACL object does not exist.",
     Reason.ACLS_DISABLED: "The route requires ACLs, which are disabled.",
-    Reason.ALREADY_BOOTSTRAPPED: "The ACL system already has a management token.",
+    Reason.ALREADY_BOOTSTRAPPED: "The ACLs were bootstrapped before, or `acl_initial_management` is set.",
+    Reason.LAST_MANAGEMENT_TOKEN: "With `?keep-management`, a change would leave no token that can manage "
+    "the ACLs.",
     Reason.NOT_FROM_LOGIN: "A logout needs a token from a login.",
     Reason.CLIENT_CERTIFICATE_REQUIRED: "The client presented no certificate.",
     Reason.HTTPS_REQUIRED: "The client sent plain HTTP to an HTTPS port.",

@@ -22,7 +22,7 @@ from kvnode.replica.isolation import Isolation
 from kvnode.replica.locks.turns import LockTurns
 from kvnode.replica.long_reads import LongReads
 from kvnode.replica.member_query import MemberQuery
-from kvnode.replica.member_reports import NodeUsage, UsageQuery
+from kvnode.replica.member_reports import DenialsQuery, NodeDenials, NodeUsage, UsageQuery
 from kvnode.replica.probing import Probing
 from kvnode.replica.watches import Watches
 from kvnode.store.commands.base import Command
@@ -302,6 +302,8 @@ class ReplicaFacade(Protocol):
     """Orders the requests that wait for a lock."""
     member_usage: MemberQuery[UsageQuery, NodeUsage]
     """Collects the clients of all members."""
+    member_denials: MemberQuery[DenialsQuery, NodeDenials]
+    """Collects the clients that lack a permission on any member."""
     member_settings: MemberQuery[None, str]
     """Collects the settings of all members."""
     probing: Probing

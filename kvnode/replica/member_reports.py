@@ -59,6 +59,37 @@ class NodeUsage(NamedTuple):
     """Whether the query's address has sent requests without a token."""
 
 
+class DenialsQuery(NamedTuple):
+    """Selects the clients that most recently lacked a permission."""
+
+    since_s: float
+    limit: int
+
+
+class DeniedClient(NamedTuple):
+    """A token at an address that lacks permissions on one node."""
+
+    accessor: str
+    """Empty if the token is unknown, or if its accessor ID is also its secret."""
+    address: str
+    lacks: tuple[str, ...]
+    age_s: float
+
+
+class NodeDenials(NamedTuple):
+    """The response to a ``DenialsQuery``."""
+
+    policy: str = "off"
+    """The node's default policy, or ``off`` without ACLs."""
+    observed_s: float = 0.0
+    """The period in which the node has missed no client."""
+    clients: tuple[DeniedClient, ...] = ()
+    is_truncated: bool = False
+    older: int = 0
+    """The number of clients that lacked a permission only before the query's period."""
+
+
+DENIALS: Final = PeerMethod("denials", Audience.MEMBERS, DenialsQuery, NodeDenials)
 SETTINGS: Final = PeerMethod("settings", Audience.MEMBERS, None, str)
 """The response is a JSON object."""
 USAGE: Final = PeerMethod("usage", Audience.MEMBERS, UsageQuery, NodeUsage)

@@ -34,7 +34,7 @@ from kvnode.replica.events import NodeEvents
 from kvnode.replica.facade import Status
 from kvnode.replica.locks.turns import LockTurns
 from kvnode.replica.member_query import MemberQuery
-from kvnode.replica.member_reports import SETTINGS, USAGE, NodeUsage
+from kvnode.replica.member_reports import DENIALS, SETTINGS, USAGE, NodeDenials, NodeUsage
 from kvnode.replica.membership.operation.addresses import AddressBook, current_address
 from kvnode.replica.membership.operation.parameters import autopilot_configuration
 from kvnode.replica.node import NodeContext
@@ -146,6 +146,7 @@ class Replica:
         )
         self.application_log = ApplicationLog(node, sessions.expiring.get)
         self.member_settings = MemberQuery(node, SETTINGS, "{}")
+        self.member_denials = MemberQuery(node, DENIALS, NodeDenials())
         self.member_usage = MemberQuery(node, USAGE, NodeUsage())
         self.consensus = Consensus(node, watchers, requests, members, storage, timers, dispatch)
         self.wall_clock = foundation.wall_clock

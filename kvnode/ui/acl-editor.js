@@ -19,6 +19,17 @@ const control = (name) => $("acl-form").elements[name];
 const input = () => JSON.stringify([...new FormData($("acl-form"))]);
 export const pathOf = (kind, id) => `../v1/acl/${kind === "template" ? "templated-policy/name" : kind}${id ? `/${encodeURIComponent(id)}` : ""}`;
 
+// Sends a change, and asks first if no token could manage the ACLs afterwards.
+export async function changeAcl(method, path, body) {
+  try {
+    return await apiRequest(method, `${path}?keep-management`, { body });
+  } catch (error) {
+    if (error.reason !== "last_management_token") throw error;
+  }
+  if (!confirm("No token could manage the ACLs after this change. Continue?")) throw new Error("Nothing was changed.");
+  return apiRequest(method, path, { body });
+}
+
 async function drawLinks(name, linked) {
   const all = (await getJson(`../v1/acl/${LINKS[name]}`)).sort((a, b) => a.Name.localeCompare(b.Name));
   $(`acl-${LINKS[name]}`).replaceChildren(...!all.length ? [make("span", { className: "quiet" }, "None exist yet.")]
@@ -86,7 +97,7 @@ async function save(event) {
     if (isTemplate && !id && Object.hasOwn(await getJson("../v1/acl/templated-policies"), values.Name)) {
       throw new Error("Not saved: a template with this name already exists.");
     }
-    const response = await apiRequest("PUT", pathOf(kind, isTemplate ? values.Name : id), { body });
+    const response = await changeAcl("PUT", pathOf(kind, isTemplate ? values.Name : id), body);
     if (!response.ok) throw new Error(`Not saved: this ${kind} no longer exists.`);
     const { SecretID } = await response.json();
     if (editing === mine) $("acl-box").close();

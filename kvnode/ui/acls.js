@@ -1,7 +1,7 @@
 // The ACL view, which lists tokens, policies, templates and roles. `acl-editor.js` creates and changes them.
 
-import { editAcl, pathOf } from "./acl-editor.js";
-import { apiRequest, getJson } from "./api.js";
+import { changeAcl, editAcl, pathOf } from "./acl-editor.js";
+import { getJson } from "./api.js";
 import { button, make, perform } from "./dom.js";
 import { badge, code, filtered, hiddenBy, link, message, panel, quiet, table, tags } from "./page.js";
 import { hasAcls, loadPermissions, may } from "./permissions.js";
@@ -51,7 +51,7 @@ const KINDS = new Map([
 
 const remove = ({ kind, consequence }, item) => perform(
   `Delete the ${kind} ${nameOf(item)}? ${isOwn(item) ? "You are signed in with it. " : ""}${consequence}`,
-  () => apiRequest("DELETE", pathOf(kind, idOf(item))),
+  () => changeAcl("DELETE", pathOf(kind, idOf(item))),
   `Deleted ${nameOf(item)}.`);
 
 function buttonsOf(list, item) {

@@ -45,7 +45,7 @@ def test_default_allow_excludes_acl_management():
 def test_access_allowed_only_by_default_is_reported():
     noted = []
     rules = parse_rules('key_prefix "a/" { policy = "write" }')
-    authorizer = Authorizer(rules, default_allow=True, note=lambda *what: noted.append(what))
+    authorizer = Authorizer(rules, default_allow=True).audited(lambda need: noted.append(need[:3]))
     assert authorizer.allows("key", WRITE, b"a/x")
     assert noted == []
     assert authorizer.allows("key", WRITE, b"b")

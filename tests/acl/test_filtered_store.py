@@ -139,9 +139,7 @@ def test_denied_keys_are_skipped_while_default_accesses_are_audited() -> None:
     store.apply_batch([(at, KvSet(key, b"1")) for at, key in enumerate(keys, 1)])
     rules = [Rule("key", "a/", True, Access.READ), Rule("key", "b/", True, Access.DENY)]
     noted: list[bytes] = []
-    authorizer = Authorizer(
-        rules, default_allow=True, note=lambda *messages: noted.append(messages[2])
-    )
+    authorizer = Authorizer(rules, default_allow=True).audited(lambda need: noted.append(need.name))
     seen = AclFilteredStore(store, authorizer, "x")
     engine.rows = 0
     assert [raw for raw, _ in seen.engine.scan(*key_range(KV, b""))] == [KV + b"a/x", KV + b"c/x"]

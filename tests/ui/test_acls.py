@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 import pytest_asyncio
 
@@ -313,3 +316,32 @@ async def test_undo_writes_only_the_keys_that_the_token_may_change(site: Site) -
     await site.wait_for_text("Deleted 1 key.")
     await site.wait_for_text("theirs: your token may not change it")
     assert await site.values("hidden mine theirs") == ["new", None, "new"]
+
+
+async def test_removing_the_last_management_token_is_confirmed_first(
+    browser: Browser, tmp_path: Path
+) -> None:
+    flags = ["--acl-enabled", "--acl-default-policy=deny", "--dns-port=-1"]
+    async with running_cluster(tmp_path, 1, flags=flags) as cluster, browser.tab() as tab:
+        url = cluster.nodes[0].url
+
+        async def bootstrap() -> bool:
+            with suppress(aiohttp.ClientError):
+                async with cluster.session.put(f"{url}/v1/acl/bootstrap") as response:
+                    if response.ok:
+                        secret = (await response.json())["SecretID"]
+                        cluster.session.headers["X-Consul-Token"] = secret
+            return "X-Consul-Token" in cluster.session.headers
+
+        await cluster.until(bootstrap, "the ACLs are bootstrapped")
+        site = Site(tab, cluster, "")
+        await sign_in(site, cluster.session.headers["X-Consul-Token"], "#acls")
+        await tab.click("[aria-label^='Edit Bootstrap']")
+        await tab.click("#acl-policies input:checked")
+        for accepts, text in ((False, "Nothing was changed"), (True, "Saved the token")):
+            assert (await call(site, "GET", "acl/token/self"))["Policies"]
+            tab.accepts_dialogs = accepts
+            await tab.click("#acl-save")
+            assert "No token could manage" in await tab.next_dialog()
+            await tab.wait_for_text(text)
+        assert not (await call(site, "GET", "acl/token/self")).get("Policies")

@@ -5,18 +5,21 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Annotated, Final
+from functools import partial
+from typing import Annotated, Final, TypeVar
 
 import typer
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID, READ_ONLY_ID
 from kvnode.cli.acl.text import Item, folded, format_list, format_object
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.output import emit, emit_json, emit_text, fail, print_message
+from kvnode.cli.output import ask, emit, emit_json, emit_text, fail, print_message
+from kvnode.cli.streams import is_interactive
 from kvnode.client import KvnodeClient
 from kvnode.client.acl import AclKind
-from kvnode.errors import KvnodeError
+from kvnode.errors import KvnodeError, Reason
 
+T = TypeVar("T")
 _UUID_LENGTH: Final = 36
 _ID_FIELDS: Final = {
     "token": "AccessorID",
@@ -48,6 +51,9 @@ Description = Annotated[
     str | None, typer.Option("--description", help="Free text that describes the object.")
 ]
 NoMerge = Annotated[bool, typer.Option("--no-merge", help="Clear the fields that are not given.")]
+Yes = Annotated[
+    bool, typer.Option("--yes", help="Do not ask if no token could manage the ACLs afterwards.")
+]
 
 
 @dataclass(frozen=True)
@@ -129,33 +135,58 @@ def show_list(cluster: ClusterAccess, kind: AclKind, display: Display, **filters
         emit_text(format_list(kind, items, meta=display.meta))
 
 
+async def asking_before_lockout(write: Callable[..., Awaitable[T]], *, yes: bool) -> T:
+    """Call ``acl_update`` or ``acl_delete``. Ask first if no token could manage the ACLs afterwards."""
+    try:
+        return await write(keep_management=not yes)
+    except KvnodeError as error:
+        if error.reason != Reason.LAST_MANAGEMENT_TOKEN:
+            raise
+    warning = "no token could manage the ACLs after this change"
+    if not (is_interactive() and ask(f"warning: {warning}. Continue?")):
+        fail(
+            f"stopped, because {warning}; create another management token first, or pass --yes",
+            code=2,
+        )
+    return await write()
+
+
 def update(
     cluster: ClusterAccess,
     kind: AclKind,
     object_id: str,
     name: str,
     change: Callable[[KvnodeClient, Item], Awaitable[Item] | Item],
+    *,
+    yes: bool = False,
 ) -> Item:
     """Replace an object with the fields that ``change`` derives from it, and return the result."""
 
     async def run(kv: KvnodeClient) -> Item:
         current = await find(kv, kind, object_id, name)
-        fields = change(kv, current)
-        return await kv.acl_update(
-            kind, id_of(kind, current), fields if isinstance(fields, dict) else await fields
+        changed = change(kv, current)
+        fields = changed if isinstance(changed, dict) else await changed
+        return await asking_before_lockout(
+            partial(kv.acl_update, kind, id_of(kind, current), fields), yes=yes
         )
 
     return cluster.call(run)
 
 
 def delete(
-    cluster: ClusterAccess, kind: AclKind, object_id: str, name: str, output: Format
+    cluster: ClusterAccess,
+    kind: AclKind,
+    object_id: str,
+    name: str,
+    output: Format,
+    *,
+    yes: bool = False,
 ) -> None:
     """Delete an object and report it. Exits with 1 if it does not exist."""
 
     async def run(kv: KvnodeClient) -> str:
         found = id_of(kind, await find(kv, kind, object_id, name))
-        await kv.acl_delete(kind, found)
+        await asking_before_lockout(partial(kv.acl_delete, kind, found), yes=yes)
         return found
 
     deleted = cluster.call(run)

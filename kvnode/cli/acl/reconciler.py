@@ -12,12 +12,13 @@ import uuid
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.cli.acl.file import KINDS, AclFile
 from kvnode.cli.acl.login_advice import warn_about_binding, warn_about_provider
-from kvnode.cli.acl.objects import id_of, replacing, warn_about_rules
+from kvnode.cli.acl.objects import asking_before_lockout, id_of, replacing, warn_about_rules
 from kvnode.cli.acl.restored import cluster_label, labeled, without_restored
 from kvnode.cli.acl.text import Item
 from kvnode.cli.cluster.quotas import FIELDS, Limits, limits_by_prefix, list_quotas, write_quota
@@ -63,8 +64,11 @@ class _Step(NamedTuple):
 class Reconciler:
     """Applies one document. An empty ``owner`` leaves the objects unmarked."""
 
-    def __init__(self, cluster: ClusterAccess, kv: KvnodeClient, owner: str) -> None:
+    def __init__(
+        self, cluster: ClusterAccess, kv: KvnodeClient, owner: str, *, yes: bool = False
+    ) -> None:
         self._cluster, self._kv, self._owner = cluster, kv, owner
+        self._asking = partial(asking_before_lockout, yes=yes)
 
     async def apply(
         self, file: AclFile, *, prune: bool, dry_run: bool, keep_restored: bool = False
@@ -121,7 +125,7 @@ class Reconciler:
                 yield await self._write(step)
         for kind, item in obsolete:
             if not dry_run:
-                await self._kv.acl_delete(kind, id_of(kind, item))
+                await self._asking(partial(self._kv.acl_delete, kind, id_of(kind, item)))
             yield ObjectChange(kind.replace("-", " "), _name(kind, item), "deleted")
         self._warn_about_wider_rules(steps, obsolete, listed.get("binding-rule", ()))
         await self._warn_about_logins(steps)
@@ -290,8 +294,8 @@ class Reconciler:
             return ObjectChange(word, name, "created", created["SecretID"] if is_generated else "")
         if kind == "auth-method":  # the list omits the configuration
             existing = await self._kv.acl_get(kind, existing["Name"]) or existing
-        updated = await self._kv.acl_update(
-            kind, id_of(kind, existing), replacing(existing, fields)
+        updated = await self._asking(
+            partial(self._kv.acl_update, kind, id_of(kind, existing), replacing(existing, fields))
         )
         is_same = _content(updated) == _content(existing)
         return ObjectChange(word, name, "unchanged" if is_same else "updated")

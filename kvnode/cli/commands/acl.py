@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated
 
 import typer
@@ -33,13 +34,14 @@ def bootstrap(
     if file and not secret:
         fail(f"{file} is empty; it must contain a UUID", code=2)
     body = {"BootstrapSecret": secret} if secret else None
+    anonymous = replace(cluster, token="", auth_method="")  # they may no longer be valid
     try:
-        reply = cluster.call(lambda kv: kv.request("PUT", "/v1/acl/bootstrap", json=body))
+        reply = anonymous.call(lambda kv: kv.request("PUT", "/v1/acl/bootstrap", json=body))
     except PermissionDenied as error:
         if error.reason != Reason.ALREADY_BOOTSTRAPPED:
             raise
         fail(
-            f"{error}; a management token exists. If it is lost, write the reset index to the file "
+            f"{error}. If you have no management token, write the reset index to the file "
             "acl-bootstrap-reset in this node's data directory, and try again"
         )
     Display(output=output).show("token", reply.json())

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from kvnode.cli.acl.file import read_acl_file
+from kvnode.cli.acl.objects import Yes
 from kvnode.cli.acl.reconciler import ObjectChange, Reconciler, is_owner_name
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.output import Output, OutputOption, emit, emit_json, fail, print_message
@@ -39,6 +40,7 @@ def apply(
         bool,
         typer.Option("--dry-run", help="Validate the file and print the changes, but make none."),
     ] = False,
+    yes: Yes = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Create or update the ACL objects and quotas in a JSON or YAML file.
@@ -64,7 +66,7 @@ def apply(
     changes: list[ObjectChange] = []
 
     async def apply_all(kv: KvnodeClient) -> None:
-        async for change in Reconciler(cluster, kv, owner).apply(
+        async for change in Reconciler(cluster, kv, owner, yes=yes).apply(
             document, prune=prune, dry_run=dry_run, keep_restored=keep_restored
         ):
             changes.append(change)

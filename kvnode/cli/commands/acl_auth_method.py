@@ -138,9 +138,11 @@ def update(
 
 
 @app.command("delete")
-def delete(cluster: ClusterAccess, name: Name, output: FormatOption = Format.text) -> None:
+def delete(
+    cluster: ClusterAccess, name: Name, output: FormatOption = Format.text, yes: objects.Yes = False
+) -> None:
     """Delete an auth method, its binding rules and the tokens from its logins."""
-    objects.delete(cluster, "auth-method", "", name, output)
+    objects.delete(cluster, "auth-method", "", name, output, yes=yes)
 
 
 @app.command("list")

@@ -68,12 +68,18 @@ def update(
     name: Name = "",
     options: _Options,
     no_merge: NoMerge = False,
+    yes: objects.Yes = False,
     display: Display,
 ) -> None:
     """Change a policy. With --id, --name renames it."""
     fields = options.fields(name)
     updated = objects.update(
-        cluster, "policy", policy_id, name, lambda _, old: fields if no_merge else old | fields
+        cluster,
+        "policy",
+        policy_id,
+        name,
+        lambda _, old: fields if no_merge else old | fields,
+        yes=yes,
     )
     objects.warn_about_rules("policy", updated)
     display.show("policy", updated)
@@ -81,10 +87,14 @@ def update(
 
 @app.command("delete")
 def delete(
-    cluster: ClusterAccess, policy_id: Id = "", name: Name = "", output: FormatOption = Format.text
+    cluster: ClusterAccess,
+    policy_id: Id = "",
+    name: Name = "",
+    output: FormatOption = Format.text,
+    yes: objects.Yes = False,
 ) -> None:
     """Delete a policy. Tokens and roles that link it lose its rules."""
-    objects.delete(cluster, "policy", policy_id, name, output)
+    objects.delete(cluster, "policy", policy_id, name, output, yes=yes)
 
 
 @app.command("list")

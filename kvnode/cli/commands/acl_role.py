@@ -66,6 +66,7 @@ def update(
     template_file: grants.TemplateFile = "",
     append_template_file: grants.AppendTemplateFile = "",
     no_merge: NoMerge = False,
+    yes: objects.Yes = False,
     display: Display,
 ) -> None:
     """Change a role. Policies and identities are added to its current ones, unless --no-merge is given.
@@ -83,15 +84,19 @@ def update(
     async def change(kv: KvnodeClient, old: Item) -> Item:
         return grants.appended(fields if no_merge else old | fields, await links.fields(kv, adding))
 
-    display.show("role", objects.update(cluster, "role", role_id, name, change))
+    display.show("role", objects.update(cluster, "role", role_id, name, change, yes=yes))
 
 
 @app.command("delete")
 def delete(
-    cluster: ClusterAccess, role_id: Id = "", name: Name = "", output: FormatOption = Format.text
+    cluster: ClusterAccess,
+    role_id: Id = "",
+    name: Name = "",
+    output: FormatOption = Format.text,
+    yes: objects.Yes = False,
 ) -> None:
     """Delete a role. Tokens that link it lose its permissions."""
-    objects.delete(cluster, "role", role_id, name, output)
+    objects.delete(cluster, "role", role_id, name, output, yes=yes)
 
 
 @app.command("list")

@@ -82,19 +82,22 @@ def update(
     name: Name,
     rules: Annotated[str | None, _RULES] = None,
     description: Description = None,
+    yes: objects.Yes = False,
     display: Display,
 ) -> None:
     """Change a template. Tokens that link it get the new rules immediately."""
     fields = objects.given(Template=rules and argument_text(rules), Description=description)
-    updated = objects.update(cluster, _KIND, "", name, lambda _, old: old | fields)
+    updated = objects.update(cluster, _KIND, "", name, lambda _, old: old | fields, yes=yes)
     objects.warn_about_rules(_KIND, updated)
     display.show(_KIND, updated)
 
 
 @app.command("delete")
-def delete(cluster: ClusterAccess, name: Name, output: FormatOption = Format.text) -> None:
+def delete(
+    cluster: ClusterAccess, name: Name, output: FormatOption = Format.text, yes: objects.Yes = False
+) -> None:
     """Delete a template. Tokens that link it are denied until it exists again."""
-    objects.delete(cluster, _KIND, "", name, output)
+    objects.delete(cluster, _KIND, "", name, output, yes=yes)
 
 
 @app.command("list")

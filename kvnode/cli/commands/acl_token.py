@@ -128,6 +128,7 @@ def update(
         bool, typer.Option("--merge-service-identities", hidden=True)
     ] = False,
     merge_nodes: Annotated[bool, typer.Option("--merge-node-identities", hidden=True)] = False,
+    yes: objects.Yes = False,
     display: Display,
 ) -> None:
     """Change a token. --policy-name and similar options replace the links of their kind.
@@ -151,7 +152,7 @@ def update(
         token = grants.appended(retained | objects.given(Description=description), links)
         return grants.appended(token, await adding.fields(kv, more_templates))
 
-    display.show("token", objects.update(cluster, "token", accessor, "", change))
+    display.show("token", objects.update(cluster, "token", accessor, "", change, yes=yes))
 
 
 @app.command("clone")
@@ -173,10 +174,13 @@ def clone(
 
 @app.command("delete")
 def delete(
-    cluster: ClusterAccess, accessor: Accessor = "", output: FormatOption = Format.text
+    cluster: ClusterAccess,
+    accessor: Accessor = "",
+    output: FormatOption = Format.text,
+    yes: objects.Yes = False,
 ) -> None:
     """Delete a token, which revokes it immediately."""
-    objects.delete(cluster, "token", accessor, "", output)
+    objects.delete(cluster, "token", accessor, "", output, yes=yes)
 
 
 @app.command("list")

@@ -46,8 +46,10 @@ class NativeCommand:
         """Run the command, and return its exit code."""
         # Consul's own wording for these is on stdout, or absent.
         imitating = IMITATES_CONSUL.set(self._name in (["maint"], ["force-leave"]))
+        never_asks = ["--yes"] if self._name[:1] == ["acl"] and "yes" in self.flags else []
         try:
-            self._root.main([*self._name, *self._translated_words()], prog_name="kvnode")
+            words = [*self._name, *never_asks, *self._translated_words()]
+            self._root.main(words, prog_name="kvnode")
         except SystemExit as stop:
             return int(stop.code or 0)
         finally:

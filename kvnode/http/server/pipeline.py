@@ -11,7 +11,7 @@ from collections.abc import Callable
 from time import perf_counter
 from typing import Final, final
 
-from kvnode.acl.models import Token
+from kvnode.acl.models import ANONYMOUS, Token
 from kvnode.auth.enforcer import AccessControl
 from kvnode.auth.users import identity_of
 from kvnode.errors import KvnodeError, LimitExceeded, Reason
@@ -361,10 +361,11 @@ class Exchange:
 
     def request(self, body: bytes, upload: Upload | None = None) -> Request:
         """Build the input of the route's handler."""
-        head, found, secret = self.head, self.head.found, self._secret
+        head, found, address = self.head, self.head.found, self._client.address
+        secret = ANONYMOUS if found.route.ignores_token else self._secret
         return named(Request, (
             head.method, found.path, head.query, head.headers.fields, body, upload, found.rest, secret,
-            self._pipeline.runner.store_of(secret), self._client.address, found.route.path,
+            self._pipeline.runner.store_of(secret, address), address, found.route.path,
         ))  # fmt: skip
 
     def wants_gzip(self, response: Response) -> bool:

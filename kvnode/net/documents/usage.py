@@ -112,3 +112,35 @@ class ClusterUsageJson(TypedDict):
     Addresses: list[ClusterAddressJson]
     Anonymous: bool
     Truncated: bool
+
+
+class DeniedClientJson(TypedDict):
+    """A token at an address that lacks permissions."""
+
+    Address: str
+    Accessor: str
+    Anonymous: bool
+    Description: str
+    Lacks: list[str]
+    AgeSeconds: int
+    Nodes: list[str]
+
+
+class ObservingMemberJson(TypedDict):
+    """How completely one member knows the clients that lack a permission."""
+
+    Name: str
+    Server: bool
+    Error: str
+    DefaultPolicy: str
+    ObservedSeconds: int
+
+
+class DenialsJson(TypedDict):
+    """The response of ``GET /usage/denials``."""
+
+    SinceSeconds: float
+    Members: list[ObservingMemberJson]
+    Clients: list[DeniedClientJson]
+    Truncated: bool
+    HasOlder: bool

@@ -102,7 +102,7 @@ class AclWrite(NamedTuple):
 def _changed_rows(command: AclWrite, source: RowSource) -> Iterator[AuditRecord]:
     for kind, row_id, document in command.puts:
         yield AuditRecord(
-            "update" if source.get(_raw(kind, row_id)) else "create", kind, row_id, document
+            "update" if source.get(raw_acl_key(kind, row_id)) else "create", kind, row_id, document
         )
     for kind, row_id in command.removals:
         if row := read_acl_row(source.get, kind, row_id):
@@ -124,13 +124,13 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
     if changed > command.as_of:
         return Result(Refused(RULES_CHANGED, changed), index)
     for kind, row_id, document in command.puts:
-        raw = _raw(kind, row_id)
+        raw = raw_acl_key(kind, row_id)
         old = batch.get(raw)
         created = index if old is None else _decode(raw, old).create_index
         batch.put(raw, marked(raw, _HEAD.pack(_VERSION, created, index) + document), old)
         yield
     for kind, row_id in command.removals:
-        raw = _raw(kind, row_id)
+        raw = raw_acl_key(kind, row_id)
         old = batch.get(raw)
         if old is not None:
             batch.remove(raw, old)
@@ -219,7 +219,7 @@ def read_query_index(get: Callable[[bytes], bytes | None]) -> int:
 
 def read_acl_row(get: Callable[[bytes], bytes | None], kind: str, row_id: str) -> AclRow | None:
     """Return the row with this kind and ID, or None."""
-    return find(get, _raw(kind, row_id), _decode)
+    return find(get, raw_acl_key(kind, row_id), _decode)
 
 
 def read_acl_rows(source: RowSource, kind: str, since: str = "") -> Iterator[AclRow]:
@@ -229,7 +229,8 @@ def read_acl_rows(source: RowSource, kind: str, since: str = "") -> Iterator[Acl
         yield _decode(raw, record)
 
 
-def _raw(kind: str, row_id: str) -> bytes:
+def raw_acl_key(kind: str, row_id: str) -> bytes:
+    """Return the key of an ACL row in the engine."""
     return ACL + kind.encode() + b"\0" + row_id.encode()
 
 
@@ -246,5 +247,5 @@ def _decode(raw: bytes, record: bytes) -> AclRow:
 
 def encode_acl_row(row: AclPut, create_index: int, modify_index: int) -> tuple[bytes, bytes]:
     """Return the raw key and the record of a row, for a restore."""
-    raw = _raw(row.kind, row.row_id)
+    raw = raw_acl_key(row.kind, row.row_id)
     return raw, marked(raw, _HEAD.pack(_VERSION, create_index, modify_index) + row.document)

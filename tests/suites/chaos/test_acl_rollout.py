@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import json
+import subprocess
+import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -55,6 +59,14 @@ async def restart_all(cluster: Cluster, writers: Writers, policy: str) -> None:
         await writers.progress()
 
 
+async def denials(node: Node, since: str) -> tuple[int, dict[str, Any]]:
+    """Run ``kvnode acl denials``, and return its exit code and its report."""
+    command = [sys.executable, "-m", "kvnode", "acl", "denials", "-ojson", f"--since={since}"]
+    command += [f"--http-addr={node.url}", f"--token={MANAGEMENT}"]
+    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)
+    return done.returncode, json.loads(done.stdout)
+
+
 async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, flags=LONG_TIMEOUTS) as cluster:
         await cluster.ready()
@@ -63,6 +75,10 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             await restart_all(cluster, writers, "warn")
             warned = cluster.events("access_would_be_refused")
             assert any("key:write on rules/" in event["lacks"] for event in warned)
+            code, report = await denials(cluster.nodes[0], "1h")
+            assert (code, report["Complete"]) == (1, False)
+            ((address, is_anonymous),) = [(c["Address"], c["Anonymous"]) for c in report["Clients"]]
+            assert (address, is_anonymous) == ("127.0.0.1", True)
             policy = await create_acl_object(
                 cluster, cluster.nodes[0], "policy", Name="writers", Rules=RULES
             )
@@ -72,6 +88,11 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
                 )
                 use_token(cluster, str(token["SecretID"]))
                 await writers.progress()
+
+            async def is_ready_for_deny() -> bool:
+                return (await denials(cluster.nodes[1], "2s"))[0] == 0
+
+            await cluster.until(is_ready_for_deny, "no client lacks a permission")
             before = len(cluster.events("access_would_be_refused"))
             await restart_all(cluster, writers, "deny")
             assert len(cluster.events("access_would_be_refused")) == before, "new ACL warnings"

@@ -50,8 +50,9 @@ from kvnode.http.parameters import BLOCKING, FLAG, WRITING, Parameter
 from kvnode.http.route_checks import with_check
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Priority, Route, declare
-from kvnode.http.routes.access import acl_requests
+from kvnode.http.routes.access import acl_requests, denials
 from kvnode.http.routes.access.acl_crud import (
+    CHANGING,
     AclChange,
     AclRows,
     expired_token_rows,
@@ -131,34 +132,45 @@ class AclRoutes:
         acl = "/v1/acl/"
         public = partial(Route, needs=no_permission)
         declared: tuple[Route, ...] = (
-            public("PUT", acl + "bootstrap", self.bootstrap, WRITING, before_restore=True),
+            public(
+                "PUT",
+                acl + "bootstrap",
+                self.bootstrap,
+                WRITING,
+                before_restore=True,
+                ignores_token=True,
+            ),
             public("GET", acl + "replication", _replication, WRITING),
             public("GET", acl + "token/self", self.own_token, BLOCKING, before_restore=True),
             Route("GET", acl + "tokens", self.tokens, (*_TOKEN_FILTERS, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "token", self.create_token, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "token/", self.token, (_EXPANDED, *BLOCKING), needs=ACL_READ),
-            Route("PUT", acl + "token/", self.update_token, WRITING, needs=ACL_WRITE),
-            Route("DELETE", acl + "token/", self.delete_token, WRITING, needs=ACL_WRITE),
+            Route("PUT", acl + "token/", self.update_token, CHANGING, needs=ACL_WRITE),
+            Route("DELETE", acl + "token/", self.delete_token, CHANGING, needs=ACL_WRITE),
             Route("GET", acl + "policies", self.policies, BLOCKING, needs=ACL_READ),
             Route("PUT", acl + "policy", self.write_policy, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "policy/name/", self.policy_named, BLOCKING, needs=ACL_READ),
             Route("GET", acl + "policy/", self.policy, BLOCKING, needs=ACL_READ),
-            Route("PUT", acl + "policy/", self.write_policy, WRITING, needs=ACL_WRITE),
-            Route("DELETE", acl + "policy/", self.delete_policy, WRITING, needs=ACL_WRITE),
+            Route("PUT", acl + "policy/", self.write_policy, CHANGING, needs=ACL_WRITE),
+            Route("DELETE", acl + "policy/", self.delete_policy, CHANGING, needs=ACL_WRITE),
             Route("GET", acl + "roles", self.roles, (_ROLE_FILTER, *BLOCKING), needs=ACL_READ),
             Route("PUT", acl + "role", self.write_role, WRITING, needs=ACL_WRITE),
             Route("GET", acl + "role/name/", self.role_named, BLOCKING, needs=ACL_READ),
             Route("GET", acl + "role/", self.role, BLOCKING, needs=ACL_READ),
-            Route("PUT", acl + "role/", self.write_role, WRITING, needs=ACL_WRITE),
-            Route("DELETE", acl + "role/", self.delete_role, WRITING, needs=ACL_WRITE),
+            Route("PUT", acl + "role/", self.write_role, CHANGING, needs=ACL_WRITE),
+            Route("DELETE", acl + "role/", self.delete_role, CHANGING, needs=ACL_WRITE),
         )
         declared = (
             *declare(declared, priority=Priority.OPERATOR),
             *self._login,
             *TemplateRoutes(self._replica, self._rows).routes(),
         )
+        declared = (
+            *declare(declared, namespaced=True),
+            *denials.routes(self._replica, self._access),
+        )
         check = partial(require_acls, self._access)
-        return declare(tuple([with_check(route, check) for route in declared]), namespaced=True)
+        return tuple([with_check(route, check) for route in declared])
 
     def _agent_json(self) -> dict[str, str]:
         return {
@@ -308,7 +320,7 @@ class AclRoutes:
                 raise ApiError(500, "Changing a tokens SecretID is not permitted")
             return _plan_token(engine, acl_requests.read_token_update(fields, engine, existing))
 
-        return self._rows.change(plan)
+        return self._rows.change(plan, request)
 
     def _clone(self, accessor: str, fields: JsonFields) -> Read:
         secret = str(uuid.uuid4())
@@ -349,7 +361,7 @@ class AclRoutes:
                 )
             return AclChange((), [] if existing is None else rows_of(existing), lambda _: True)
 
-        return self._rows.change(plan)
+        return self._rows.change(plan, request)
 
     # -- policies -------------------------------------------------------------------------------------
 
@@ -408,7 +420,7 @@ class AclRoutes:
                 f"Delete operation not permitted on the builtin {_BUILT_IN_NAMES[row_id]} policy"
             )
             raise ApiError(500, message)
-        return self._rows.remove(Policy, row_id)
+        return self._rows.remove(Policy, row_id, request)
 
     # -- roles ----------------------------------------------------------------------------------------
 
@@ -455,7 +467,7 @@ class AclRoutes:
     def delete_role(self, request: Request) -> Read:
         """Delete a role. Tokens that link it lose its permissions."""
         row_id = acl_requests.require_id(request, "role")
-        return self._rows.remove(Role, row_id)
+        return self._rows.remove(Role, row_id, request)
 
 
 def _replication(_request: Request) -> Response:

@@ -36,6 +36,7 @@ from kvnode.acl.models import (
     put,
 )
 from kvnode.auth.enforcer import AccessControl, enforced
+from kvnode.errors import Reason
 from kvnode.http.listing.json_stream import Document, Items
 from kvnode.http.messages import Response, dump_json, json_response
 from kvnode.http.operations import (
@@ -48,6 +49,7 @@ from kvnode.http.operations import (
     WatchCondition,
     Write,
 )
+from kvnode.http.parameters import FLAG, WRITING, Parameter
 from kvnode.http.query_options import NO_OPTIONS, QueryOptions
 from kvnode.http.route_permissions import ACL_WRITE
 from kvnode.http.routes.access.acl_requests import stamp
@@ -77,6 +79,12 @@ _SLICED_TRIES_MAX: Final = 5
 """After this many conflicts, a change is planned in a single iteration. Otherwise continuous logins
 could prevent an auth method from ever being deleted.
 """
+_KEEP_MANAGEMENT: Final = Parameter(
+    "keep-management", "Fail with 409 if no token could manage the ACLs afterwards.", FLAG
+)
+CHANGING: Final = (*WRITING, _KEEP_MANAGEMENT)
+"""The parameters of a route that can take permissions from a token."""
+_LOCKOUT: Final = "this would leave no token that can manage the ACLs; nothing was changed"
 
 
 class AclChange(NamedTuple):
@@ -186,20 +194,37 @@ class AclRows:
         watch = WatchCondition(watches, ACL_INDEX.encode(), True, has_changed, recheck=True)
         return watch if options.index else None
 
-    def change(self, plan: AclPlan) -> Read:
-        """Plan a change from the current rows and propose it. It is planned again after a conflict."""
+    def change(self, plan: AclPlan, request: Request | None = None) -> Read:
+        """Plan a change from the current rows and propose it. It is planned again after a conflict.
+
+        ``request`` is needed if the route has the parameters ``CHANGING``.
+        """
 
         def propose(*_: object) -> Write:
             engine = self._replica.store.engine
             as_of = self._read_index(engine.get)
             change = plan(engine)
-            return Write(change.command(as_of), change.build_response, retry=self.change(plan))
+            command = self._checked(change.command(as_of), request)
+            return Write(command, change.build_response, retry=self.change(plan, request))
 
         return Read(NO_OPTIONS, propose)
 
-    def remove(self, kind: type[D], row_id: str) -> Read:
+    def _checked(self, command: AclWrite, request: Request | None) -> AclWrite:
+        """Return the command, unless it would lock out a caller that asked to be stopped."""
+        access = enforced(self._access)
+        if (
+            access is not None
+            and request is not None
+            and _KEEP_MANAGEMENT.is_given(request.options)
+            and access.locks_out(request.secret, command)
+        ):
+            raise ApiError(409, _LOCKOUT, reason=Reason.LAST_MANAGEMENT_TOKEN)
+        return command
+
+    def remove(self, kind: type[D], row_id: str, request: Request) -> Read:
         """Delete an object that has no dependent rows, whether or not it exists."""
-        return self.change(lambda _: AclChange((), [(KINDS[kind], row_id)], lambda _: True))
+        removal = AclChange((), [(KINDS[kind], row_id)], lambda _: True)
+        return self.change(lambda _: removal, request)
 
     async def change_in_slices(self, request: Request, plan: SlicedAclPlan) -> Response:
         """Like ``change``, but plan in slices. The request must have ``ACL_WRITE``, checked on every
@@ -224,7 +249,8 @@ class AclRows:
             if change is not None:
                 access = enforced(self._access)
                 write = replica.write if access is None else partial(access.propose, request.caller)
-                result: Result = await wait_for(partial(write, change.command(as_of)))
+                command = self._checked(change.command(as_of), request)
+                result: Result = await wait_for(partial(write, command))
                 if not isinstance(result.value, Refused):
                     return change.build_response(result)
 

@@ -42,6 +42,7 @@ from kvnode.http.route_permissions import ACL_READ, ACL_WRITE, no_permission
 from kvnode.http.router import Route
 from kvnode.http.routes.access import acl_requests
 from kvnode.http.routes.access.acl_crud import (
+    CHANGING,
     AclChange,
     AclRows,
     plan_method_removal,
@@ -85,7 +86,7 @@ class LoginRoutes:
             Route("PUT", method, self.write_method, WRITING, needs=ACL_WRITE),
             Route("GET", method + "/", self.method, BLOCKING, needs=ACL_READ),
             Route("PUT", method + "/", self.write_method, WRITING, needs=ACL_WRITE),
-            Route("DELETE", method + "/", self.delete_method, WRITING, needs=ACL_WRITE),
+            Route("DELETE", method + "/", self.delete_method, CHANGING, needs=ACL_WRITE),
             Route("GET", rule + "s", self.rules, (_OF_METHOD, *BLOCKING), needs=ACL_READ),
             Route("PUT", rule, self.write_rule, WRITING, needs=ACL_WRITE),
             Route("GET", rule + "/", self.rule, BLOCKING, needs=ACL_READ),
@@ -207,7 +208,7 @@ class LoginRoutes:
     def delete_rule(self, request: Request) -> Read:
         """Delete a binding rule. Existing tokens keep their permissions."""
         row_id = acl_requests.require_id(request, "binding rule")
-        return self._rows.remove(BindingRule, row_id)
+        return self._rows.remove(BindingRule, row_id, request)
 
 
 def read_method(fields: JsonFields, engine: RowSource, name_in_path: str) -> AuthMethod:

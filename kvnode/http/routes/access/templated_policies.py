@@ -15,11 +15,12 @@ from kvnode.acl.templates import TEMPLATES
 from kvnode.gocompat.go_text import quote
 from kvnode.http.messages import Response
 from kvnode.http.operations import Read, Request
-from kvnode.http.parameters import BLOCKING, WRITING
+from kvnode.http.parameters import BLOCKING
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE
 from kvnode.http.router import Priority, Route, declare
 from kvnode.http.routes.access import acl_requests
 from kvnode.http.routes.access.acl_crud import (
+    CHANGING,
     AclChange,
     AclRows,
     plan_put,
@@ -46,8 +47,8 @@ class TemplateRoutes:
         """Return the routes that this class handles."""
         named, preview = "/v1/acl/templated-policy/name/", "/v1/acl/templated-policy/preview/"
         writes = (
-            Route("PUT", named, self.write, WRITING),
-            Route("DELETE", named, self.delete, WRITING),
+            Route("PUT", named, self.write, CHANGING),
+            Route("DELETE", named, self.delete, CHANGING),
         )
         return (
             Route("GET", "/v1/acl/templated-policies", self.templates, BLOCKING, needs=ACL_READ),
@@ -108,7 +109,7 @@ class TemplateRoutes:
 
     def delete(self, request: Request) -> Read:
         """Delete a templated policy. Tokens that link it are denied until it exists again."""
-        return self._rows.remove(Template, _own_name(request))
+        return self._rows.remove(Template, _own_name(request), request)
 
 
 def _own_name(request: Request) -> str:
