@@ -222,7 +222,7 @@ def transactions(keys: int, value_bytes: int, at_least: int = 0) -> Iterator[byt
 def put(path: str, content: object) -> bytes:
     """Return a PUT request with a JSON body."""
     body = json.dumps(content).encode()
-    return b"PUT %b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b" % (
+    return b"PUT %b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%b" % (
         *(path.encode(), len(body), body),
     )
 
@@ -258,7 +258,7 @@ def single(method: str, keys: int, value_bytes: int, number: int) -> Iterator[by
     rng = Random(number)
     for _ in range(_OPERATIONS):
         body = rng.randbytes(value_bytes) if method == "PUT" else b""
-        head = f"{method} /v1/kv/big/{rng.randrange(keys):08} HTTP/1.1\r\nHost: x\r\n"
+        head = f"{method} /v1/kv/big/{rng.randrange(keys):08} HTTP/1.1\r\nHost: localhost\r\n"
         yield head.encode() + b"Content-Length: %d\r\n\r\n%b" % (len(body), body)
 
 

@@ -3,7 +3,7 @@
 #
 # Every node needs these settings. Without the last one, a team can release the locks of other teams.
 #
-#   --acl-enabled --acl-default-policy=deny --acl-protect-sessions
+#   --acl-enabled --acl-default-policy=deny
 
 Templates:
   - TemplateName: team

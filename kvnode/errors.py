@@ -81,6 +81,7 @@ class Reason(StrEnum):
     LAST_MANAGEMENT_TOKEN = "last_management_token"
     NOT_FROM_LOGIN = "not_from_login"
     CLIENT_CERTIFICATE_REQUIRED = "client_certificate_required"
+    HOST_NOT_ALLOWED = "host_not_allowed"
     HTTPS_REQUIRED = "https_required"
     UNKNOWN_ROUTE = "unknown_route"
     METHOD_NOT_ALLOWED = "method_not_allowed"

@@ -20,6 +20,7 @@ RELEASES: Final = {
     5: "0.6.0",
     6: "0.7.0",
     7: "0.8.0",
+    8: "0.10.0",
 }
 """The first release that supports each level."""
 
@@ -83,3 +84,8 @@ class Feature(Enum):
 
     SESSION_CREATORS = 7
     CLIENT_LIMITS = 7
+
+    REMOTE_CHECKS = 8
+    """A check records that a caller on another host has registered it."""
+    DENIALS = 8
+    """A member reports the clients that lack a permission."""

@@ -27,7 +27,7 @@ class Restrictions(NamedTuple):
     acl_enabled: bool = False
     acl_default_policy: str = "allow"
     acl_enable_key_list_policy: bool = False
-    acl_protect_sessions: bool = False
+    acl_protect_sessions: bool = True
 
     @staticmethod
     def of(config: Config) -> Restrictions:
@@ -78,7 +78,7 @@ def inherit(config: Config, servers: Iterable[Restrictions]) -> Restrictions:
         any(each.acl_enabled for each in sources),
         max((each.acl_default_policy for each in sources), key=POLICIES.index),
         any(each.acl_enable_key_list_policy for each in sources),
-        any(each.acl_protect_sessions for each in sources),
+        max((each.acl_protect_sessions for each in sources if each.acl_enabled), default=True),
     )
     own: dict[str, Any] = {
         name: value

@@ -30,6 +30,8 @@ class RestoreOptions(NamedTuple):
     """Take over from a running Consul; see ``kvnode.backup.migration``."""
     if_no_keys: bool = False
     """Restore only if the cluster has no keys. ``once`` implies this."""
+    merge_namespaces: bool = False
+    """Accept an archive of Consul Enterprise, although that widens its ACL rules to all data."""
 
     @property
     def requires_no_keys(self) -> bool:

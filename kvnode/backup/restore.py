@@ -24,6 +24,7 @@ from kvnode.backup.report import AclOutcome, ClusterHasKeys, RestoreOptions, Res
 from kvnode.backup.staging import Staging
 from kvnode.catalog.prepared_queries import rows_to_write
 from kvnode.errors import BadRequest, Overloaded
+from kvnode.feature_levels import LEVEL, level_of
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import (
     RULES_CHANGED,
@@ -32,6 +33,7 @@ from kvnode.store.commands.acl import (
     read_acl_index,
     read_acl_row,
 )
+from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.restore import header_row
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.catalog import check_key, encode_record, node_key, service_key
@@ -86,7 +88,8 @@ async def restore(
             skipped=report.skipped + loaded.acls.omissions,
             warnings=report.warnings + loaded.acls.warnings,
         )
-    report = report._replace(warnings=report.warnings + loaded.warnings + warnings)
+    merged = (loaded.namespaces,) if loaded.namespaces else ()
+    report = report._replace(warnings=report.warnings + merged + warnings)
     _log(report, loaded)
     return report
 
@@ -118,7 +121,13 @@ def _plan(
     loaded: LoadedArchive, options: RestoreOptions, omissions: Omissions, view: View
 ) -> _Plan:
     options.require_no_keys(view)
+    if loaded.namespaces and not options.merge_namespaces:
+        raise BadRequest(
+            f"{loaded.namespaces}. Nothing was restored; to merge them anyway, pass --merge-namespaces "
+            "(namespaces=merge)"
+        )
     catalog = select_catalog(view, loaded.catalog, omissions)
+    _require_level(catalog, read_level(view.get))
     records = loaded.acls.records
     if not options.replace_acls:
         if has_rules(view):
@@ -131,6 +140,15 @@ def _plan(
         # Without this row, any client could bootstrap again and get a management token.
         records[record_key(*BOOTSTRAP)] = AclRecord(AclPut(*BOOTSTRAP, b""))
     return _Plan(AclMode.REPLACE, records, catalog)
+
+
+def _require_level(catalog: SelectedCatalog, level: int) -> None:
+    """Reject the records that older members could not read."""
+    if level < LEVEL and any(level_of(check) > level for node in catalog for check in node.checks):
+        raise BadRequest(
+            "the archive has health checks of a newer feature level than the cluster's; nothing was "
+            "restored. Run kvnode operator upgrade finalize first"
+        )
 
 
 def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:

@@ -6,9 +6,10 @@ from ``KINDS``. TTL and script checks store no target, so they are not listed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
+from urllib.parse import urlsplit
 
 from kvnode.store.encoding.catalog import CheckDefinition
 
@@ -83,3 +84,12 @@ def probed_urls(definition: CheckDefinition) -> list[str]:
         for position, kind in _KIND_BY_POSITION
         if definition[position] and kind.type in PROBED_TYPES
     ]
+
+
+def probed_hosts(definition: CheckDefinition) -> Iterator[str]:
+    """Yield the host of each network target, in lowercase. An empty host is the local machine."""
+    for url in probed_urls(definition):
+        try:
+            yield (urlsplit(url.strip()).hostname or "").rstrip(".")
+        except ValueError:  # the probe reports the invalid target
+            continue

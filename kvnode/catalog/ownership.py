@@ -30,15 +30,12 @@ address contains neither.
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Final, NamedTuple
-from urllib.parse import urlsplit
 
 from kvnode.catalog import advice
-from kvnode.catalog.check_kinds import (
-    probed_urls,
-)
+from kvnode.catalog.check_kinds import probed_hosts
 from kvnode.catalog.findings import Finding, Findings
 from kvnode.config import Config
 from kvnode.config.listeners import http_listeners
@@ -188,19 +185,13 @@ class Ownership:
 def reason_to_stay(service: Service | None, checks: Iterable[Check]) -> str:
     """Return why a registration depends on the node that receives it, or an empty string."""
     for check in checks:
-        if check.type == "script" or any(host in _LOCAL_HOSTS for host in _probed_hosts(check)):
+        if check.type == "script" or any(
+            host in _LOCAL_HOSTS for host in probed_hosts(check.definition)
+        ):
             return advice.PROBES_LOCALHOST
     if service is not None and not service.address:
         return advice.NO_ADDRESS
     return ""
-
-
-def _probed_hosts(check: Check) -> Iterator[str]:
-    for url in probed_urls(check.definition):
-        try:
-            yield (urlsplit(url.strip()).hostname or "").rstrip(".")
-        except ValueError:  # the probe reports the invalid target
-            continue
 
 
 def placed_on(node: str, command: Register) -> Register:

@@ -83,6 +83,7 @@ class Snapshots:
         on_report: Callable[[RestoreReport], object] | None = None,
         migrate: bool = False,
         replace_keys: bool = False,
+        merge_namespaces: bool = False,
     ) -> int:
         """Replace keys, sessions, catalog and prepared queries with an archive's; return the new index.
 
@@ -99,6 +100,8 @@ class Snapshots:
             migrate: Take over from a running Consul: replace the ACLs, skip a million indexes, and keep its
                 sessions alive until their holders switch. The cluster must have no keys.
             replace_keys: Allow ``migrate`` to replace the keys of a rehearsal, until the migration is over.
+            merge_namespaces: Accept an archive of Consul Enterprise with namespaces or partitions. Their ACL
+                rules then apply to all data.
         """
         if migrate:
             if once is not None:
@@ -114,6 +117,7 @@ class Snapshots:
                 await callbacks.call(progress, len(data))
 
         options = {"acls": "replace" if replace_acls else None, "bump-index": bump_index or None}
+        options["namespaces"] = "merge" if merge_namespaces else None
         path = _PATH
         if migrate:
             path += "/migrate"

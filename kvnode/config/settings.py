@@ -551,6 +551,18 @@ class Config:
         "every page. Other cross-origin writes from browsers are rejected with 403.",
         form="origin",
     )
+    http_allowed_hosts: tuple[str, ...] = _security(
+        (),
+        "Further name in the Host header that a plain listener on loopback accepts unless ACLs deny by "
+        "default, such as that of a proxy; repeatable. * allows every name, and thus DNS rebinding.",
+        form="authority",
+    )
+    local_checks_from: tuple[str, ...] = _security(
+        (),
+        "Network whose clients may register health checks of this node's loopback and link-local "
+        "addresses, such as 172.17.0.0/16; repeatable. By default only this node's own host may.",
+        form="cidr",
+    )
     http_allow_write_from: tuple[str, ...] = _security(
         (),
         "Network from which HTTP clients may send writes, such as 10.0.0.0/8; repeatable. "
@@ -626,9 +638,9 @@ class Config:
         consul_json=("acl_enable_key_list_policy", "acl.enable_key_list_policy"),
     )
     acl_protect_sessions: bool = _security(
-        False,
+        True,
         "Require write permission on all keys that a session holds to destroy it or to acquire another "
-        "key with it. If off, `session:write` on its node allows destroying it. Set it on every server.",
+        "key with it. If off, `session:write` on its node allows destroying it, as in Consul.",
     )
     acl_unlimited_stale_reads: bool = _security(
         False,

@@ -64,6 +64,7 @@ REASON_DESCRIPTIONS: Final = {
     "the ACLs.",
     Reason.NOT_FROM_LOGIN: "A logout needs a token from a login.",
     Reason.CLIENT_CERTIFICATE_REQUIRED: "The client presented no certificate.",
+    Reason.HOST_NOT_ALLOWED: "The `Host` header names neither the node nor an entry of `http_allowed_hosts`.",
     Reason.HTTPS_REQUIRED: "The client sent plain HTTP to an HTTPS port.",
     Reason.UNKNOWN_ROUTE: "The server does not have the route.",
     Reason.METHOD_NOT_ALLOWED: "The route does not support the method.",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from kvnode.features import Feature
 from kvnode.replica.methods import Audience, PeerMethod
 
 
@@ -89,7 +90,9 @@ class NodeDenials(NamedTuple):
     """The number of clients that lacked a permission only before the query's period."""
 
 
-DENIALS: Final = PeerMethod("denials", Audience.MEMBERS, DenialsQuery, NodeDenials)
+DENIALS: Final = PeerMethod(
+    "denials", Audience.MEMBERS, DenialsQuery, NodeDenials, feature=Feature.DENIALS
+)
 SETTINGS: Final = PeerMethod("settings", Audience.MEMBERS, None, str)
 """The response is a JSON object."""
 USAGE: Final = PeerMethod("usage", Audience.MEMBERS, UsageQuery, NodeUsage)

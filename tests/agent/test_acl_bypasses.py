@@ -54,8 +54,8 @@ def test_peer_port_is_open_unless_a_secret_or_tls_is_required(
 
 def test_members_are_compared_with_this_node() -> None:
     members = [
-        member("same", "deny"),
-        member("stricter", "deny+key-list"),
+        member("same", "deny+sessions"),
+        member("stricter", "deny+key-list+sessions"),
         member("warns", "warn"),
         member("off", "off"),
         member("future", "other"),
@@ -64,11 +64,13 @@ def test_members_are_compared_with_this_node() -> None:
     found = monitor_of(members, **DENY).find()
     assert found.weaker == (("warns", "warn"), ("off", "off"))
     lists = monitor_of(members[:2], **DENY, acl_enable_key_list_policy=True)
-    assert lists.find().weaker == (("same", "deny"),)
-    sessions = monitor_of(members[:1], **DENY, acl_protect_sessions=True)
+    assert lists.find().weaker == (("same", "deny+sessions"),)
+    sessions = monitor_of([member("same", "deny")], **DENY)
     sessions.report_to(conditions := Conditions())
     assert list(conditions.public_messages(Severity.WARNING)) == ["acl_weaker"]
-    assert monitor_of(members[:3], acl_enabled=True).find() == Bypasses()
+    assert (
+        monitor_of(members[:3], acl_enabled=True, acl_protect_sessions=False).find() == Bypasses()
+    )
 
 
 def test_each_finding_is_logged_once() -> None:

@@ -153,7 +153,7 @@ def test_upgraded_agent_that_denies_by_default_waits_for_no_server(tmp_path: Pat
     assert join(tmp_path, "deny", **own, given=tuple(own)).mode is None
     agent = joined(tmp_path, "deny", **own, given=tuple(own))
     restart_alone(agent)
-    assert agent.mode == "deny"
+    assert agent.mode == "deny+sessions"
 
 
 async def test_quarantined_copy_keeps_the_restrictions(tmp_path: Path) -> None:

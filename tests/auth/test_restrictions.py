@@ -30,7 +30,7 @@ ALL = "deny+key-list+sessions"
         ("", ["off", "warn", "allow"], "warn"),
         ("", ["deny", "allow+key-list", "warn+sessions"], ALL),
         ("", ["future+option"], "deny"),
-        ("acl { enabled = true }", ["off"], "allow"),
+        ("acl { enabled = true }", ["off"], "allow+sessions"),
         ("acl { enabled = false }", [ALL], "off"),
         ('acl { default_policy = "allow" }', [ALL], "allow+key-list+sessions"),
         ("acl { enable_key_list_policy = false }", [ALL], "deny+sessions"),

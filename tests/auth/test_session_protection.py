@@ -43,7 +43,7 @@ async def session_with(client, *keys: str) -> str:
 
 
 async def test_session_with_a_foreign_key_can_only_be_renewed(start) -> None:
-    client = await start_with_acls(start, acl_protect_sessions=True)
+    client = await start_with_acls(start)
     secret = await secret_for(client, TEAM % "shop")
     session = await session_with(client, "shop/shared", "vault/leader")
     for path, body in uses(session):
@@ -76,7 +76,7 @@ async def test_unprotected_session_can_be_used(start, is_on, keys) -> None:
     ids=["foreign", "large-foreign", "large-own"],
 )
 async def test_key_that_is_acquired_after_authorization_counts(start, way, rules, key) -> None:
-    client = await start_with_acls(start, acl_protect_sessions=True)
+    client = await start_with_acls(start)
     headers = {
         "X-Consul-Token": await secret_for(client, TEAM % "shop" + rules),
         "Idempotency-Key": "k",

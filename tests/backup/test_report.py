@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
+
+import pytest
 
 from kvnode.acl.builtin import READ_ONLY_ID
 from kvnode.backup.archive import state as kinds
+from kvnode.feature_levels import LEVEL, LEVEL_FLOOR
 from tests.backup.sites import PATH, Site, skipped
 from tests.support.archives import ID, SESSION, archive, key, state
+from tests.support.replicas import ObservedReplica
 
 NODE = {b"Node": b"db", b"Address": b"10.0.0.7"}
 
@@ -75,11 +80,17 @@ async def test_every_unsupported_record_is_named(site: Site) -> None:
     assert (response.body, response.headers["x-kvnode-skipped"]) == (b"", "2")
 
 
-async def test_merged_scopes_are_named_in_a_warning(site: Site) -> None:
+async def test_scopes_are_merged_only_on_request(site: Site) -> None:
     default = key(b"a", Namespace=b"default", Partition=b"default")
     assert not (await site.restore(archive(state([default]))))["Warnings"]
     records = [default, key(b"b", Namespace=b"blue"), service(b"web", Partition=b"eu")]
-    report = await site.restore(archive(state(records)))
+    for path in (PATH, f"{PATH}/migrate?existing-keys=replace"):
+        assert (await site.request("PUT", path, archive(state(records)))).status >= 400
+    assert b"--merge-namespaces" in (await site.request("PUT", PATH, archive(state(records)))).body
+    assert await site.send("GET", "/v1/kv/?keys") == ["a"]
+    report = (
+        await site.request("PUT", f"{PATH}?report&namespaces=merge", archive(state(records)))
+    ).json
     [warning] = report["Warnings"]
     assert "the default namespace of the partition 'eu', the namespace 'blue':" in warning
     assert await site.send("GET", "/v1/kv/?keys") == ["a", "b"]
@@ -112,3 +123,21 @@ async def test_large_records_are_restored(site: Site) -> None:
         assert (await site.request("GET", "/v1/kv/a", secret=f"{number}-")).status == 404
     assert len((await site.send("GET", f"/v1/session/info/{ID}"))[0]["Name"]) == 66_000
     assert max(len(repr(one)) for one in site.node.replica.commands) < 8 << 20
+
+
+@pytest.mark.parametrize("level", [LEVEL, LEVEL_FLOOR])
+async def test_check_from_another_host_is_restored_only_with_its_restriction(start, level) -> None:
+    source = await start(cluster_hosts=("kv",))
+    check = {"HTTP": "http://web.example/", "Interval": "10s"}
+    body = json.dumps({"Name": "web", "Address": "192.0.2.7", "Check": check})
+    await source.request(
+        "PUT", "/v1/agent/service/register", body, headers={"Host": "kv", "Forwarded": "for=x"}
+    )
+    saved = (await source.request("GET", PATH)).body
+    target = await start(replica=ObservedReplica(3, level=level))
+    response = await target.request("PUT", PATH, saved)
+    restored = target.replica.store.catalog().check("_cluster", "service:web")
+    if level == LEVEL:
+        assert restored.definition.is_remote
+    else:
+        assert (b"upgrade finalize" in response.body, restored) == (True, None)

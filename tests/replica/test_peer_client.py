@@ -8,12 +8,13 @@ from unittest.mock import Mock
 import pytest
 
 from kvnode.errors import PeerUnreachable, RemoteProtocolError, Timeout
+from kvnode.feature_levels import LEVEL as NEW
+from kvnode.feature_levels import LEVEL_FLOOR as OLD
 from kvnode.ports import Hello
 from kvnode.raft.types import NodeId
 from kvnode.replica.peer_client import PeerClient, call_address
 from kvnode.replica.probing import IS_PROBING
 from tests.support.cluster import Completion
-from tests.support.next_level import NEW, OLD
 
 PEER = NodeId("n1")
 

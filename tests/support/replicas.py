@@ -34,7 +34,7 @@ class ObservedReplica:
         node_id: str = ME,
         **settings: Any,
     ) -> None:
-        """Start the cluster. ``level`` is the highest one that its nodes support."""
+        """Start the cluster. It is at the feature ``level``, although its nodes support the highest."""
         self.cluster = _start_cluster([node_id, *IDS[1:nodes]], leader, level, settings)
         self.real = self.cluster.machines[0].replica
         self.commands: list[Command] = []
@@ -127,13 +127,12 @@ def _start_cluster(
     )
     for number, node_id in enumerate(ids):
         machine = cluster.add(f"kvnode-{number}")
-        machine.level = level
         machine.address = f"10.0.0.{number + 1}:8300"
         machine.wall_clock = lambda machine=machine: time.time() + machine.clock_error_s
         machine.record = machine.record._replace(node_id=node_id)
     members = tuple(machine.member() for machine in cluster.machines)
     for machine in cluster.machines:
-        machine.belongs(members, min(level, LEVEL))
+        machine.belongs(members, level)
         machine.start()
     cluster.led_by(leader)
     cluster.run(0.3)  # the leader registers the members and starts the history

@@ -50,7 +50,12 @@ class HttpNode(Endpoint):
         self.tls = tls
         self.token = MANAGEMENT if acls else ""
         self._settings = HttpSettings(
-            **{"node_name": "kvnode-0", **(_ACLS if acls else {}), **settings}
+            **{
+                "node_name": "kvnode-0",
+                "http_allowed_hosts": ("*",),
+                **(_ACLS if acls else {}),
+                **settings,
+            }
         )
         context = dict(context or {})
         if tls is not None:

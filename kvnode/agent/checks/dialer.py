@@ -10,8 +10,10 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import Final, TypeVar
 
+from kvnode.catalog import remote_checks
 from kvnode.errors import PeerUnreachable
 from kvnode.net.addresses import Address, parse_address
+from kvnode.net.own_host import is_host_local
 from kvnode.store.encoding.catalog import CheckDefinition
 from kvnode.tls.ssl_context import trusting_context
 from kvnode.transport.resolve import ThreadResolver
@@ -42,13 +44,22 @@ def parse_target(target: str) -> Address:
 
 
 class ProbeDialer:
-    """Opens the connections of all probes. Failures are raised as ``OSError``."""
+    """Opens the connections of all probes. Failures raise ``OSError``, or ``ValueError`` if forbidden."""
 
     def __init__(self) -> None:
         # The event loop's resolver has only a few threads, which names that hang would exhaust.
         self._resolver = ThreadResolver(LOOKUPS_MAX)
         self._contexts: dict[tuple[bool, str], ssl.SSLContext] = {}
         self._loading = asyncio.Lock()
+
+    async def _targets(self, address: Address, definition: CheckDefinition) -> list[Address]:
+        """Return the IP addresses of a host that a check may probe, at least one."""
+        addresses = await self.resolve(address)
+        if definition.is_remote:
+            addresses = [each for each in addresses if not is_host_local(each.host)]
+            if not addresses:
+                raise ValueError(remote_checks.REASON)
+        return addresses
 
     async def resolve(self, address: Address) -> list[Address]:
         """Return the IP addresses of a host, at least one. Results are not cached."""
@@ -83,7 +94,7 @@ class ProbeDialer:
         host = definition.tls_server_name or address.host
         # Certificates and SNI omit the final dot of an absolute name (RFC 6066 §3).
         name = (host.removesuffix(".") or host) if use_tls else None
-        addresses = await self.resolve(address)
+        addresses = await self._targets(address, definition)
         pending_target.set(addresses[0].host)
         reader, writer = await _first_success(
             addresses,
@@ -96,9 +107,10 @@ class ProbeDialer:
         finally:
             writer.transport.abort()  # a TLS shutdown would hold the socket until the server responds
 
-    async def send_datagram(self, target: str) -> None:
+    async def send_datagram(self, definition: CheckDefinition) -> None:
         """Send an empty UDP datagram and wait for a response. Raises ``OSError`` if the port is closed."""
-        await _first_success(await self.resolve(parse_target(target)), _exchange_datagram, None)
+        addresses = await self._targets(parse_target(definition.udp), definition)
+        await _first_success(addresses, _exchange_datagram, None)
 
 
 async def _first_success(

@@ -123,7 +123,7 @@ class Prober:
 
             return await (check_grpc if check.type == "grpc" else ping)(dialer, definition)
         if check.type == "udp":
-            await dialer.send_datagram(definition.udp)
+            await dialer.send_datagram(definition)
         else:
             address = parse_target(definition.tcp)
             async with dialer.connect(address, definition, use_tls=definition.tcp_use_tls):

@@ -194,7 +194,12 @@ def _check_fields(check: Check) -> Fields:
         b"Type": check.type,
         b"Definition": {name: values[field] for name, field in _DEFINITION_FIELDS.items()},
         **_own_fields(
-            {b"Local": check.is_local, b"SharedID": check.shared_id, b"Source": check.source}
+            {
+                b"Local": check.is_local,
+                b"SharedID": check.shared_id,
+                b"Source": check.source,
+                b"Remote": check.definition.is_remote,
+            }
         ),
         **indexes(check),
     }
@@ -423,7 +428,9 @@ def _check(fields: Fields, node: str) -> Check:
         text(fields, b"ServiceName"),
         text_list(fields, b"ServiceTags"),
         type=text(fields, b"Type"),
-        definition=_definition(_map_field(fields, b"Definition")),
+        definition=_definition(_map_field(fields, b"Definition"))._replace(
+            is_remote=b"Remote" in extra(fields)
+        ),
         is_local=b"Local" in extra(fields),
         create_index=create_index,
         modify_index=modify_index,

@@ -107,7 +107,8 @@ class LoadedArchive(NamedTuple):
     queries: Table[PreparedQuery]
     quotas: tuple[Quota, ...] = ()
     client_limits: tuple[ClientLimit, ...] = ()
-    warnings: tuple[str, ...] = ()
+    namespaces: str = ""
+    """The effect of merging its namespaces and partitions, or empty if it has only the default ones."""
 
 
 def load(state: IO[bytes], index: int = 0, scratch: ScratchRows | None = None) -> LoadedArchive:
@@ -154,7 +155,7 @@ def _load(state: IO[bytes], index: int, scratch: ScratchRows) -> LoadedArchive:
         queries,
         archived_quotas(reader.header, KEY_BYTES_MAX),
         archived_client_limits(reader.header),
-        first_pass.warnings(),
+        first_pass.namespaces(),
     )
 
 
@@ -219,14 +220,14 @@ class _FirstPass:
         else:
             self.acls.add(kind, fields)
 
-    def warnings(self) -> tuple[str, ...]:
-        """Return a warning if the archive has namespaces or partitions."""
+    def namespaces(self) -> str:
+        """Return ``LoadedArchive.namespaces``."""
         if not (warning := self._scopes.warning()):
-            return ()
+            return ""
         effects = (
             "their ACL rules apply to all data, and catalog entries with the same name are merged"
         )
-        return (f"{warning}: {effects}",)
+        return f"{warning}: {effects}"
 
     def _skip(self, kind: int) -> None:
         if kind == records.TOMBSTONE:

@@ -341,6 +341,14 @@ def restore(
             help="Allow --migrate to replace the keys of a rehearsal, until kvnode migrate finish.",
         ),
     ] = False,
+    merge_namespaces: Annotated[
+        bool,
+        typer.Option(
+            "--merge-namespaces",
+            help="Accept an archive of Consul Enterprise with namespaces or partitions. Their ACL rules "
+            "then apply to all data.",
+        ),
+    ] = False,
     allow_skipped: Annotated[
         bool,
         typer.Option("--allow-skipped", help="Exit with 0 instead of 3 if records were skipped."),
@@ -379,6 +387,7 @@ def restore(
                     on_report=reports.append,
                     migrate=migrate,
                     replace_keys=replace_keys,
+                    merge_namespaces=merge_namespaces,
                 )
             )
     (report,) = reports

@@ -81,6 +81,7 @@ class ParsedHeaders:
         self.is_chunked: Final = _TRANSFER_ENCODING in fields
         self.is_plain: Final = not self.is_chunked and _EXPECT not in fields
         """Whether a body of known length follows without an interim response."""
+        self.host: Final = fields.get(_HOST, "")
         self.is_from_browser: Final = _ORIGIN in fields or _SITE in fields
         self.is_conditional: Final = IF_MATCH in fields or IF_NONE_MATCH in fields
         self.is_form: Final = fields.get(_CONTENT_TYPE, "").startswith("multipart/form-data")

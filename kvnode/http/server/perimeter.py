@@ -9,6 +9,7 @@ from typing import Final
 from kvnode.config import Config
 from kvnode.http.router import RouteMatch
 from kvnode.net.api_error import ApiError
+from kvnode.net.own_host import parse_ip
 
 UI_HEADER: Final = "X-Kvnode-UI"
 """Sent by the web UI. A page of another origin cannot set it without a CORS preflight."""
@@ -65,11 +66,9 @@ class Perimeter:
         if not self._writers:
             return True
         try:
-            client = ipaddress.ip_address(address)
+            client = parse_ip(address)
         except ValueError:
             return False
-        # A dual-stack socket reports an IPv4 client as ::ffff:10.0.0.1.
-        client = getattr(client, "ipv4_mapped", None) or client
         return any(client in network for network in self._writers)
 
     def _allows(self, origin: str) -> bool:

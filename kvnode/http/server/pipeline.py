@@ -29,6 +29,7 @@ from kvnode.http.runner import Runner
 from kvnode.http.server.access_log import CLIENT_CLOSED, AccessLog
 from kvnode.http.server.compression import Compressor, accepts_gzip
 from kvnode.http.server.headers import RequestHead, is_blocking
+from kvnode.http.server.host_names import HostNames
 from kvnode.http.server.perimeter import Perimeter
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.server.throttle import Delay, Throttle
@@ -67,6 +68,12 @@ _NO_CERTIFICATE: Final = Response(
     TEXT_TYPE + error_head(ErrorCode.PERMISSION_DENIED, Reason.CLIENT_CERTIFICATE_REQUIRED),
     b"a client certificate is required (signed by a CA in --tls-ca-file); nothing was stored\n",
 )
+_UNKNOWN_HOST: Final = Response(
+    403,
+    TEXT_TYPE + error_head(ErrorCode.PERMISSION_DENIED, Reason.HOST_NOT_ALLOWED),
+    b"the Host header does not name this node, as after DNS rebinding; nothing was stored. To allow the "
+    b"name, add it to http_allowed_hosts\n",
+)
 
 
 @final
@@ -95,11 +102,20 @@ class Pipeline:
         self.replica: Final = replica
         self.compressor: Final = Compressor(admission_control)
         self.perimeter: Final = Perimeter(settings)
+        self.host_names: Final = HostNames(settings)
         self.is_restricted: Final = not self.perimeter.is_default
         self.closing = False
         """True during a shutdown. Each connection then closes after its next response."""
         self._value_bytes_max = settings.value_bytes_max
         self._txn_bytes_max = settings.txn_bytes_max
+
+    def accepts_host(self, head: RequestHead) -> bool:
+        """Whether a request names this node, or a web page could gain nothing by sending it."""
+        return (
+            self.host_names.accepts(head.headers.host)
+            or head.found.priority is Priority.PROBE
+            or (self.access is not None and self.access.denies)
+        )
 
     def body_bytes_max(self, route: Route) -> int:
         """Return the size limit of a body that is held in memory."""
@@ -116,6 +132,8 @@ class Client:
         self.address = ""
         self.lacks_certificate = False
         """True if the node requires a client certificate, and the client presented none."""
+        self.needs_known_host = False
+        """True on a plain connection to a listener on loopback; see ``host_names``."""
         self.host = self.user = _NOBODY
         """The usage of the address, and of the user."""
         self._secret = ""
@@ -244,6 +262,8 @@ class Exchange:
             self.rejection, self._label = error_response(overload, head), OVERLOAD
         elif client.lacks_certificate and head.found.priority is not Priority.PROBE:
             self.rejection, self._label = _NO_CERTIFICATE, "no_certificate"
+        elif client.needs_known_host and not pipeline.accepts_host(head):
+            self.rejection, self._label = _UNKNOWN_HOST, "unknown_host"
         admission.enter()
         self._user.requests += 1
         self._count_usage(WRITES if head.method in _WRITES else READS, 1)

@@ -128,6 +128,7 @@ class Service(NamedTuple):
     h2ping_use_tls=Feature.MORE_CHECK_TYPES,
     alias_node=Feature.MORE_CHECK_TYPES,
     alias_service=Feature.MORE_CHECK_TYPES,
+    is_remote=Feature.REMOTE_CHECKS,
 )
 class CheckDefinition(NamedTuple):
     """The target and schedule of a health check. All defaults mean that the status is updated
@@ -169,6 +170,8 @@ class CheckDefinition(NamedTuple):
     """The node whose health an alias check follows. Empty means the check's own node."""
     alias_service: Name = ""
     """The ID of the service that an alias check follows. Empty means only the node."""
+    is_remote: bool = False
+    """True if another host registered the check. It then may not probe loopback or link-local addresses."""
 
 
 @since(shared_id=Feature.SHARED_IDS, source=Feature.SHARED_IDS)

@@ -69,7 +69,7 @@ def hold_a_write(node: Any) -> socket.socket:
     address = node.url.removeprefix("http://")
     host, _, port = address.partition(":")
     connection = socket.create_connection((host, int(port)), timeout=HANG_S)
-    connection.sendall(b"PUT /v1/kv/k HTTP/1.1\r\nHost: n\r\nContent-Length: 4\r\n\r\nhalf")
+    connection.sendall(b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4\r\n\r\nhalf")
     # The request for the metrics is in progress too.
     several = re.compile(r"^kvnode_http_requests_in_progress (?![01]\b)", re.MULTILINE)
     block_until(lambda: several.search(fetch(f"http://{address}/metrics")), "a pending request")

@@ -8,6 +8,8 @@ import pytest
 
 from kvnode import feature_levels
 from kvnode.errors import LevelTooLow
+from kvnode.feature_levels import LEVEL as NEW
+from kvnode.feature_levels import LEVEL_FLOOR as OLD
 from kvnode.features import Feature
 from kvnode.replica import codec
 from kvnode.replica.requests import dispatcher, forwarding
@@ -16,11 +18,8 @@ from kvnode.store.commands.kv import KvDelete
 from kvnode.store.commands.restore import RestoreFinish, RestorePiece
 from kvnode.store.snapshot import encode_rows
 from tests.support.cluster import Completion, Machine, SimulatedCluster
-from tests.support.next_level import NEW, OLD, next_level
 
-__all__ = ["next_level"]
-
-pytestmark = [pytest.mark.slow, pytest.mark.interpreted, pytest.mark.usefixtures("next_level")]
+pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
 AFTER_S = 30.0
 RESTORE = "7a0e3f62-0c4d-4a44-8e0e-5d6f3f1f0a77"
@@ -87,7 +86,7 @@ def test_one_old_member_keeps_the_cluster_at_the_old_level() -> None:
         completion = finalize(machine)
         found.until(lambda a=completion: a.calls)
         assert isinstance(completion.error, LevelTooLow)
-        assert "9.9.9 or newer on all members: n2 runs kvnode 0.8.0" in str(completion.error)
+        assert "0.10.0 or newer on all members: n2 runs kvnode 0.8.0" in str(completion.error)
     assert appended(found) == before, "nothing was appended"
     for machine in found.machines[:2]:
         status = waits_for(found, machine)
@@ -144,7 +143,7 @@ def test_old_node_cannot_join_and_the_error_names_both_versions() -> None:
         found.run(10)
         reason = new.replica.status().reason
         assert f"{new.name} runs kvnode 0.8.0" in reason
-        assert "its peers need 9.9.9 or newer: start that version there" in reason
+        assert "its peers need 0.10.0 or newer: start that version there" in reason
         assert new.replica.raft.log.last_index == 0
         assert len(found.machines[0].replica.raft.membership.members) == 3
         replace(new, NEW)

@@ -38,7 +38,7 @@ async def test_a_600_kib_value_is_413_on_both_routes(kv: Kv) -> None:
 async def test_chunks_count_against_the_limit(kv: Kv) -> None:
     """Consul did not limit chunked bodies (CVE-2025-11374)."""
     reader, writer = await kv.wire.connect()
-    head = f"PUT {kv.path('a')} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+    head = f"PUT {kv.path('a')} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
     chunk = b"%x\r\n%b\r\n" % (64 * KIB, b"x" * 64 * KIB)
     writer.write(head.encode())
     for _ in range(10):
@@ -70,7 +70,7 @@ async def test_keys_up_to_4_kib(kv: Kv) -> None:
 
 async def test_overlong_url_is_rejected(wire: Wire) -> None:
     reader, writer = await wire.connect()
-    writer.write(b"GET /v1/kv/" + b"a" * 70_000 + b" HTTP/1.1\r\nHost: x\r\n\r\n")
+    writer.write(b"GET /v1/kv/" + b"a" * 70_000 + b" HTTP/1.1\r\nHost: localhost\r\n\r\n")
     assert (await read_response(reader)).status in {400, 414}
     writer.close()
 
@@ -124,7 +124,7 @@ async def test_every_combination_of_parameters_gets_a_response(kv: Kv) -> None:
 )
 async def test_unusual_request_targets_get_a_response(wire: Wire, target: bytes) -> None:
     reader, writer = await wire.connect()
-    writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+    writer.write(b"GET " + target + b" HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
     response = await asyncio.wait_for(read_response(reader), 5)
     assert response.status in {200, 301, 400, 404}, response
     writer.close()

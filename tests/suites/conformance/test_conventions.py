@@ -182,9 +182,9 @@ async def test_half_closed_client_gets_its_response(
 ) -> None:
     reader, writer = await wire.connect()
     if kept:
-        writer.write(b"GET /v1/status/peers HTTP/1.1\r\nHost: h\r\n\r\n")
+        writer.write(b"GET /v1/status/peers HTTP/1.1\r\nHost: localhost\r\n\r\n")
         await read_response(reader)
-    head = f"{method} {target} HTTP/1.1\r\nHost: h\r\nContent-Length: {len(body)}\r\n\r\n"
+    head = f"{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n"
     writer.write(head.encode() + body)
     writer.write_eof()
     response = await asyncio.wait_for(read_response(reader), 10)

@@ -224,7 +224,7 @@ async def test_a_chunked_body_is_read(node: Target, sessions: Sessions) -> None:
     """Consul ignores a chunked body here."""
     reader, writer = await sessions.wire.connect()
     writer.write(
-        b"PUT /v1/session/create HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
+        b"PUT /v1/session/create HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
         b'8\r\n{"Name":\r\n9\r\n"chunked"\r\n1\r\n}\r\n0\r\n\r\n'
     )
     head = await reader.readuntil(b"\r\n\r\n")

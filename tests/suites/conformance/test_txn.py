@@ -476,7 +476,9 @@ async def test_oversized_body_is_rejected(wire: Wire, txn: Txn, chunked: bool) -
     length = len(body)
     if chunked:
         reader, writer = await wire.connect()
-        writer.write(b"PUT /v1/txn HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n")
+        writer.write(
+            b"PUT /v1/txn HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+        )
         writer.write(b"%x\r\n%b\r\n0\r\n\r\n" % (length, body))
         response = await read_response(reader)
     else:

@@ -58,7 +58,6 @@ def settings(volume_bytes: int) -> dict[str, Any]:
         "bootstrap_expect": len(SERVERS),
         "acl_enabled": True,
         "acl_default_policy": "deny",
-        "acl_protect_sessions": True,
         "acl_initial_management": MANAGEMENT_TOKEN,
         "dns_port": DNS_PORT,
         "history_entries_max": history_entries(volume_bytes),

@@ -31,9 +31,13 @@ async def flood(nodes: list[Node], prefix: str, writes: int, connections: int) -
         reader, writer = await asyncio.open_connection(node.host, node.http_port)
         with closing(writer):
             while batch := list(itertools.islice(keys, 3)):
-                rest = f"HTTP/1.1\r\nHost: x\r\nContent-Length: {len(_VALUE)}\r\n\r\n{_VALUE}"
+                rest = (
+                    f"HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(_VALUE)}\r\n\r\n{_VALUE}"
+                )
                 puts = "".join(f"PUT /v1/kv/{key} {rest}" for key in batch)
-                writer.write(f"GET /v1/kv/nothing HTTP/1.1\r\nHost: x\r\n\r\n{puts}".encode())
+                writer.write(
+                    f"GET /v1/kv/nothing HTTP/1.1\r\nHost: localhost\r\n\r\n{puts}".encode()
+                )
                 assert (await read_response(reader)).status in {404, 500}
                 for key in batch:
                     response = await read_response(reader)

@@ -38,7 +38,9 @@ def rss_mib(node: Node) -> int:
 async def probe(node: Node, path: str) -> int:
     reader, writer = await asyncio.open_connection(node.host, node.http_port)
     try:
-        writer.write(f"GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n".encode())
+        writer.write(
+            f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode()
+        )
         return int((await reader.readline()).split()[1])
     finally:
         writer.close()

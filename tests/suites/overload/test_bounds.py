@@ -28,7 +28,7 @@ def silent(node: HttpNode, requests: bytes) -> socket.socket:
 
 
 def get(path: str, extra: str = "") -> bytes:
-    return f"GET {path} HTTP/1.1\r\nHost: x\r\n{extra}\r\n".encode()
+    return f"GET {path} HTTP/1.1\r\nHost: localhost\r\n{extra}\r\n".encode()
 
 
 async def store_value(node: HttpNode) -> None:
@@ -93,7 +93,7 @@ async def test_slow_headers_time_out(
     )
     node = await start(receive_timeout_s=0.3)
     reader, writer = await node.connect()
-    writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")
+    writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n")
 
     async def drip() -> None:
         while True:
@@ -130,7 +130,7 @@ async def test_oversized_headers_are_rejected(start: Start) -> None:
     """The total size is limited, in addition to the length and number of lines."""
     node = await start(header_bytes_max=4000, url_bytes_max=1000)
     reader, writer = await node.connect()
-    writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n")
+    writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n")
     writer.write((b"X-A: " + b"v" * 900 + b"\r\n") * 8)
     response = await asyncio.wait_for(reader.readuntil(b"\r\n"), 5)
     assert response.startswith((b"HTTP/1.1 431 ", b"HTTP/1.1 400 ")), response

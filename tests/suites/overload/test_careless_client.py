@@ -76,7 +76,7 @@ class User:
         sock, loop = sockets.enter_context(socket.socket()), asyncio.get_running_loop()
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         sock.setblocking(False)
-        request = f"GET {path} HTTP/1.1\r\nHost: x\r\nX-Consul-Token: {self.secret}\r\n\r\n"
+        request = f"GET {path} HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {self.secret}\r\n\r\n"
         with suppress(ConnectionError):
             await loop.sock_connect(sock, (self.node.host, self.node.http_port))
             await loop.sock_sendall(sock, request.encode())

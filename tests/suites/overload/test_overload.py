@@ -92,14 +92,14 @@ class Crowd:
         self.silent: list[socket.socket] = []
 
     async def gather(self) -> None:
-        lean = b"GET /v1/kv/a HTTP/1.1\r\nHost: x\r\n"
-        full = b"GET /v1/status/leader HTTP/1.1\r\nHost: x\r\n"
+        lean = b"GET /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n"
+        full = b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\n"
         for number in range(2000):
             self.idle.append(self._connect(b""))
             if number < 300:
                 self.dripping.append(self._connect(lean if number % 2 else full))
             if number < 200:
-                big = f"GET /v1/kv/big/{number % 4}?raw HTTP/1.1\r\nHost: x\r\n"
+                big = f"GET /v1/kv/big/{number % 4}?raw HTTP/1.1\r\nHost: localhost\r\n"
                 odd = "Upgrade: odd\r\n" if number % 2 else ""
                 self.silent.append(self._connect((big + odd + "\r\n").encode() * 16, small=True))
             if number % 50 == 0:

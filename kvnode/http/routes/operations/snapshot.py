@@ -96,6 +96,11 @@ _KEYS: Final = Parameter(
     "`replace`: replace the keys of an unfinished migration. Otherwise existing keys cause a 409.",
     {"type": "string", "enum": ["replace"]},
 )
+_NAMESPACES: Final = Parameter(
+    "namespaces",
+    "`merge`: accept an archive with namespaces or partitions, whose ACL rules then apply to all data.",
+    {"type": "string", "enum": ["merge"]},
+)
 _REPORT: Final = Parameter(
     "report", "Respond with a JSON report that names everything that was skipped.", FLAG
 )
@@ -139,9 +144,16 @@ class SnapshotRoutes:
         routes = (
             Route("GET", path, self.save, reads, is_recovery=True),
             Route("PUT", path + "/confirm", self.confirm, (DC,)),
-            upload("PUT", path, self.restore, (_ONCE, _ACLS, _BUMP_INDEX, _REPORT, DC)),
+            upload(
+                "PUT", path, self.restore, (_ONCE, _ACLS, _NAMESPACES, _BUMP_INDEX, _REPORT, DC)
+            ),
             # Consul would ignore a parameter, and run a plain restore.
-            upload("PUT", path + "/migrate", self.migrate, (_KEYS, _BUMP_INDEX, _REPORT, DC)),
+            upload(
+                "PUT",
+                path + "/migrate",
+                self.migrate,
+                (_KEYS, _NAMESPACES, _BUMP_INDEX, _REPORT, DC),
+            ),
         )
         return declare(routes, needs=ACL_WRITE, group=Group.OPERATIONS)
 
@@ -272,7 +284,7 @@ class SnapshotRoutes:
     async def restore(self, request: Request) -> Response:
         """Replace the state of the cluster with the content of an archive."""
         query = request.options.validated()
-        options = RestoreOptions(_ONCE.text(query), _is_replace(_ACLS, query), _bump_index(query))
+        options = RestoreOptions(_ONCE.text(query), _is_chosen(_ACLS, query), _bump_index(query))
         return await self._restore(request, options)
 
     async def migrate(self, request: Request) -> Response:
@@ -281,11 +293,12 @@ class SnapshotRoutes:
         options = RestoreOptions(
             bump_index=_bump_index(query),
             is_migration=True,
-            if_no_keys=not _is_replace(_KEYS, query),
+            if_no_keys=not _is_chosen(_KEYS, query),
         )
         return await self._restore(request, options)
 
     async def _restore(self, request: Request, options: RestoreOptions) -> Response:
+        options = options._replace(merge_namespaces=_is_chosen(_NAMESPACES, request.options))
         self._require_leader()
         upload = request.upload
         assert upload is not None, "the route has upload=True"
@@ -344,10 +357,10 @@ class SnapshotRoutes:
         return await _in_thread(work, stop)
 
 
-def _is_replace(parameter: Parameter, options: QueryOptions) -> bool:
-    value = parameter.text(options)
-    if value not in (None, "replace"):
-        raise ApiError(400, f'Invalid {parameter.name}: the only value is "replace"')
+def _is_chosen(parameter: Parameter, options: QueryOptions) -> bool:
+    value, (choice,) = parameter.text(options), parameter.schema["enum"]
+    if value not in (None, choice):
+        raise ApiError(400, f'Invalid {parameter.name}: the only value is "{choice}"')
     return value is not None
 
 

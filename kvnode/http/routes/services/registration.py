@@ -23,8 +23,10 @@ from kvnode.catalog import advice
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.local_health import LocalHealth
 from kvnode.catalog.ownership import Addressee, placed_on, reason_to_stay
+from kvnode.catalog.remote_checks import RemoteChecks
 from kvnode.catalog.targets import Target
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
+from kvnode.feature_levels import LEVEL
 from kvnode.gocompat.go_text import FALSE, TRUE, quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.errors import error_response
@@ -104,6 +106,7 @@ class RegistrationRoutes:
         self._node = settings.node_name
         self._datacenter = settings.datacenter
         self._direct_clients = settings.direct_clients
+        self._remote_checks = RemoteChecks(settings.local_checks_from)
 
     def routes(self) -> tuple[Route, ...]:
         """Return the registration routes."""
@@ -173,6 +176,7 @@ class RegistrationRoutes:
         replace = _REPLACE.text(request.options)
         replaces = replace is not None and (replace in TRUE or not replace)
         command = bodies.agent_service(request.body, self._node, replace_checks=replaces)
+        command = self._restricted(request, command)
         check_names(command)
         scope = self._agent.scope(request)
         service = command.service
@@ -182,6 +186,11 @@ class RegistrationRoutes:
         if scope.addressee is Addressee.NODE:
             self._agent.ownership.keep(service.service_id)
         return self._agent.write(command)
+
+    def _restricted(self, request: Request, command: Register) -> Register:
+        # A node that has no data yet knows no level, and must not take it to be low.
+        level = self._replica.store.level() or LEVEL
+        return self._remote_checks.restricted(command, request.address, request.headers, level)
 
     def _register_for_cluster(self, request: Request, command: Register, service: Service) -> Write:
         sender = self._agent.sender(request)
@@ -222,7 +231,7 @@ class RegistrationRoutes:
 
     def register_check(self, request: Request) -> Write | Read:
         """Register a check of this node, or of a service."""
-        command = bodies.agent_check(request.body, self._node)
+        command = self._restricted(request, bodies.agent_check(request.body, self._node))
         check = command.checks[0]
         target = self._agent.target(request, Service, check.service_id)
         if target.scope.is_cluster:

@@ -124,7 +124,10 @@ class FastPathConnection(ExchangeOwner):
         self.deadline = context.time() + context.settings.idle_timeout_s
         admission = context.admission_control
         self._transport.set_write_buffer_limits(high=_WRITE_HIGH_BYTES)
-        if context.settings.tls_verify_clients and transport.get_extra_info("ssl_object"):
+        if transport.get_extra_info("ssl_object") is None:
+            local = transport.get_extra_info("sockname") or ("",)
+            self.client.needs_known_host = context.pipeline.host_names.guards(local[0])
+        elif context.settings.tls_verify_clients:
             self.client.lacks_certificate = not transport.get_extra_info("peercert")
         if admission.is_full:
             self._refusal = Overloaded(f"{admission.connections_max} connections are open")

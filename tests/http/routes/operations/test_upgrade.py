@@ -7,20 +7,17 @@ import asyncio
 import pytest
 
 from kvnode.errors import LevelTooLow
-from tests.support.next_level import NEW, OLD, next_level
+from kvnode.feature_levels import LEVEL as NEW
+from kvnode.feature_levels import LEVEL_FLOOR as OLD
 from tests.support.replicas import ObservedReplica
 from tests.support.server import HttpNode, Start
 
-__all__ = ["next_level"]
-
-pytestmark = pytest.mark.interpreted
-
-TOO_OLD = "this needs kvnode 9.9.9 or newer on all members: kvnode-1 runs kvnode 0.8.0"
+TOO_OLD = "this needs kvnode 0.10.0 or newer on all members: kvnode-1 runs kvnode 0.8.0"
 
 
 @pytest.fixture
-async def node(start: Start, next_level: None) -> HttpNode:
-    return await start(replica=ObservedReplica(3, level=NEW, finalize_after_s=90))
+async def node(start: Start) -> HttpNode:
+    return await start(replica=ObservedReplica(3, level=OLD, finalize_after_s=90))
 
 
 async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
@@ -31,7 +28,7 @@ async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
         members=tuple(
             member._replace(version=version, level=level)
             for member, version, level in zip(
-                node.replica.status().members, ("9.9.9", "0.8.0"), (NEW, OLD), strict=False
+                node.replica.status().members, ("0.10.0", "0.8.0"), (NEW, OLD), strict=False
             )
         )
     )
@@ -44,7 +41,7 @@ async def test_status_reports_what_blocks_the_upgrade(node: HttpNode) -> None:
         "remaining_s": None,
     }
     assert [(one["name"], one["version"], one["level"]) for one in members] == [
-        ("kvnode-0", "9.9.9", NEW),
+        ("kvnode-0", "0.10.0", NEW),
         ("kvnode-1", "0.8.0", OLD),
     ]
 
