@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from kvnode.config import SETTINGS, Config
+from kvnode.config.protections import has_peer_tls, is_loopback
 from kvnode.embedded.process import FROZEN_AFTER_S
 from kvnode.embedded.settings import NodeSettings, node_settings
 from kvnode.errors import SettingError
@@ -65,32 +66,48 @@ def configure(kwargs: Mapping[str, Any]) -> None:
 
 
 def settings_of(address: str, cluster: list[str]) -> NodeSettings:
-    """Return the settings of the node with this address."""
+    """Return the settings of the node with this address.
+
+    Raises:
+        SettingError: A setting is invalid, or the program asks for encryption that it would not get.
+    """
     own = parse_address(address)
     settings = {name: value for name, value in vars(config).items() if name in SETTINGS}
     settings.setdefault("data_dir", Path(config.log_path, f"{own.host}_{own.port}.kvnode"))
-    found = node_settings(address, cluster, settings, dict(os.environ))
+    secret = b""
     if config.secret_key:
-        secure = _secure_settings(found.loaded.config) | settings
-        found = node_settings(address, cluster, secure, found.environ)
-    wants_encryption = (config.secret_key or config.cryptor) and config.cryptor is not DummyCryptor
-    if wants_encryption and not found.loaded.config.tls_cert_file:
-        logger.warning("traffic between nodes is not encrypted; configure tls_cert_file")
+        secret = hashlib.sha256(os.fsencode(config.salt) + os.fsencode(config.secret_key)).digest()
+        settings.setdefault("peer_secret", secret.hex())
+    found = node_settings(address, cluster, settings, dict(os.environ))
+    _check_encryption(found.loaded.config)
+    if secret:
+        settings = _acl_settings(found.loaded.config, secret) | settings
+        found = node_settings(address, cluster, settings, found.environ)
     return found
 
 
-def _secure_settings(given: Config) -> dict[str, Any]:
-    """Return the settings that close both ports to anyone without ``secret_key``."""
-    secret = hashlib.sha256(os.fsencode(config.salt) + os.fsencode(config.secret_key))
-    settings = {"peer_secret": secret.hexdigest()}
+def _check_encryption(given: Config) -> None:
+    """Reject plain text between hosts where raftos would encrypt."""
+    wants_encryption = (config.secret_key or config.cryptor) and config.cryptor is not DummyCryptor
+    if wants_encryption and not has_peer_tls(given) and not is_loopback(given.bind):
+        raise SettingError(
+            f"{'secret_key' if config.secret_key else 'cryptor'}: kvnode encrypts the traffic between nodes "
+            "only with TLS. Configure tls_cert_file, tls_key_file and tls_ca_file (`kvnode tls` creates "
+            "them), and leave tls_peers at require. Or accept plain text by setting cryptor to "
+            "raftos.cryptors.DummyCryptor; secret_key then still authenticates the nodes"
+        )
+
+
+def _acl_settings(given: Config, secret: bytes) -> dict[str, Any]:
+    """Return the settings that close the HTTP port to anyone without ``secret_key``."""
     if given.acl_enabled:
-        return settings
+        return {}
     # The application has published a port for other clients.
     if given.http_port or given.tls_port >= 0 or given.dns_port >= 0:
         logger.warning("secret_key does not protect the HTTP port; configure acl_enabled")
-        return settings
-    token = uuid.UUID(bytes=hmac.digest(secret.digest(), b"management token", "sha256")[:16])
-    return settings | {
+        return {}
+    token = uuid.UUID(bytes=hmac.digest(secret, b"management token", "sha256")[:16])
+    return {
         "acl_enabled": True,
         "acl_default_policy": "deny",
         "acl_initial_management": token,

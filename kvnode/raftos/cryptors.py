@@ -13,7 +13,7 @@ class BaseCryptor:
 
 
 class Cryptor(BaseCryptor):
-    """Requests encryption, which logs a warning unless TLS is configured."""
+    """Requests encryption, which requires TLS for nodes beyond loopback."""
 
 
 class DummyCryptor(BaseCryptor):

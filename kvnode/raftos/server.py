@@ -88,6 +88,7 @@ async def register(
 
     Raises:
         NodeFailed: A node cannot start.
+        SettingError: A setting is invalid, or requests encryption without TLS.
     """
     addresses = [*address_list, *(cluster or ())]
     nodes = [Node(address, addresses) for address in address_list]

@@ -41,6 +41,43 @@ def test_published_http_port_stays_open_with_a_warning(caplog: pytest.LogCapture
     assert "does not protect the HTTP port" in caplog.text
 
 
+TLS = {"tls_cert_file": "c", "tls_key_file": "k", "tls_ca_file": "a"}
+KEY = {"secret_key": b"secret"}
+PLAIN = {"cryptor": raftos.cryptors.DummyCryptor}
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        KEY,
+        KEY | TLS | {"tls_peers": "off"},
+        KEY | TLS | {"tls_peers": "prefer"},
+        {"cryptor": raftos.cryptors.Cryptor},
+    ],
+)
+async def test_request_for_encryption_is_an_error_without_tls(settings: dict[str, object]) -> None:
+    raftos.configure(settings)
+    with pytest.raises(SettingError, match=r"tls_cert_file.*DummyCryptor"):
+        await raftos.register("10.0.0.1:1", cluster=["10.0.0.2:1"])
+    assert not raftos.server.Node.nodes
+
+
+@pytest.mark.parametrize(
+    ("host", "settings"),
+    [
+        ("10.0.0.1", {}),
+        ("10.0.0.1", KEY | TLS),
+        ("10.0.0.1", KEY | PLAIN),
+        ("10.0.0.1", KEY | PLAIN | {"acl_enabled": True, "acl_default_policy": "deny"}),
+        ("127.0.0.1", KEY),
+    ],
+)
+def test_program_without_unwanted_plain_text_starts(host: str, settings: dict[str, object]) -> None:
+    raftos.configure(settings)
+    node = raftos.conf.settings_of(f"{host}:1", [f"{host}:2"]).loaded.config
+    assert bool(node.peer_secret) is node.acl_enabled is ("secret_key" in settings)
+
+
 def test_misspelled_callback_is_rejected() -> None:
     with pytest.raises(SettingError, match="on_leadr: not a setting"):
         raftos.configure({"on_leadr": print, "step_down_missed_heartbeats": 3})
