@@ -355,6 +355,8 @@ class Hello(NamedTuple):
     """Whether the node rejects an ACL bootstrap because of ``acl_initial_management``."""
     is_unfit: bool = False
     """Whether the node is cut off or lags (``kvnode.replica.fitness``)."""
+    inherits_acls: bool = False
+    """Whether ``acl_mode`` follows the voters instead of the node's own settings."""
 
 
 class TransportHandler(Protocol):

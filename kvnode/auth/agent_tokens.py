@@ -28,7 +28,7 @@ class AgentTokens:
         Raises:
             SettingError: The file cannot be read. Ignoring it could grant requests another token.
         """
-        may_enforce = inherit(config, [STRICTEST] if config.read_replica else []).acl_enabled
+        may_enforce = inherit(config, [STRICTEST]).acl_enabled
         is_persistent = may_enforce and config.acl_enable_token_persistence
         self._directory = config.data_dir if is_persistent else ""
         self._persisted = _read(Path(self._directory, FILE)) if self._directory else {}

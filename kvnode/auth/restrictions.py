@@ -5,6 +5,7 @@ agent therefore often has ``acl { enabled = true }`` and nothing else, or no ``a
 
 An agent uses each restriction that it sets itself. For every other one it uses the strictest value among
 the servers, so that a rolling change tightens an agent with its first server and relaxes it with its last.
+A new server that does not say whether it has ACLs follows the same rule.
 """
 
 from __future__ import annotations
@@ -86,3 +87,9 @@ def inherit(config: Config, servers: Iterable[Restrictions]) -> Restrictions:
         if name in config.given or value != SETTINGS[name].default
     }
     return strictest._replace(**own)
+
+
+def lacks_policy(config: Config) -> bool:
+    """Whether the settings leave it to the servers to enable ACLs or to choose their default policy."""
+    own, strictest = Restrictions.of(config), inherit(config, [STRICTEST])
+    return strictest.acl_enabled and (not own.acl_enabled or own.denies != strictest.denies)

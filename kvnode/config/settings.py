@@ -586,9 +586,9 @@ class Config:
 
     acl_enabled: bool = _security(
         False,
-        "Enforce ACLs on every request. Use the same value on all servers. An agent or read replica "
-        "takes this setting, --acl-default-policy, --acl-enable-key-list-policy and "
-        "--acl-protect-sessions from its servers, except those that it sets itself.",
+        "Enforce ACLs on every request. Use the same value on all servers. An agent, a read replica or a "
+        "new server without this setting takes it, --acl-default-policy, --acl-enable-key-list-policy and "
+        "--acl-protect-sessions from the voters, except those that it sets itself.",
         consul_json=("acl.enabled", "acl_datacenter"),
     )
     acl_default_policy: str = _security(

@@ -1,4 +1,4 @@
-"""An agent takes its ACL restrictions from its servers, follows their changes, and keeps them."""
+"""An agent or a new server takes the voters' ACL restrictions, follows their changes, and keeps them."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ import pytest
 from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.inherited_acls import FILE, InheritedAcls
 from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.restrictions import Restrictions
 from kvnode.disk.files import OsFileSystem
 from kvnode.disk.identity import move_data
 from kvnode.errors import DiskFull, NoLeader
@@ -62,6 +63,11 @@ def join(directory: Path, *modes: str, name: str = "agent", **settings: Any) -> 
     cluster.led_by(0)
     for server, mode in zip(cluster.machines, modes, strict=True):
         report(server, mode)
+    return add(cluster, directory, name, **settings)
+
+
+def add(cluster: SimulatedCluster, directory: Path, name: str, **settings: Any) -> Follower:
+    directory.mkdir(exist_ok=True)
     agent = Follower(cluster, name)
     cluster.machines.append(agent)
     agent.directory = directory
@@ -101,18 +107,115 @@ def test_agent_that_disables_acls_waits_for_no_server(tmp_path: Path) -> None:
     assert agent.mode == agent.transport.hello.acl_mode == "off"
 
 
-def test_server_inherits_nothing(tmp_path: Path) -> None:
-    assert joined(tmp_path, "deny", read_replica=False).acls.access is None
+def promoted(server: Follower) -> Follower:
+    server.cluster.until(
+        lambda: server.record.node_id in server.replica.raft.membership.voters, 120
+    )
+    server.cluster.run(2)
+    return server
 
 
-def test_implied_agent_that_replaces_a_server_inherits_nothing(tmp_path: Path) -> None:
+async def forget(server: Follower) -> None:
+    async with background(server.acls.run(), "save"):
+        await until(lambda: not (server.directory / FILE).exists())
+
+
+def test_new_server_knows_the_restrictions_before_it_has_data(tmp_path: Path) -> None:
+    server = join(tmp_path, "deny", read_replica=False)
+    assert (server.mode, server.transport.hello.acl_mode) == (None, "off")
+    server.cluster.until(lambda: not server.replica.is_new)
+    assert server.mode == promoted(server).mode == "deny"
+    assert "acl_inherited" in {each.code for each in server.replica.conditions.active()}
+
+
+@pytest.mark.parametrize(
+    "own", [{"acl_enabled": False}, {"acl_enabled": True, "acl_default_policy": "allow"}]
+)
+def test_new_server_with_acl_settings_inherits_nothing(tmp_path: Path, own: dict[str, Any]) -> None:
+    server = joined(tmp_path, "deny+key-list", read_replica=False, **own, given=tuple(own))
+    access = server.acls.access
+    assert access is None or access.restrictions == Restrictions.of(server.settings)
+    assert not (tmp_path / FILE).exists()
+
+
+@pytest.mark.parametrize("is_saved", [False, True])
+async def test_restarted_server_is_never_open(tmp_path: Path, is_saved: bool) -> None:
+    server = promoted(join(tmp_path, "deny", "deny", read_replica=False))
+    if is_saved:
+        await server.save()
+    restart_alone(server)
+    assert server.mode == ("deny" if is_saved else None)
+
+
+async def test_server_of_an_open_cluster_stops_inheriting(tmp_path: Path) -> None:
+    server = promoted(join(tmp_path, "off", "off", read_replica=False))
+    await forget(server)
+    report(server.cluster.machines[0], "deny")
+    assert server.mode == "off"
+    restart_alone(server)
+    assert server.acls.access is None
+
+
+def test_new_server_waits_for_a_silent_voter_before_it_stops_inheriting(tmp_path: Path) -> None:
+    server = join(tmp_path, "off", "off", "deny", read_replica=False)
+    strict = server.cluster.machines[2]
+    server.cluster.isolate(strict)
+    server.cluster.until(lambda: not server.replica.is_new)
+    assert server.mode == "off"
+    server.cluster.network.heal()
+    server.cluster.until(lambda: server.mode == "deny")
+
+
+def test_servers_that_inherit_relax_with_the_last_configured_voter(tmp_path: Path) -> None:
+    first = promoted(join(tmp_path / "a", "deny", "deny", name="a", read_replica=False))
+    second = promoted(add(first.cluster, tmp_path / "b", "b", read_replica=False))
+    seen = []
+    for configured in first.cluster.machines[:2]:
+        report(configured, "off")
+        seen.append((first.mode, second.mode))
+    assert seen == [("deny", "deny"), ("off", "off")]
+
+
+def test_restrictions_outlast_every_configured_voter(tmp_path: Path) -> None:
+    first = promoted(join(tmp_path / "a", "deny", name="a", read_replica=False))
+    cluster = first.cluster
+    second = promoted(add(cluster, tmp_path / "b", "b", read_replica=False))
+    configured = cluster.machines[0]
+    configured.kill()
+
+    def is_removed() -> bool:
+        first.replica.remove_member(configured.record.node_id, lambda *_: None)
+        cluster.run(1)
+        return len(first.replica.raft.membership.voters) == 2
+
+    cluster.until(is_removed, 60)
+    third = promoted(add(cluster, tmp_path / "c", "c", read_replica=False))
+    assert [first.mode, second.mode, third.mode] == ["deny"] * 3
+
+
+async def test_server_that_gets_its_own_settings_stops_inheriting(tmp_path: Path) -> None:
+    server = promoted(join(tmp_path, "deny", "deny", read_replica=False))
+    await server.save()
+    plain = server.settings
+    server.settings = replace(
+        plain, acl_enabled=True, acl_default_policy="deny", acl_protect_sessions=False,
+        given=("acl_protect_sessions",),
+    )  # fmt: skip
+    restart_alone(server)
+    await forget(server)
+    server.settings = plain
+    restart_alone(server)
+    assert server.acls.access is None
+
+
+def test_implied_agent_that_replaces_a_server_inherits_too(tmp_path: Path) -> None:
     agent = join(tmp_path, "deny", "deny", "deny", name="n2", is_implied_agent=True)
     agent.cluster.machines[2].kill()
     agent.kill()
     agent.wipe()
     agent.start()
     agent.cluster.until(lambda: agent.record.node_id in agent.replica.raft.membership.voters, 120)
-    assert agent.mode == agent.transport.hello.acl_mode == "off"
+    assert agent.mode == agent.transport.hello.acl_mode == "deny"
 
 
 def test_agent_tightens_with_the_first_server_and_relaxes_with_the_last(tmp_path: Path) -> None:
@@ -317,6 +420,38 @@ async def test_agent_enforces_the_acls_of_its_servers(
             return await status_of(agent, "GET", "/v1/kv/vault/a") == 200 and await resolves()
 
         await nodes.until(is_open, "the agent follows a server without ACLs")
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("version", ["", released.PREVIOUS])
+async def test_new_server_enforces_the_acls_of_its_cluster_until_they_are_rolled_back(
+    tmp_path: Path, version: str
+) -> None:
+    ports = free_ports(4)
+    flags = ["--bootstrap", "--dns-port=-1"]
+    old = Node("old", tmp_path / "old", *ports[:2], [*flags, SERVER], token=MANAGEMENT)
+    if version:
+        old.environment, old.wrapper = released.environment(version), ["env"]
+    joins = ["--dns-port=-1", f"--retry-join=127.0.0.1:{old.peer_port}"]
+    new = Node("new", tmp_path / "new", *ports[2:], joins)
+    async with running([old, new]) as nodes:
+        await nodes.ready()
+        await old.request_json("PUT", "/v1/acl/policy", {"Name": "vault", "Rules": RULES})
+        token = await old.request_json("PUT", "/v1/acl/token", {"Policies": [{"Name": "vault"}]})
+        assert await status_of(new, "PUT", "/v1/kv/vault/a", token["SecretID"]) == 200
+        for _ in ("as a new server", "after a restart"):
+            assert await status_of(new, "GET", "/v1/kv/vault/a") == 403
+            assert await status_of(new, "PUT", "/v1/acl/bootstrap") == 403
+            new.kill()
+            new.start()
+            await nodes.ready()
+
+        old.kill()
+        old.flags = flags
+        old.start()
+        await nodes.ready()
+        assert await nodes.get(new, "vault/a") == "", "the stored tokens stop nothing"
+        await nodes.until(lambda: not (new.data / FILE).exists(), "the server stops inheriting")
 
 
 @pytest.mark.integration
