@@ -12,10 +12,6 @@ persistence:
   perPod:
     size: 10Gi
 
-# Try a new image and new settings in a Job before any pod is replaced.
-versionCheck:
-  enabled: true
-
 # Never run two voters on one host.
 spread:
   hosts: hard

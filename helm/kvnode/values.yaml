@@ -130,6 +130,9 @@ peerSecret:
   # (docs/operations/kubernetes/tls.md). `null` means `true`, unless `settings` or the extras supply one. `false` has no
   # effect on a release that has the secret, or whose ACLs need it.
   generate: null
+  # -- Schedule of the CronJob that removes `allow-none` from a secret that a running release got, once that is safe.
+  # Empty omits the CronJob, as does a new release with default ACLs.
+  requireSchedule: 41 * * * *
   # -- Existing Secret to use instead of a generated one.
   existingSecret: ""
   # -- Key in the Secret. The value may list several secrets, one per line. Nodes present the first and accept all of

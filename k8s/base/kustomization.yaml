@@ -1,5 +1,6 @@
-# A three-node cluster. A test checks that it matches `helm template kvnode helm/kvnode` with default values. Use an
-# overlay, or apply it directly: kubectl apply -k k8s/base
+# A three-node cluster with ACLs and a peer secret. A test checks that it matches `helm template kvnode
+# helm/kvnode` with default values. Use an overlay, or apply it directly: kubectl apply -k k8s/base
+# To upgrade a cluster without ACLs, add one of the components acl-warn, acl-deny and acl-disabled.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -11,6 +12,9 @@ resources:
   - statefulset.yaml
   - poddisruptionbudget.yaml
   - networkpolicy.yaml
+  - acl.yaml
+  - secrets.yaml
+  - peer-secret.yaml
 labels:
   - pairs:
       app.kubernetes.io/name: kvnode

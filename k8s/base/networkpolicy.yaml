@@ -22,7 +22,7 @@ spec:
       ports:
         - port: 8300
           protocol: TCP
-    # The HTTP port is open to all clients. Without ACLs (acl_enabled), restrict it with `from` in an overlay.
+    # The HTTP port is reachable by all clients. An overlay can restrict it with `from`, but must allow the Jobs.
     - ports:
         - port: 8500
           protocol: TCP
@@ -56,3 +56,23 @@ spec:
           protocol: TCP
         - port: 16443
           protocol: TCP
+---
+# In a default-deny namespace, the Jobs could not otherwise reach the nodes, DNS and the API server.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: kvnode-jobs
+  labels:
+    app.kubernetes.io/component: jobs
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: kvnode
+      app.kubernetes.io/instance: kvnode
+    matchExpressions:
+      - key: app.kubernetes.io/component
+        operator: In
+        values: [acl, backup, level-check, restore, scale, secrets, test, version-check]
+  policyTypes: [Ingress, Egress]
+  egress:
+    - {}

@@ -29,5 +29,3 @@ roleRef:
 subjects:
   - kind: ServiceAccount
     name: kvnode
-    # kustomize replaces this with an overlay's namespace.
-    namespace: default

@@ -87,6 +87,10 @@ spec:
             - --kubernetes-statefulset=kvnode
             # Delay shutdown while another pod is down and the quorum needs this one. The grace period covers it.
             - --majority-wait-s=30
+            - --peer-secret-file=/etc/kvnode/peer-secret/secret
+            - --acl-enabled
+            - --acl-default-policy=deny
+            - --acl-protect-sessions
           env:
             - name: POD_NAME
               valueFrom:
@@ -96,6 +100,23 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            - name: KVNODE_ACL_INITIAL_MANAGEMENT
+              valueFrom:
+                secretKeyRef:
+                  name: kvnode-acl
+                  key: management
+            # For `kubectl exec … kvnode members`.
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  name: kvnode-acl
+                  key: management
+            # The Job in secrets.yaml sets this if the ACLs would lock out the clients of an existing cluster.
+            - name: KVNODE_STARTUP_ERROR
+              valueFrom:
+                secretKeyRef:
+                  name: kvnode-acl
+                  key: startup-error
             # Services and sessions that are registered through these names or their IP addresses belong to the
             # cluster, not to the receiving pod. Add the host of any Ingress or load balancer.
             - name: KVNODE_CLUSTER_HOSTS
@@ -161,6 +182,9 @@ spec:
             - name: bootstrap
               mountPath: /etc/kvnode/bootstrap
               readOnly: true
+            - name: peer-secret
+              mountPath: /etc/kvnode/peer-secret
+              readOnly: true
             - name: api-access
               mountPath: /var/run/secrets/kubernetes.io/serviceaccount
               readOnly: true
@@ -170,6 +194,12 @@ spec:
         - name: bootstrap
           configMap:
             name: kvnode-bootstrap
+        - name: peer-secret
+          secret:
+            secretName: kvnode-peer-secret
+            items:
+              - key: secret
+                path: secret
         # A short-lived service account token that the kubelet rotates.
         - name: api-access
           projected:

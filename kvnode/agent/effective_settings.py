@@ -30,6 +30,7 @@ def describe_settings(
     access: AccessControl | None,
     dns: Sequence[Address],
     secrets: PeerSecrets,
+    uptime_s: float = 0,
 ) -> str:
     """Return a JSON object without secrets, paths and URLs. Tokens appear as their accessor IDs."""
     values = {
@@ -45,6 +46,8 @@ def describe_settings(
         "tls_http": has_https and started.tls_http,
         "tls_verify_clients": has_https and started.tls_verify_clients,
         "authenticates_peers": not secrets.none_accepted or has_peer_tls(started),
+        "peer_secret_use": secrets.use,
+        "uptime_s": int(uptime_s),
     }
     if access is not None:
         values |= access.restrictions._asdict()

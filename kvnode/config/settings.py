@@ -320,6 +320,11 @@ class Config:
         "Reject clients and backups until a snapshot has been restored. It has no effect on a "
         "cluster that has ever held a key.",
     )
+    startup_error: str = _cluster(
+        "",
+        "Exit with this message instead of starting. A Job of the Kubernetes manifests sets it to "
+        "stop a rollout that would lock clients out.",
+    )
     serf_port: int = _cluster(
         0,
         "Consul's gossip port. kvnode does not listen on it, but Consul's manifests use it in "

@@ -68,9 +68,13 @@ class ApiServer:
         found = await self.call("GET", self._statefulset())
         return _parse_scale(found, self._config.kubernetes_statefulset)
 
+    async def find_statefulset(self) -> Any:
+        """Read the StatefulSet, or return None if it does not exist."""
+        return await self.call("GET", self._statefulset(), may_be=HTTPStatus.NOT_FOUND)
+
     async def find_scale(self) -> Scale | None:
         """Read the StatefulSet's scale, or return None if it does not exist."""
-        found = await self.call("GET", self._statefulset(), may_be=HTTPStatus.NOT_FOUND)
+        found = await self.find_statefulset()
         return None if found is None else _parse_scale(found, self._config.kubernetes_statefulset)
 
     async def renew_lease(self) -> None:
@@ -101,19 +105,6 @@ class ApiServer:
         """
         lease = await self.call("GET", self._lease(name), may_be=HTTPStatus.NOT_FOUND) or {}
         return str(lease.get("spec", {}).get("renewTime", ""))
-
-    async def has_pods_without(self, secret: str) -> bool:
-        """Whether the StatefulSet may run pods that do not mount a Secret that does not exist yet.
-
-        ``kubectl apply`` creates or updates the StatefulSet before any Job runs. Its new pods cannot start
-        without the Secret, so a ready pod is an older one.
-        """
-        found = await self.call("GET", self._statefulset(), may_be=HTTPStatus.NOT_FOUND)
-        if found is None:
-            return False
-        volumes = found.get("spec", {}).get("template", {}).get("spec", {}).get("volumes", [])
-        is_mounted = any(each.get("secret", {}).get("secretName") == secret for each in volumes)
-        return not is_mounted or _ready_pods(found) > 0
 
     async def label_pod(self, labels: Mapping[str, str]) -> None:
         """Set labels on this node's pod, and keep its other labels.
@@ -257,6 +248,8 @@ def _advice(status: int, what: str, config: Config) -> str:
             return "give the service account a Role with `create` on secrets, and `get` and `patch` on these"
         case HTTPStatus.FORBIDDEN if "/rolebindings/" in what:
             return "give the service account a Role with `patch` on this RoleBinding"
+        case HTTPStatus.FORBIDDEN if "/persistentvolumeclaims/" in what:
+            return "give the service account a Role with `get` on persistentvolumeclaims"
         case HTTPStatus.FORBIDDEN if pods:
             return "give the pod's service account a Role with `patch` on pods, or switch the label off"
         case HTTPStatus.FORBIDDEN if what.endswith(("/services", "/endpointslices")):
@@ -292,11 +285,6 @@ def _parse_scale(found: Any, name: str) -> Scale:
     if not all(type(each) is int and 0 <= each <= 2**31 for each in (spec.get("replicas"), first)):
         raise ApiServerFailed(f"the StatefulSet {name} has no valid replica count")
     return Scale(name, spec["replicas"], first)
-
-
-def _ready_pods(statefulset: Any) -> int:
-    """Read ``status.readyReplicas``, which Kubernetes omits if it is 0."""
-    return int(statefulset.get("status", {}).get("readyReplicas", 0))
 
 
 def _shorten(text: str) -> str:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes.api import ApiServer
 from kvnode.tls import authority
+from kvnode.transport.secret import ALLOW_NONE
 
 _TRIES = 3
 _LABELS = {"app.kubernetes.io/managed-by": "kvnode"}
@@ -42,16 +43,19 @@ class Secrets:
     def __init__(self, api: ApiServer) -> None:
         self._api = api
 
-    async def ensure_peer_secret(self, name: str, key: str, *, is_optional: bool = False) -> str:
+    async def ensure_peer_secret(
+        self, name: str, key: str, *, is_optional: bool = False, is_new: bool = False
+    ) -> str:
         """Create the secret that peers share, if it does not exist.
 
         With ``is_optional``, a new secret starts with the line ``allow-none``. Pods that use it still connect
-        to pods without a secret, which a rolling restart requires.
+        to pods without a secret, which a rolling restart requires. With ``is_new``, that line is removed,
+        because it was left by an earlier release of the same name.
 
         Raises:
             ApiServerFailed: A request failed, or the Secret exists without this key and so has another use.
         """
-        lines = ("allow-none\n" if is_optional else "") + authority.make_secret()
+        lines = (f"{ALLOW_NONE}\n" if is_optional else "") + authority.make_secret()
         found = await self._ensure(name, "Opaque", {key: lines.encode()})
         if not found and is_optional:
             return f"Secret {name}: made with allow-none, because pods already run without a secret"
@@ -59,6 +63,9 @@ class Secrets:
             return f"Secret {name}: made"
         if not found.get(key):
             raise ApiServerFailed(f"Secret {name} exists but has no {key}: choose another name")
+        if is_new and (required := without_allow_none(found[key])) != found[key]:
+            await self.replace(name, key, found[key], required)
+            return f"Secret {name}: kept, without allow-none"
         return f"Secret {name}: kept"
 
     async def ensure_tokens(self, name: str, keys: Sequence[str]) -> str:
@@ -89,7 +96,7 @@ class Secrets:
         Raises:
             ApiServerFailed: A request failed, or the certificate is due and its CA is missing.
         """
-        found = await self._read(request.secret)
+        found = await self.read(request.secret)
         if found is not None and not (why := _why_renew(found, request)):
             return f"Secret {request.secret}: kept, good until {_expiry(found):%Y-%m-%d}"
         ca = await self._ensure_ca(request, first=found is None)
@@ -102,6 +109,28 @@ class Secrets:
         await self._api.call("PATCH", self._path(request.secret), {"data": _encoded(data)})
         return f"Secret {request.secret}: a new certificate, since {why}"
 
+    async def read(self, name: str) -> dict[str, bytes] | None:
+        """Return a Secret's data, or None if it does not exist."""
+        return (await self._read_versioned(name))[0]
+
+    async def store(self, name: str, data: Mapping[str, bytes]) -> None:
+        """Set some keys of a Secret, and create it if it does not exist."""
+        found = await self._ensure(name, "Opaque", data)
+        if found is not None and not data.items() <= found.items():
+            await self._api.call("PATCH", self._path(name), {"data": _encoded(data)})
+
+    async def replace(self, name: str, key: str, old: bytes, new: bytes) -> None:
+        """Change the value of a key.
+
+        Raises:
+            ApiServerFailed: A request failed, or the value is no longer ``old``.
+        """
+        found, version = await self._read_versioned(name)
+        if found is None or found.get(key) != old:
+            raise ApiServerFailed(f"Secret {name} was changed by another client")
+        patch = {"metadata": {"resourceVersion": version}, "data": _encoded({key: new})}
+        await self._api.call("PATCH", self._path(name), patch)
+
     async def _ensure_ca(
         self, request: CertificateRequest, *, first: bool
     ) -> authority.CertificatePair:
@@ -112,7 +141,7 @@ class Secrets:
             if not found:
                 return created
         else:
-            found = await self._read(request.ca_secret) or {}
+            found = await self.read(request.ca_secret) or {}
         try:
             return authority.CertificatePair(found["tls.crt"], found["tls.key"])
         except KeyError:
@@ -133,7 +162,7 @@ class Secrets:
             "data": _encoded(data),
         }
         for _ in range(_TRIES):
-            found = await self._read(name)
+            found = await self.read(name)
             if found is not None:
                 return found
             # If two Jobs run concurrently, the second gets 409 and reads the first one's Secret.
@@ -141,9 +170,6 @@ class Secrets:
             if created is not None:
                 return None
         raise ApiServerFailed(f"Secret {name} is being created and deleted by another client")
-
-    async def _read(self, name: str) -> dict[str, bytes] | None:
-        return (await self._read_versioned(name))[0]
 
     async def _read_versioned(self, name: str) -> tuple[dict[str, bytes] | None, str]:
         """Return a Secret's data and resource version. The data is None if the Secret does not exist."""
@@ -161,6 +187,12 @@ class Secrets:
 
     def _path(self, name: str) -> str:
         return f"/api/v1/namespaces/{self._api.namespace()}/secrets" + (f"/{name}" if name else "")
+
+
+def without_allow_none(text: bytes) -> bytes:
+    """Return a peer secret's file without its ``allow-none`` lines."""
+    lines = text.splitlines(keepends=True)
+    return b"".join(line for line in lines if line.strip() != ALLOW_NONE.encode())
 
 
 def _encoded(data: Mapping[str, bytes]) -> dict[str, str]:

@@ -30,6 +30,7 @@ from __future__ import annotations
 
 import hmac
 import secrets as system
+from enum import StrEnum
 from itertools import chain
 from typing import Any, Final, NamedTuple
 
@@ -60,6 +61,15 @@ WRONG_SECRET: Final = (
 BODY_BYTES_MAX: Final = framing.HELLO_BYTES_MAX
 
 
+class SecretUse(StrEnum):
+    """The steps by which a node introduces a peer secret, in order."""
+
+    NONE = "none"
+    ACCEPTED = "accepted"
+    PRESENTED = "presented"
+    REQUIRED = "required"
+
+
 class PeerSecrets(NamedTuple):
     """The secret that a node authenticates with, and the secrets that it accepts."""
 
@@ -68,6 +78,13 @@ class PeerSecrets(NamedTuple):
     accepted: tuple[bytes, ...] = ()
     none_accepted: bool = True
     """Whether a peer without a proof is accepted."""
+
+    @property
+    def use(self) -> SecretUse:
+        """How far this node has introduced the secret."""
+        if self.proving is None:
+            return SecretUse.ACCEPTED if self.accepted else SecretUse.NONE
+        return SecretUse.PRESENTED if self.none_accepted else SecretUse.REQUIRED
 
     def __repr__(self) -> str:
         """Show only the number of secrets, never their values."""

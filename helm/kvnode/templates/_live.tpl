@@ -12,7 +12,9 @@ there. Neither prints the notes.
   settleVoters      keeps an unset count and StorageClass         defaults to 3 pods and global.storageClass
   restores          expects no restore in an upgrade              follows restore.enabled
   awaitsRestore     waits only if the pods already do             follows restore.enabled
-  settlePeerSecret  keeps the decision of the install             adds a secret with ACLs, unless the user may have one
+  settlePeerSecret  keeps a generated secret                      follows the values
+  locksOut          stops a lockout before any hook runs          is empty; the secrets Job stops it
+  runsWithAcl       keeps default ACLs beside hidden settings     requires acl.enabled beside them
   settleDnsToken    adds no token to DNS that runs without one    adds a token with ACLs, unless the user may have one
   lacksAppToken     adds no Secret if ACLs run without one        adds it, but the ACL Job may not register its token
   claimClass        keeps the class of an existing claim          defaults to global.storageClass
@@ -133,20 +135,41 @@ Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run tha
 {{- if and .Values.restore.enabled (or .Release.IsInstall $isWaiting) -}}true{{- end -}}
 {{- end -}}
 
+{{/* The default policy in the flags of the existing voters, `off` without ACLs, or nothing without voters. */}}
+{{- define "kvnode.livePolicy" -}}
+{{- with include "kvnode.liveContainer" . | fromJson -}}
+{{- $policy := "allow" -}}
+{{- range .args -}}
+{{- if hasPrefix "--acl-default-policy=" . }}{{ $policy = trimPrefix "--acl-default-policy=" . }}{{ end -}}
+{{- end -}}
+{{- has "--acl-enabled" (.args | default list) | ternary $policy "off" -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "kvnode.runsWithAcl" -}}
+{{- if not (has (include "kvnode.livePolicy" .) (list "" "off")) -}}true{{- end -}}
+{{- end -}}
+
+{{/* Non-empty if this revision may deny requests that the existing voters allow. */}}
+{{- define "kvnode.locksOut" -}}
+{{- $live := include "kvnode.livePolicy" . -}}
+{{- $next := include "kvnode.nextPolicy" . -}}
+{{- if and $live (ne $live $next) (or (eq $live "off") (eq $next "deny")) -}}true{{- end -}}
+{{- end -}}
+
 {{/*
-Decide whether the chart generates a peer secret. The bootstrap ConfigMap records that it did, because pods with and
-without it would reject each other; unlike the StatefulSet, it is not deleted to grow volumes. `withAcl` comes with
-`generate: false` from the defaults of chart 0.9.0, as after `--reuse-values`, so that `false` is not a choice.
+Keep a generated peer secret, because pods with and without it would reject each other, and set `peerSecret.origin`. It
+is `added` if the release has run without the secret, and otherwise `automatic`. The bootstrap ConfigMap records it;
+unlike the StatefulSet, it is not deleted to grow volumes.
 */}}
 {{- define "kvnode.settlePeerSecret" -}}
 {{- $secret := .Values.peerSecret -}}
-{{- if not (or $secret.generate $secret.existingSecret) -}}
+{{- if not $secret.existingSecret -}}
 {{- $present := include "kvnode.liveConfigMap" (list . (include "kvnode.bootstrapName" .)) | fromJson -}}
 {{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" $present -}}
-{{- $isWanted := or (kindIs "invalid" $secret.generate) $secret.withAcl .Values.acl.enabled -}}
-{{- if or $recorded (and $isWanted (not (include "kvnode.mayHaveOwnPeerSecret" .))) -}}
+{{- if or $recorded (include "kvnode.wantsPeerSecret" .) -}}
 {{- $_ := set $secret "generate" true -}}
-{{- $_ := set $secret "automatic" true -}}
+{{- $_ := set $secret "origin" ($recorded | default (empty $present | ternary "automatic" "added")) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
@@ -299,4 +322,11 @@ voters, unless the tag of their present or future image names an older version. 
 {{/* For the notes: non-empty if an upgrade finds no StatefulSet, as after scripts/grow-volumes.sh. */}}
 {{- define "kvnode.recreatesVoters" -}}
 {{- if and .Release.IsUpgrade (not (include "kvnode.liveVoters" . | fromJson)) -}}true{{- end -}}
+{{- end -}}
+
+{{/* For the notes: non-empty if the existing voters do not have the generated peer secret yet. */}}
+{{- define "kvnode.addsPeerSecret" -}}
+{{- with include "kvnode.liveContainer" . | fromJson -}}
+{{- if and $.Values.peerSecret.origin (not (contains "--peer-secret-file=" (toJson .args))) -}}true{{- end -}}
+{{- end -}}
 {{- end -}}

@@ -140,11 +140,10 @@ containers:
       - --peer-secret-file=/etc/kvnode/peer-secret/secret
       {{- end }}
       {{- if include "kvnode.acl" . }}
-      - --acl-enabled
-      - --acl-default-policy={{ .Values.acl.defaultPolicy }}
-      {{- if .Values.acl.protectSessions }}
-      - --acl-protect-sessions
-      {{- end }}
+      {{- include "kvnode.aclFlags" . | nindent 6 }}
+      {{- else if and (not $reader) (eq $mode "ephemeral") (not (include "kvnode.mayHaveOwnAcl" .)) }}
+      # Otherwise each pod of a rollout would join as a new server, and take the ACLs of those before it.
+      - --acl-enabled=false
       {{- end }}
       {{- if .Values.settings }}
       - --config-file=/etc/kvnode/settings/settings.json
@@ -257,6 +256,14 @@ Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `
     secretKeyRef:
       {{- include "kvnode.tokenRef" (dict "root" . "key" "management") | nindent 6 }}
 {{ include "kvnode.tokenEnv" (dict "root" . "key" "management") }}
+{{- end }}
+{{- if and .Values.acl.automatic (include "kvnode.isOffline" .) }}
+# `kubectl apply` does not wait for the secrets Job, so the pods wait for its decision.
+- name: KVNODE_STARTUP_ERROR
+  valueFrom:
+    secretKeyRef:
+      name: {{ include "kvnode.aclName" . }}
+      key: startup-error
 {{- end }}
 {{- if and .Values.acl.enabled .Values.dnsService.enabled .Values.acl.dnsToken }}
 - name: KVNODE_ACL_DNS_TOKEN

@@ -3,6 +3,7 @@
 {{- if not .Values.enabled -}}
 {{- fail "enabled: false works only in a parent chart that declares `condition: kvnode.enabled`" -}}
 {{- end -}}
+{{- include "kvnode.requireChoices" . -}}
 {{- $extras := list .Values.extraEnv .Values.extraArgs | toJson -}}
 {{- if and .Values.extraClusterHosts (regexMatch `"KVNODE_CLUSTER_HOSTS"|"--?cluster-hosts` $extras) -}}
 {{- fail "extraClusterHosts: it would have no effect, because extraEnv or extraArgs sets cluster_hosts; list all names in one place" -}}
@@ -102,7 +103,7 @@
 {{- include "kvnode.filled" (list $plain $defaults true) -}}
 {{- /* The restore Job uses values from the backup section. */}}
 {{- $used := or $given.enabled (and (eq $name "backup") $.Values.restore.enabled) -}}
-{{- if not (or $used (eq (omit $given "enabled" | toJson) (omit $plain "enabled" | toJson))) -}}
+{{- if not (or $used (eq (omit $given "enabled" "automatic" | toJson) (omit $plain "enabled" | toJson))) -}}
 {{- $off = append $off (printf "%s.enabled" $name) -}}
 {{- end -}}
 {{- end -}}

@@ -41,13 +41,21 @@ These come last, because they evaluate the templates in `extraArgs` and `extraEn
 {{- end -}}
 {{- end -}}
 
-{{/* Not empty if the pods may get a peer secret in another way, which the chart's own would override. */}}
-{{- define "kvnode.mayHaveOwnPeerSecret" -}}
+{{/* Not empty if the pods get a peer secret from `settings` or the extras, which the chart's would override. */}}
+{{- define "kvnode.setsOwnPeerSecret" -}}
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
 {{- $hasOwn := or
   (pick $given "peer_secret" "peer_secret_file" "encrypt")
   (regexMatch "(?i)peer.secret|encrypt" $given.hcl) -}}
-{{- if or $hasOwn (include "kvnode.hasHiddenSettings" .) -}}true{{- end -}}
+{{- if $hasOwn -}}true{{- end -}}
+{{- end -}}
+
+{{/* Like kvnode.hasHiddenSettings, including a mount at /consul/config, which the image's entry point reads. */}}
+{{- define "kvnode.mayHaveHiddenSettings" -}}
+{{- include "kvnode.hasHiddenSettings" . -}}
+{{- range tpl (toYaml .Values.extraVolumeMounts) . | fromYamlArray -}}
+{{- if regexMatch "^/consul(/config(/.*)?)?$" (toString .mountPath | clean) }}true{{ end -}}
+{{- end -}}
 {{- end -}}
 
 {{/* Not empty if the pods get settings from a source that the chart cannot read. */}}

@@ -7,7 +7,7 @@ changing `replicas` restarts no pods. Nodes that already have data ignore it.
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  {{- $annotations := .Values.peerSecret.automatic | empty | ternary dict (dict "kvnode/peer-secret" "automatic") }}
+  {{- $annotations := empty .Values.peerSecret.origin | ternary dict (dict "kvnode/peer-secret" .Values.peerSecret.origin) }}
   {{- include "kvnode.metadata" (dict "root" .
     "name" (include "kvnode.bootstrapName" .)
     "annotations" $annotations) | nindent 2 }}

@@ -3,6 +3,8 @@
 A Job generates the Secrets, because a random value in a template would change on every render (Argo CD has no
 `lookup`). It creates only missing Secrets, so it is idempotent. The CronJob renews the certificate, and the pods reload
 it without a restart.
+
+The Job also stops an upgrade or a reinstall whose default ACLs would lock clients out (kvnode/kubernetes/acl_gate.py).
 */ -}}
 {{- if include "kvnode.makesSecrets" . }}
 {{- $name := include "kvnode.named" (list . "secrets" "CronJob") }}
@@ -10,9 +12,6 @@ it without a restart.
 {{- $names := list }}
 {{- $tlsSecret := include "kvnode.tlsSecretName" . }}
 {{- if $generated }}{{ $names = list $tlsSecret (printf "%s-ca" $tlsSecret) }}{{ end }}
-{{- if include "kvnode.generatesPeerSecret" . }}
-{{- $names = append $names (include "kvnode.peerSecretName" .) }}
-{{- end }}
 {{- if include "kvnode.acl" . }}{{ $names = append $names (include "kvnode.aclName" .) }}{{ end }}
 {{- $update := dict
   "apiGroups" (list "")
@@ -21,12 +20,11 @@ it without a restart.
   "verbs" (list "get" "patch") }}
 {{- /* RBAC cannot limit "create" to a name, so this permission exists only while the hook runs. */}}
 {{- $create := dict "apiGroups" (list "") "resources" (list "secrets") "verbs" (list "create") }}
-{{- $rules := list $create $update }}
+{{- $hookNames := append $names (include "kvnode.aclName" .) | uniq }}
+{{- if include "kvnode.generatesPeerSecret" . }}{{ $hookNames = append $hookNames (include "kvnode.peerSecretName" .) }}{{ end }}
 {{- $hasAppToken := include "kvnode.hasAppToken" . }}
-{{- if $hasAppToken }}
-{{- $own := dict "resourceNames" (list (include "kvnode.applicationSecretName" .)) }}
-{{- $rules = append $rules (merge $own $update) }}
-{{- end }}
+{{- if $hasAppToken }}{{ $hookNames = append $hookNames (include "kvnode.applicationSecretName" .) }}{{ end }}
+{{- $rules := list $create (merge (dict "resourceNames" $hookNames) $update) }}
 {{- /* `kubectl apply` does not delete hooks, so the Job has its RoleBinding deleted with itself. */}}
 {{- $isOffline := include "kvnode.isOffline" . }}
 {{- if $isOffline }}
@@ -36,13 +34,10 @@ it without a restart.
   "resourceNames" (list $name)
   "verbs" (list "patch" "delete")) }}
 {{- end }}
-{{- if .Values.peerSecret.automatic }}
-{{- $rules = append $rules (dict
-  "apiGroups" (list "apps")
-  "resources" (list "statefulsets")
-  "resourceNames" (list (include "kvnode.fullname" .))
-  "verbs" (list "get")) }}
-{{- end }}
+{{- $rules = concat $rules (list
+  (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list (include "kvnode.fullname" .)) "verbs" (list "get"))
+  (dict "apiGroups" (list "apps") "resources" (list "controllerrevisions") "verbs" (list "list"))
+  (dict "apiGroups" (list "") "resources" (list "persistentvolumeclaims") "verbs" (list "get"))) }}
 {{ include "kvnode.jobAccount" (dict "root" .
   "name" $name
   "component" "secrets"
@@ -52,7 +47,7 @@ it without a restart.
 {{- $pod := include "kvnode.secretsPod" (dict "root" .
   "name" $name
   "generated" $generated
-  "automatic" .Values.peerSecret.automatic
+  "isHook" true
   "hasAppToken" $hasAppToken
   "temporary" $isOffline) }}
 {{ include "kvnode.hookJob" (dict "root" .
@@ -61,6 +56,8 @@ it without a restart.
   "hook" "pre-install,pre-upgrade"
   "weight" -10
   "retries" 5
+  "finalExitCode" 3
+  "showsLog" true
   "deadline" 300
   "pod" $pod) }}
 {{- if $generated }}
@@ -91,7 +88,7 @@ spec:
 {{- end }}
 
 {{- define "kvnode.secretsPod" -}}
-{{ include "kvnode.jobPod" (dict "root" .root "account" .name "fsGroup" false) }}
+{{ include "kvnode.jobPod" (dict "root" .root "account" .name "fsGroup" false "omitsNodePriority" .isHook) }}
 containers:
   - name: secrets
     {{- include "kvnode.imageFields" .root | nindent 4 }}
@@ -105,13 +102,16 @@ containers:
       - {{ printf "--tls-name=%s" . | quote }}
       {{- end }}
       {{- end }}
-      {{- /* The renewal CronJob cannot read the StatefulSet, so only the hook creates an automatic peer secret. */}}
-      {{- $mayCreate := or .automatic (not .root.Values.peerSecret.automatic) }}
-      {{- if and (include "kvnode.generatesPeerSecret" .root) $mayCreate }}
+      {{- if .isHook }}
+      - --statefulset={{ include "kvnode.fullname" .root }}
+      {{- if include "kvnode.generatesPeerSecret" .root }}
       - --peer-secret={{ include "kvnode.peerSecretName" .root }}
       - --peer-secret-key={{ .root.Values.peerSecret.key }}
-      {{- if .automatic }}
-      - --statefulset={{ include "kvnode.fullname" .root }}
+      {{- end }}
+      {{- if .root.Values.acl.automatic }}
+      {{- /* An older image rejects this flag, whereas it would ignore a variable and skip the check. */}}
+      - |-
+        {{- print "--lockout-error=" (include "kvnode.lockoutError" .root) | nindent 8 }}
       {{- end }}
       {{- end }}
       {{- if include "kvnode.acl" .root }}
@@ -120,8 +120,14 @@ containers:
       - --token-key={{ . }}
       {{- end }}
       {{- end }}
-    {{- if or .generated .temporary }}
     env:
+      {{- if .isHook }}
+      - name: KVNODE_ACL_POLICY
+        value: {{ include "kvnode.aclName" .root }}/{{ include "kvnode.nextPolicy" .root }}
+      - name: KVNODE_CLAIM
+        {{- $isShared := eq .root.Values.persistence.mode "shared" }}
+        value: {{ $isShared | ternary (include "kvnode.sharedClaim" .root) (printf "data-%s-0" (include "kvnode.fullname" .root)) | quote }}
+      {{- end }}
       # Read the namespace at run time, because kustomize may move the rendered objects to another one.
       - name: POD_NAMESPACE
         valueFrom:
@@ -137,7 +143,6 @@ containers:
       - name: KVNODE_TEMPORARY_BINDING
         value: {{ .name }}/$(JOB_NAME)/$(JOB_UID)
       {{- end }}
-    {{- end }}
     {{- include "kvnode.jobContainer" (dict "root" .root) | nindent 4 }}
     volumeMounts:
       - name: api-access

@@ -6,7 +6,9 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "kvnode.metadata" (dict "root" . "annotations" .Values.statefulSetAnnotations) | nindent 2 }}
+  {{- $annotations := deepCopy .Values.statefulSetAnnotations }}
+  {{- with include "kvnode.unmetGlobals" . }}{{ $_ := set $annotations "kvnode/warning" . }}{{ end }}
+  {{- include "kvnode.metadata" (dict "root" . "annotations" $annotations) | nindent 2 }}
 spec:
   serviceName: {{ include "kvnode.headless" . }}
   replicas: {{ .Values.replicas }}

@@ -43,18 +43,15 @@ that they refer to, because this upgrade may be about to create or correct those
 {{- $hasStandIn := and (hasKey $standIns .name) (hasKey . "valueFrom") -}}
 {{- $env = append $env ($hasStandIn | ternary (dict "name" .name "value" (get $standIns .name)) .) -}}
 {{- end -}}
-{{- $isHidden := not (empty (include "kvnode.hasHiddenSettings" .)) -}}
-{{- /* The image's entry point reads /consul/config. */ -}}
-{{- range $container.volumeMounts -}}
-{{- if regexMatch "^/consul(/config(/.*)?)?$" (clean .mountPath) }}{{ $isHidden = true }}{{ end -}}
-{{- end -}}
+{{- $isHidden := not (empty (include "kvnode.mayHaveHiddenSettings" .)) -}}
 {{- $node := dict "args" (rest $container.args) "env" $env "hasHiddenSettings" $isHidden -}}
 {{- $settings := include "kvnode.replacesSettings" . | empty | ternary .Values.settings dict -}}
 {{- dict "kvnode/node" (toJson $node) "kvnode/settings" (toJson $settings) | toJson -}}
 {{- end -}}
 
+{{/* As in the level check, this upgrade or sync may be about to create the certificate and the PriorityClass. */}}
 {{- define "kvnode.versionCheckPod" -}}
-{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false) }}
+{{ include "kvnode.jobPod" (dict "root" . "fsGroup" false "omitsNodePriority" true) }}
 containers:
   - name: version-check
     {{- include "kvnode.imageFields" . | nindent 4 }}
@@ -86,5 +83,6 @@ volumes:
             fieldPath: metadata.annotations['kvnode/settings']
   {{- with include "kvnode.clientVolumes" . }}
   {{- . | nindent 2 }}
+      optional: true
   {{- end }}
 {{- end -}}

@@ -12,3 +12,5 @@ spec:
   endpoints:
     - port: http
       path: /metrics
+      authorization:
+        credentials: {name: kvnode-acl, key: metrics}

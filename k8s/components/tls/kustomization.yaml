@@ -18,3 +18,21 @@ patches:
       # Mount the directory, not single files, so that the node sees updates to the Secret without a restart.
       - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /etc/kvnode/tls, readOnly: true}}
       - {op: add, path: /spec/template/spec/volumes/-, value: {name: tls, secret: {secretName: kvnode-tls}}}
+  - target: {kind: Job, name: kvnode-acl}
+    patch: |
+      - {op: test, path: /spec/template/spec/containers/0/env/0/name, value: CONSUL_HTTP_ADDR}
+      - {op: replace, path: /spec/template/spec/containers/0/env/0/value, value: "https://kvnode:8500"}
+      - {op: add, path: /spec/template/spec/containers/0/env/-, value: {name: CONSUL_CACERT, value: /etc/kvnode/tls/ca.crt}}
+      - {op: add, path: /spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /etc/kvnode/tls, readOnly: true}}
+      - op: add
+        path: /spec/template/spec/volumes/-
+        value: {name: tls, secret: {secretName: kvnode-tls, items: [{key: ca.crt, path: ca.crt}]}}
+  - target: {kind: CronJob, name: kvnode-peer-secret}
+    patch: |
+      - {op: test, path: /spec/jobTemplate/spec/template/spec/containers/0/env/0/name, value: CONSUL_HTTP_ADDR}
+      - {op: replace, path: /spec/jobTemplate/spec/template/spec/containers/0/env/0/value, value: "https://kvnode:8500"}
+      - {op: add, path: /spec/jobTemplate/spec/template/spec/containers/0/env/-, value: {name: CONSUL_CACERT, value: /etc/kvnode/tls/ca.crt}}
+      - {op: add, path: /spec/jobTemplate/spec/template/spec/containers/0/volumeMounts/-, value: {name: tls, mountPath: /etc/kvnode/tls, readOnly: true}}
+      - op: add
+        path: /spec/jobTemplate/spec/template/spec/volumes/-
+        value: {name: tls, secret: {secretName: kvnode-tls, items: [{key: ca.crt, path: ca.crt}]}}

@@ -22,3 +22,7 @@ patches:
       - op: add
         path: /spec/template/spec/containers/0/volumeMounts/0/subPathExpr
         value: $(POD_NAME)
+  - target: {kind: Job, name: kvnode-secrets}
+    patch: |
+      - {op: test, path: /spec/template/spec/containers/0/env/1/name, value: KVNODE_CLAIM}
+      - {op: replace, path: /spec/template/spec/containers/0/env/1/value, value: kvnode-data}

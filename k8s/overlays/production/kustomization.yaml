@@ -32,13 +32,14 @@ patches:
         value: DoNotSchedule
   - target: {kind: NetworkPolicy, name: kvnode}
     patch: |
-      # Allow HTTP only from labeled namespaces and from Prometheus.
+      # Allow HTTP only from the Jobs, from labeled namespaces and from Prometheus.
       - op: test
         path: /spec/ingress/1/ports/0/port
         value: 8500
       - op: add
         path: /spec/ingress/1/from
         value:
+          - podSelector: {matchLabels: {app.kubernetes.io/name: kvnode, app.kubernetes.io/instance: kvnode}}
           - namespaceSelector: {matchLabels: {kvnode/client: "true"}}
           - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
   - target: {kind: ServiceMonitor, name: kvnode}

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated
+import json
+from typing import Annotated, Any
 
 import typer
 
 from kvnode.cli.connection import ClusterAccess, CommandTimeout, ReadmitAfter
 from kvnode.cli.output import Output, OutputOption, emit_json, fail, finish, print_message
+from kvnode.client import KvnodeClient
 from kvnode.config import SETTINGS, Config
 from kvnode.kubernetes import ApiServer
 from kvnode.kubernetes.jobs import delete_with_job
+from kvnode.kubernetes.past import Past, read_past
 
 app = typer.Typer(
     help="Commands that the Helm chart's Jobs run inside a pod.", no_args_is_help=True
@@ -74,6 +77,30 @@ def ensure_secrets(
         list[str] | None,
         typer.Option("--token-key", help="Key of a token in that Secret; repeatable."),
     ] = None,
+    acl_policy: Annotated[
+        str,
+        typer.Option(
+            "--acl-policy",
+            envvar="KVNODE_ACL_POLICY",
+            metavar="SECRET/POLICY",
+            help="Record the release's next default policy, or off, in the Secret of its tokens.",
+        ),
+    ] = "",
+    lockout_error: Annotated[
+        str,
+        typer.Option(
+            "--lockout-error",
+            help="Exit with 3 and this message if that policy may lock out existing clients.",
+        ),
+    ] = "",
+    claim: Annotated[
+        str,
+        typer.Option(
+            "--claim",
+            envvar="KVNODE_CLAIM",
+            help="Claim of the first pod. If it was retained, the release counts as an existing one.",
+        ),
+    ] = "",
     temporary_binding: Annotated[
         str,
         typer.Option(
@@ -97,6 +124,7 @@ def ensure_secrets(
     kvnode kubernetes ensure-secrets --tls-secret kv-tls --tls-name localhost --tls-name '*.kv.default.svc'
     """
     # Imported here, because cryptography is slow to load.
+    from kvnode.kubernetes.acl_gate import admit_acls
     from kvnode.kubernetes.secrets import CertificateRequest, Secrets
 
     config = Config(
@@ -109,12 +137,14 @@ def ensure_secrets(
         fail("specify --tls-secret, --peer-secret or --token-secret", code=2)
     if token_secret and not token_key:
         fail("--token-secret requires --token-key", code=2)
+    if (acl_policy or lockout_error) and not (statefulset and acl_policy.count("/") == 1):
+        fail("--acl-policy must be SECRET/POLICY, and requires --statefulset", code=2)
     if temporary_binding:
         if temporary_binding.count("/") != 2:
             fail("--temporary-binding must be ROLEBINDING/JOB/UID", code=2)
         asyncio.run(delete_with_job(ApiServer(config), *temporary_binding.split("/")))
     request = CertificateRequest(tls_secret, f"{tls_secret}-ca", tls_name or (), tls_days)
-    is_running = bool(statefulset) and asyncio.run(ApiServer(config).has_pods_without(peer_secret))
+    past = asyncio.run(read_past(ApiServer(config), claim)) if statefulset else Past()
     secrets = Secrets(ApiServer(config))
     done: list[str] = []
 
@@ -122,16 +152,68 @@ def ensure_secrets(
         done.append(result)
         print_message(result)  # immediately, because a later step may fail
 
+    is_admitted = True
     with asyncio.Runner() as runner:
+        if acl_policy:
+            name, policy = acl_policy.split("/")
+            is_admitted = runner.run(admit_acls(secrets, name, past, policy, lockout_error))
+        # After a rejection, a pod that kubectl has replaced needs its Secrets to print the error.
         if peer_secret:
-            step = secrets.ensure_peer_secret(peer_secret, peer_secret_key, is_optional=is_running)
+            step = secrets.ensure_peer_secret(
+                peer_secret,
+                peer_secret_key,
+                is_optional=past.has_run_without(peer_secret),
+                is_new=bool(claim) and past.is_new and not past.has_run_without(peer_secret),
+            )
             report(runner.run(step))
         if token_secret:
             report(runner.run(secrets.ensure_tokens(token_secret, token_key or [])))
         if tls_secret:
             report(runner.run(secrets.ensure_certificate(request)))
+    if not is_admitted:
+        fail(lockout_error, code=3)
     if output is Output.json:
         emit_json({"success": True, "done": done})
+
+
+@app.command("require-peer-secret")
+def require_peer_secret_command(
+    cluster: ClusterAccess,
+    peer_secret: Annotated[
+        str, typer.Option("--peer-secret", help="Name of the Secret with the peer secret.")
+    ],
+    peer_secret_key: Annotated[
+        str, typer.Option("--peer-secret-key", help="Key of the peer secret in that Secret.")
+    ] = "secret",
+    api: _Api = "",
+    folder: _Credentials = _ACCOUNT,
+    namespace: _Namespace = "",
+    timeout: CommandTimeout = 300.0,
+    output: OutputOption = Output.text,
+) -> None:
+    """Remove the line allow-none from a peer secret, if that is safe.
+
+    It is safe once the upgrade is finalized, the servers have run for finalize_after_s, and every member
+    presents the secret. Otherwise the command prints what it is waiting for, and exits with 0.
+
+    Example: kvnode kubernetes require-peer-secret --peer-secret kv-kvnode-peer-secret
+    """
+    from kvnode.kubernetes.peer_secret import require_peer_secret
+    from kvnode.kubernetes.secrets import Secrets
+
+    config = Config(
+        kubernetes_api=api, kubernetes_namespace=namespace, kubernetes_credentials=folder
+    )
+
+    async def require(kv: KvnodeClient) -> str:
+        async def get(path: str) -> Any:
+            return json.loads((await kv.requester.request("GET", path, safe=True)).body)
+
+        secrets = Secrets(ApiServer(config))
+        return await require_peer_secret(secrets, peer_secret, peer_secret_key, get, timeout)
+
+    outcome = cluster.call(require)
+    finish(output, outcome, outcome=outcome)
 
 
 @app.command("scale-down")

@@ -157,7 +157,7 @@ def test_certificate_covers_all_service_and_pod_names(name: str) -> None:
 
 @pytest.mark.parametrize("name", SETS)
 def test_roles_grant_least_privilege(name: str) -> None:
-    """Rules name their resources, except for creating Secrets and patching pods."""
+    """Rules name their resources, except for creating Secrets, patching pods and reading a release's past."""
     objects = rendered("helm-4", name)
     for role in (o for o in objects if o["kind"] == "Role"):
         for rule in role["rules"]:
@@ -165,7 +165,12 @@ def test_roles_grant_least_privilege(name: str) -> None:
             assert (
                 "resourceNames" in rule
                 or rule["verbs"] == ["create"]
-                or (rule["resources"] == ["pods"] and rule["verbs"] == ["patch"])
+                or (*rule["resources"], *rule["verbs"])
+                in {
+                    ("pods", "patch"),
+                    ("controllerrevisions", "list"),
+                    ("persistentvolumeclaims", "get"),
+                }
             )
     scale_roles = [o for o in objects if o["kind"] == "Role" and o["metadata"]["name"] == "kvnode"]
     if name == "by-hand":
@@ -624,7 +629,7 @@ def test_job_extras_reach_every_job_but_the_level_check() -> None:
     del pods["StatefulSet/kvnode"]
     check = json.dumps(pods.pop("Job/kvnode-level-check"))
     assert not re.search('HTTPS_PROXY|envFrom|"/ca"|configMap', check)
-    assert len(pods) == 9
+    assert len(pods) == 10
     for owner, spec in pods.items():
         assert spec["volumes"][-1:] == jobs["extraVolumes"], owner
         for container in [*spec.get("initContainers", []), *spec["containers"]]:
@@ -868,7 +873,6 @@ NOTED = {
     "replicas: 1": "the only copy",
     "replicas: 0": "no pods",
     "persistence: {mode: ephemeral}": "the cluster is lost",
-    "{service: {type: LoadBalancer}, acl: {enabled: false}}": "ACLs are disabled",
     "bootstrap: false": "bootstrap is disabled",
     "membership: {automaticRemoval: false}": "remove-peer",
     "tls: {enabled: true, source: existingSecret, existingSecret: a}": "https://",

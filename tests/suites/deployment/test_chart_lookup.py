@@ -25,6 +25,8 @@ STATEFULSETS = "/apis/apps/v1/namespaces/default/statefulsets"
 CLAIMS = "/api/v1/namespaces/default/persistentvolumeclaims"
 CONFIG_MAPS = "/api/v1/namespaces/default/configmaps"
 ACL: dict[str, Any] = {"acl": {"enabled": True}}
+DENYING = ["--acl-enabled", "--acl-default-policy=deny"]
+NO_SECRET: dict[str, Any] = {"peerSecret": {"generate": False}}
 
 
 def owned(name: str) -> dict[str, Any]:
@@ -40,6 +42,7 @@ def owned(name: str) -> dict[str, Any]:
 
 
 def stateful(name: str, replicas: int, *sidecars: Object, **container: Any) -> dict[str, Any]:
+    container["args"] = [*DENYING, *container.get("args", ())]
     claims = [
         {"metadata": {"name": "data"}, "spec": {}},
         {"metadata": {"name": "more"}, "spec": {"storageClassName": "slow"}},
@@ -177,25 +180,25 @@ def test_upgrade_keeps_the_replica_count_and_storage_class(name: str, api: str) 
 
 
 @pytest.mark.parametrize(
-    ("release", "values", "flags", "has_secret"),
+    ("release", "values", "origin"),
     [
-        ("new", ACL, (), True),
-        ("new", ACL | {"peerSecret": {"withAcl": False}}, (), False),
-        ("new", ACL | {"extraEnv": [{"name": "KVNODE_PEER_SECRET", "value": "x" * 16}]}, (), False),
-        ("old", ACL, ("--is-upgrade",), False),
-        ("old", ACL, (), False),  # helm diff renders an upgrade as an install
-        ("acl", ACL, ("--is-upgrade",), True),
-        ("acl", {}, ("--is-upgrade",), True),
+        ("new", {}, "automatic"),
+        ("new", {"extraEnv": [{"name": "KVNODE_PEER_SECRET", "value": "x" * 16}]}, None),
+        ("old", {}, "added"),
+        ("acl", {}, "automatic"),
+        ("acl", {"acl": {"enabled": False}} | NO_SECRET, "automatic"),
     ],
 )
-def test_only_a_new_install_with_acls_gains_a_peer_secret_and_keeps_it(
-    api: str, release: str, values: dict[str, Any], flags: tuple[str, ...], has_secret: bool
+def test_release_gains_a_peer_secret_and_keeps_it(
+    api: str, release: str, values: dict[str, Any], origin: str | None
 ) -> None:
-    objects = upgraded("helm-4", api, release, values, *flags)
+    objects = upgraded("helm-4", api, release, values)
     pod = the(objects, "StatefulSet", f"{release}-kvnode")["spec"]["template"]["spec"]
-    assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is has_secret
+    assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is bool(origin)
     recorded = the(objects, "ConfigMap", f"{release}-kvnode-bootstrap")["metadata"]
-    assert ("kvnode/peer-secret" in recorded.get("annotations", {})) is has_secret
+    assert recorded.get("annotations", {}).get("kvnode/peer-secret") == origin
+    if "acl" not in values:
+        assert ("require-peer-secret" in json.dumps(objects)) is (origin == "added")
 
 
 @pytest.mark.parametrize(
@@ -229,7 +232,7 @@ def test_dns_gets_a_token_unless_it_already_runs_without_one(
 def test_charts_dns_token_does_not_override_the_users(
     api: str, release: str, given: dict[str, Any], has_token: bool
 ) -> None:
-    values = ACL | {"dnsService": {"enabled": True}} | given
+    values = ACL | NO_SECRET | {"dnsService": {"enabled": True}} | given
     pods = the(upgraded("helm-4", api, release, values), "StatefulSet", f"{release}-kvnode")
     assert ("KVNODE_ACL_DNS_TOKEN" in json.dumps(pods)) is has_token
 
@@ -240,7 +243,7 @@ def variables(**values: str) -> list[Object]:
 
 def secrets_from_chart(given: dict[str, Any]) -> tuple[bool, bool]:
     """Return whether a new install with ACLs gets the chart's peer secret, and its DNS token."""
-    values = ACL | {"dnsService": {"enabled": True}} | given
+    values = ACL | NO_SECRET | {"dnsService": {"enabled": True}} | given
     pods = the(render("helm-4", values, release="kv"), "StatefulSet", "kv-kvnode")
     pod = pods["spec"]["template"]["spec"]
     return (
@@ -399,8 +402,8 @@ def test_level_is_checked_only_if_the_pods_or_the_image_may_be_older(
     monkeypatch.setitem(Handler.responses, f"{STATEFULSETS}/c-kvnode", live)
     objects = upgraded(name, api, "c", values, "--api-versions=apps/v1/StatefulSet")
     names = {o["metadata"]["name"] for o in objects}
-    assert ("c-kvnode-level-check" in names) is ("c-kvnode-jobs-hook" in names) is is_checked
-    assert the(objects, "NetworkPolicy", "c-kvnode-test")
+    assert ("c-kvnode-level-check" in names) is is_checked
+    assert {"c-kvnode-jobs", "c-kvnode-jobs-hook"} <= names
 
 
 APPLIED = {"manager": "helm", "operation": "Apply"}
@@ -492,3 +495,23 @@ def test_release_with_acls_gets_a_token_for_applications_only_on_request(
     notes = output_of_upgrade(api, monkeypatch, ACL, values)
     assert "X-Consul-Token" in notes
     assert ("n-kvnode-app-token" in notes) is has_token
+
+
+@pytest.mark.parametrize(
+    ("old_acl", "values", "is_stopped"),
+    [
+        ({"enabled": False}, {}, True),
+        ({"enabled": False}, {"acl": {"defaultPolicy": "warn"}}, True),
+        ({"enabled": True, "defaultPolicy": "warn"}, {}, True),
+        ({"enabled": False}, {"acl": {"enabled": False}}, False),
+        ({"enabled": False}, ACL, False),
+        ({"enabled": False}, {"settings": {"acl_enabled": False}}, False),
+        ({"enabled": True}, {}, False),
+        ({"enabled": True}, {"extraEnvFrom": [{"secretRef": {"name": "own"}}]} | NO_SECRET, False),
+    ],
+)
+def test_upgrade_stops_only_if_default_acls_would_lock_clients_out(
+    api: str, monkeypatch: pytest.MonkeyPatch, old_acl: Object, values: Object, is_stopped: bool
+) -> None:
+    output = output_of_upgrade(api, monkeypatch, {"acl": old_acl}, values)
+    assert ("Choose one" in output, "is deployed" in output) == (is_stopped, not is_stopped), output

@@ -17,6 +17,7 @@ from scripts import chart_docs
 from tests.suites.deployment.api_rules import amount, problems
 from tests.support.deployment.charts import (
     CHART,
+    CHOSEN,
     LOADER,
     Object,
     helm,
@@ -281,7 +282,7 @@ def test_settings_config_map_has_a_notice_under_a_key_that_rejects_patches() -> 
 
 def test_own_settings_volume_replaces_the_annotation() -> None:
     own = {"name": "settings", "configMap": {"name": "kvnode-settings"}}
-    objects = render("helm-4", {"settings": {"ui": False}, "extraVolumes": [own]}, crds=())
+    objects = render("helm-4", {"settings": {"ui": False}, "extraVolumes": [own]} | CHOSEN, crds=())
     volumes = the(objects, "StatefulSet")["spec"]["template"]["spec"]["volumes"]
     assert [volume for volume in volumes if volume["name"] == "settings"] == [own]
     assert the(objects, "ConfigMap", "kvnode-settings")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -15,12 +16,12 @@ from kvnode import __version__
 from kvnode.config.loading import LoadedConfig, load
 from kvnode.net.cluster_hosts import ClusterHosts
 from tests.support.deployment.charts import (
-    COMPONENT,
     KUBECTLS,
     KUBERNETES,
     LOADER,
     ROOT,
     Object,
+    environment,
     expanded,
     kustomized,
     labels_of,
@@ -46,6 +47,17 @@ PLAIN = sorted(
     if not (path.parent / "kustomization.yaml").exists() or path.name == "volumes-by-hand.yaml"
 )
 HELM_LABELS = {"helm.sh/chart", "app.kubernetes.io/managed-by", "app.kubernetes.io/version"}
+GENERATED = {
+    "acl": "Registers the generated tokens and their policies in the cluster.",
+    "secrets": "Generates the tokens and the peer secret, and stops ACLs that would lock clients out.",
+    "peer-secret": "Removes allow-none from the peer secret, once an acl-* component activates it.",
+}
+"""The files of the base that are generated, and their purposes."""
+CHOICES = {
+    "acl-deny": {"enabled": True},
+    "acl-warn": {"enabled": True, "defaultPolicy": "warn"},
+    "acl-disabled": {"enabled": False},
+}
 
 
 def objects_in(place: str, kubectl: str = "kubectl-1.37") -> list[Object]:
@@ -62,19 +74,89 @@ def test_manifests_are_found() -> None:
 # -- the same cluster -------------------------------------------------------------------------------
 
 
+def chart(values: dict[str, Any]) -> dict[str, Object]:
+    """Return the chart's objects by kind and name, without the second policy that only a hook needs."""
+    objects = by_name(render("helm-4", values, crds=()))
+    del objects["NetworkPolicy/kvnode-jobs-hook"]
+    return objects
+
+
+def by_name(objects: list[Object]) -> dict[str, Object]:
+    """Strip what only Helm needs, the hashes of Jobs, and the namespace, which ``kubectl apply`` sets."""
+    for o in objects:
+        metadata = o["metadata"]
+        metadata["name"] = re.sub("-[0-9a-f]{8}$", "", metadata["name"])
+        metadata["labels"] = {k: v for k, v in labels_of(o).items() if k not in HELM_LABELS}
+        metadata.pop("annotations", None)
+        for part in (metadata, *o.get("subjects", ())):
+            part.pop("namespace", None)
+    return {f"{o['kind']}/{o['metadata']['name']}": o for o in objects}
+
+
+def chart_with_suspended_cron_job() -> dict[str, Object]:
+    """Return the objects of the base. It has the CronJob so that overlays need not add it."""
+    chosen = chart({"acl": {"enabled": True}})
+    chosen["CronJob/kvnode-peer-secret"]["spec"]["suspend"] = True
+    return chosen | chart({})
+
+
+class BlockDumper(yaml.SafeDumper):
+    """Writes strings of several lines as blocks."""
+
+    def represent_scalar(self, tag: str, value: Any, style: str | None = None) -> yaml.ScalarNode:
+        return super().represent_scalar(tag, value, "|" if "\n" in value else style)
+
+
+@pytest.mark.parametrize("name", GENERATED)
+def test_jobs_of_the_base_are_generated_from_the_chart(
+    name: str, request: pytest.FixtureRequest
+) -> None:
+    objects = chart_with_suspended_cron_job()
+    own = [o for key, o in objects.items() if key.endswith(f"/kvnode-{name}")]
+    text = yaml.dump_all(own, Dumper=BlockDumper, width=120, sort_keys=False)
+    text = text.replace(f"image: kvnode:{__version__}", "image: kvnode")
+    text = (
+        f"# {GENERATED[name]}\n"
+        "# Generated from the chart: pytest -m integration tests/suites/deployment/test_manifests.py "
+        f"--rewrite-golden\n{text}"
+    )
+    path = ROOT / f"k8s/base/{name}.yaml"
+    if request.config.getoption("--rewrite-golden", default=False):
+        path.write_text(text)
+    assert text == path.read_text()
+
+
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 def test_base_matches_the_chart_defaults(kubectl: str) -> None:
-    """Keep the two in sync. They may differ only in Helm's labels and the objects of ``helm test``."""
-    chart = [o for o in render("helm-4", crds=()) if labels_of(o)[COMPONENT] != "test"]
-    base = objects_in("base", kubectl)
-    assert [normal(o) for o in base] == [normal(o) for o in chart]
+    assert by_name(objects_in("base", kubectl)) == chart_with_suspended_cron_job()
 
 
-def normal(o: Object) -> Object:
-    """Strip Helm's labels and the namespace, which ``kubectl apply`` sets."""
-    metadata = {key: value for key, value in o["metadata"].items() if key != "namespace"}
-    metadata["labels"] = {k: v for k, v in metadata["labels"].items() if k not in HELM_LABELS}
-    return o | {"metadata": metadata}
+def with_component(place: str, component: str, kubectl: str, directory: Path) -> list[Object]:
+    shutil.copytree(ROOT / "k8s", directory / "k8s")
+    overlay = {"resources": [f"k8s/{place}"], "components": [f"k8s/components/{component}"]}
+    (directory / "kustomization.yaml").write_text(yaml.safe_dump(overlay))
+    done = run(kubectl, "kustomize", str(directory))
+    assert done.returncode == 0, done.stderr
+    return parsed(done.stdout)
+
+
+@pytest.mark.parametrize("kubectl", KUBECTLS)
+@pytest.mark.parametrize("component", CHOICES)
+def test_acl_component_matches_its_values(component: str, kubectl: str, tmp_path: Path) -> None:
+    built = by_name(with_component("base", component, kubectl, tmp_path))
+    expected = chart({"acl": CHOICES[component]})
+    assert built["CronJob/kvnode-peer-secret"]["spec"].pop("suspend") is False
+    # The Role also names the Secret of the applications' token if that is not generated.
+    del built["Role/kvnode-secrets"], expected["Role/kvnode-secrets"]
+    assert built == expected
+
+
+@pytest.mark.parametrize("component", CHOICES)
+@pytest.mark.parametrize("place", [each for each in FOLDERS if each.startswith("overlays/")])
+def test_acl_component_fits_each_overlay(place: str, component: str, tmp_path: Path) -> None:
+    text = json.dumps(with_component(place, component, "kubectl-1.37", tmp_path))
+    assert not re.search("lockout-error|STARTUP_ERROR", text)
+    assert ('"name": "kvnode-acl"' in text) is (component != "acl-disabled")
 
 
 @pytest.mark.parametrize("kubectl", KUBECTLS)
@@ -245,7 +327,7 @@ def test_production_spreads_pods_and_restricts_ingress() -> None:
     assert [term["topologyKey"] for term in apart] == ["kubernetes.io/hostname"]
     zones = [c for c in pod["topologySpreadConstraints"] if c["topologyKey"].endswith("/zone")]
     assert [c["whenUnsatisfiable"] for c in zones] == ["DoNotSchedule"]
-    assert all(rule["from"] for rule in the(objects, "NetworkPolicy")["spec"]["ingress"])
+    assert all(rule["from"] for rule in the(objects, "NetworkPolicy", "kvnode")["spec"]["ingress"])
     assert {o["metadata"].get("namespace", "kvnode") for o in objects} == {"kvnode"}
 
 
@@ -262,6 +344,10 @@ def test_production_uses_tls_everywhere() -> None:
     for probe in ("startupProbe", "livenessProbe", "readinessProbe"):
         assert container[probe]["httpGet"]["scheme"] == "HTTPS"
     assert the(objects, "ServiceMonitor")["spec"]["endpoints"][0]["scheme"] == "https"
+    for owner, spec in pod_specs(objects):
+        assert (
+            environment(spec["containers"][0]).get("CONSUL_HTTP_ADDR", "https:")[:6] == "https:"
+        ), owner
     names = the(objects, "Certificate")["spec"]["dnsNames"]
     assert "*." + config.advertise.partition(".")[2].partition(":")[0] in names
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.support import released
-from tests.support.deployment.charts import render, the
+from tests.support.deployment.charts import CHOSEN, render, the
 
 pytestmark = pytest.mark.integration
 
@@ -34,7 +34,7 @@ HIDDEN_SOURCES: list[Values] = [
 
 def check(directory: Path, values: Values, version: str = "", **variables: str) -> tuple[int, str]:
     """Run the Job's command with a release, against a cluster that has no quorum."""
-    objects = render("helm-4", values | {"versionCheck": {"enabled": True}})
+    objects = render("helm-4", CHOSEN | values)
     pod = the(objects, "Job", "kvnode-version-check")["spec"]["template"]
     (container,) = pod["spec"]["containers"]
     *_, script, mount = container["command"]

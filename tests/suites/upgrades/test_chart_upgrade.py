@@ -11,7 +11,7 @@ import yaml
 
 from tests.support import released
 from tests.support.deployment import released_charts
-from tests.support.deployment.charts import CHART, Object, render, the, voters
+from tests.support.deployment.charts import CHART, CHOSEN, Object, render, the, voters
 from tests.support.deployment.released_charts import fixed_fields, rendered
 from tests.support.deployment.variants import agent_config
 
@@ -27,6 +27,8 @@ def breaking_changes(before: dict[str, Object], after: dict[str, Object]) -> Ite
             for field, old in fields.items():
                 if old != after[name][field]:
                     yield f"{name}: {field}: {old} -> {after[name][field]}"
+        elif name.startswith("NetworkPolicy ") and name.removesuffix("-test") + "-jobs" in after:
+            continue  # the same policy has this name in a release with Jobs
         elif not name.startswith("Job "):  # its name has a hash of its pod, including the image
             yield f"{name} is gone"
 
@@ -43,6 +45,9 @@ def test_a_release_of_an_older_chart_can_be_upgraded(
     for name, values in old.values.items():
         for chart in (CHART, reusing):
             after = rendered(helm, chart, values)
+            if isinstance(after, str) and "cannot read the settings" in after:
+                assert chart == CHART or "acl" not in old.defaults, "old defaults count as a choice"
+                after = rendered(helm, chart, yaml.safe_dump(yaml.safe_load(values) | CHOSEN))
             assert not isinstance(after, str), (name, after)
             assert not list(breaking_changes(old.fixed[name], fixed_fields(after))), name
             assert the(after, "Job", f"{voters(after)['metadata']['name']}-level-check")

@@ -1,8 +1,9 @@
 """A fake Kubernetes API server with the paths, tokens, TLS and errors that kvnode depends on.
 
-It serves StatefulSets, pods, Leases, Secrets, Services and EndpointSlices, and authorizes bearer tokens. Like
-the real server, it returns ``Status`` objects for errors, applies merge patches with resource versions,
-and paginates lists. Tests can make it slow, failing or unavailable.
+It serves StatefulSets, their revisions, pods, claims, Leases, Secrets, Services and EndpointSlices, and
+authorizes bearer tokens. Like the real server, it returns ``Status`` objects for errors,
+applies merge patches with resource versions, and paginates lists. Tests can make it slow, failing or
+unavailable.
 """
 
 from __future__ import annotations
@@ -103,6 +104,9 @@ class ApiServer:
         app.router.add_get("/api/v1/namespaces/{namespace}/services", self._list)
         slices = "/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"
         app.router.add_get(slices, self._list)
+        app.router.add_get("/apis/apps/v1/namespaces/{namespace}/controllerrevisions", self._list)
+        claim = "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}"
+        app.router.add_get(claim, self._get)
         lease = "/apis/coordination.k8s.io/v1/namespaces/{namespace}/leases/{name}"
         app.router.add_get(lease, self._get)
         app.router.add_patch(lease, self._apply_lease)
@@ -180,12 +184,14 @@ class ApiServer:
         return denial or web.json_response(found)
 
     async def _list(self, request: web.Request) -> web.Response:
-        """Return one object per page, regardless of the requested limit."""
+        """Return one object per page if the request has any limit."""
         denial, _ = await self._admit(request, "list")
         if denial is not None:
             return denial
         resource = request.path.rpartition("/")[2]
         names = sorted(name for kind, name in self.objects if kind == resource)
+        if "limit" not in request.query:
+            return web.json_response({"items": [self.objects[resource, name] for name in names]})
         at = int(request.query.get("continue", "0"))
         following = str(at + 1) if at + 1 < len(names) else ""
         items = [self.objects[resource, name] for name in names[at : at + 1]]

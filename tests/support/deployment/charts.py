@@ -34,6 +34,9 @@ CRDS = (
 )
 """Optional APIs, which have no schemas here. The last entry tells the chart that Helm has a cluster."""
 
+CHOSEN: dict[str, Any] = {"acl": {"enabled": True}, "peerSecret": {"generate": True}}
+"""The default protections as explicit values, which the chart requires beside hidden settings."""
+
 Object = dict[str, Any]
 COMPONENT = "app.kubernetes.io/component"
 LOADER = getattr(yaml, "CSafeLoader", yaml.SafeLoader)

@@ -4,16 +4,21 @@ data:
     \     \"Rules\": \"node_prefix \\\"\\\" { policy = \\\"read\\\" } service_prefix \\\"\\\" { policy = \\\"read\\\" } query_prefix
     \\\"\\\" { policy = \\\"read\\\" }\"\n    },\n    {\n      \"Description\": \"For helm test, the load test and scaling
     down\",\n      \"Name\": \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix
-    \\\"load-test/\\\" { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\nnode_prefix
-    \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\nservice_prefix \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\nsession_prefix
-    \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\":
-    \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n
-    \ \"Templates\": [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-dns-managed-by-helm\",\n      \"Policies\":
-    [\n        {\n          \"Name\": \"kvnode-dns-managed-by-helm\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/dns\"\n
-    \   },\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n
-    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n
-    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n
-    \   }\n  ]\n}\n"
+    \\\"load-test/\\\" { policy = \\\"write\\\" }\\nagent_prefix \\\"\\\" { policy = \\\"read\\\" }\\nnode_prefix \\\"\\\"
+    { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\nnode_prefix \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\nservice_prefix
+    \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\nsession_prefix \\\"kvnode-bench-\\\" { policy = \\\"write\\\" }\\n\"\n
+    \   },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix
+    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\": [],\n  \"Tokens\": [\n    {\n      \"Description\":
+    \"kvnode-dns-managed-by-helm\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-dns-managed-by-helm\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/dns\"\n    },\n    {\n      \"Description\": \"kvnode-jobs\",\n
+    \     \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n
+    \   },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+  applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
+    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
+    \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
+    \     \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n    }\n  ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -126,6 +131,98 @@ spec:
   suspend: true
 ---
 apiVersion: batch/v1
+kind: CronJob
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 900
+      backoffLimit: 1
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: secrets
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - kubernetes
+            - require-peer-secret
+            - --peer-secret=kvnode-peer-secret
+            - --peer-secret-key=secret
+            env:
+            - name: CONSUL_HTTP_ADDR
+              value: http://kvnode:8500
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: jobs
+                  name: kvnode-acl
+            image: kvnode:0.1.0
+            imagePullPolicy: IfNotPresent
+            name: peer-secret
+            resources:
+              limits:
+                memory: 512Mi
+              requests:
+                cpu: 50m
+                memory: 128Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            volumeMounts:
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: api-access
+              readOnly: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: kvnode-peer-secret
+          volumes:
+          - name: api-access
+            projected:
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3600
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      fieldPath: metadata.namespace
+                    path: namespace
+  schedule: 41 * * * *
+  successfulJobsHistoryLimit: 1
+---
+apiVersion: batch/v1
 kind: Job
 metadata:
   annotations:
@@ -159,9 +256,12 @@ spec:
       - command:
         - sh
         - -euc
-        - 'exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
-
-          '
+        - "# An older image ignores the variable, whereas it would reject the option.\napply_application_token() {\n  KVNODE_KEEP_RESTORED=true
+          kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the
+          chart's ACLs without this token gets it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase
+          $policies in\n  *'[managed by helm/applications]'*) apply_application_token ;;\n  *'[managed by helm]'*) echo \"no
+          token for applications; acl.applicationToken.enabled=true adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec
+          kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: http://kvnode:8500
@@ -192,6 +292,9 @@ spec:
         - mountPath: /etc/kvnode/acl
           name: tokens
           readOnly: true
+        - mountPath: /etc/kvnode/application
+          name: application-token
+          readOnly: true
       enableServiceLinks: false
       restartPolicy: Never
       securityContext:
@@ -214,6 +317,9 @@ spec:
           - key: metrics
             path: metrics
           secretName: kvnode-acl
+      - name: application-token
+        secret:
+          secretName: kvnode-app-token
 ---
 apiVersion: batch/v1
 kind: Job
@@ -297,6 +403,7 @@ metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: '-10'
   labels:
     app.kubernetes.io/component: secrets
@@ -310,6 +417,14 @@ metadata:
 spec:
   activeDeadlineSeconds: 300
   backoffLimit: 5
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
   template:
     metadata:
       annotations:
@@ -325,17 +440,50 @@ spec:
       - args:
         - kubernetes
         - ensure-secrets
+        - --statefulset=kvnode
         - --peer-secret=kvnode-peer-secret
         - --peer-secret-key=secret
-        - --statefulset=kvnode
         - --token-secret=kvnode-acl
         - --token-key=management
         - --token-key=dns
         - --token-key=jobs
         - --token-key=metrics
+        env:
+        - name: KVNODE_ACL_POLICY
+          value: kvnode-acl/deny
+        - name: KVNODE_CLAIM
+          value: data-kvnode-0
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         name: secrets
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --token-secret=kvnode-app-token
+        - --token-key=token
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: application-token
         resources:
           limits:
             memory: 512Mi
@@ -378,6 +526,138 @@ spec:
               - fieldRef:
                   fieldPath: metadata.namespace
                 path: namespace
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-5'
+  labels:
+    app.kubernetes.io/component: version-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-version-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 0
+  template:
+    metadata:
+      annotations:
+        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8080","--peer-port=8300","--dns-port=8600","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_DNS_RESOLVE_ALIASES","value":"true"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"KVNODE_ACL_DNS_TOKEN","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_ADDR","value":"http://localhost:8080"},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
+        kvnode/settings: '{}'
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: version-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThe values may pin the previous
+          release's image, so this must also run there. Its argument is a directory\nwith the node's ``settings.json``, and
+          with the file ``node``, which has the arguments and variables of the\nnode's container.\n\"\"\"\n\nimport json\nimport
+          os\nimport re\nimport subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import NamedTuple\n\nfrom kvnode
+          import __version__\nfrom kvnode.agent.startup.preflight import value_problems\nfrom kvnode.config import SETTINGS,
+          SettingError, load\nfrom kvnode.config.invocation import Invocation\nfrom kvnode.config.loading import load_with_errors\nfrom
+          kvnode.feature_levels import LEVEL\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes' reference
+          to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
+          start of a variable's name that may configure a node.\"\"\"\n\n\nclass Node(NamedTuple):\n    \"\"\"The part of
+          a node's configuration that this Job can see.\"\"\"\n\n    arguments: list[str]\n    variables: dict[str, str]\n
+          \   is_complete: bool\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand
+          references as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and
+          variables.get(name) is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda
+          match: str(variables[match[1]]) if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read
+          the container's description, without the values that come from other objects.\"\"\"\n    container = json.loads((directory
+          / \"node\").read_text())\n    variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden
+          = each.get(\"valueFrom\")\n        variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\",
+          \"\"), variables)\n    arguments = [expand(text, variables) for text in container[\"args\"]]\n    known = {name:
+          value for name, value in variables.items() if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name)
+          for name in variables.keys() - known.keys())\n    is_complete = not (container[\"hasHiddenSettings\"] or hides_variable
+          or None in arguments)\n    return Node([each for each in arguments if each is not None], known, is_complete)\n\n\ndef
+          startup_errors(arguments: list[str], variables: dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with
+          which this image's node would exit. No certificate or secret file is read.\"\"\"\n    try:\n        loaded = load(arguments,
+          variables, Invocation(by_entry_point=True))\n    except SettingError as error:\n        return str(error).splitlines()\n
+          \   # A node starts with an invalid service or check.\n    return value_problems(loaded._replace(definitions=()))\n\n\ndef
+          flag_errors(arguments: list[str]) -> list[str]:\n    \"\"\"Return the error of an unknown flag, or of a flag's invalid
+          value.\"\"\"\n    try:\n        load_with_errors(arguments, {})  # it returns all other errors\n    except SettingError
+          as error:\n        return str(error).splitlines()\n    return []\n\n\ndef settings_problem(directory: Path) -> str:\n
+          \   \"\"\"Return the reason why a node would certainly not start with its settings, or an empty string.\"\"\"\n
+          \   node = read_node(directory)\n    errors = startup_errors(node.arguments, node.variables)\n    # The node also
+          has the image's variables, which cannot be told from this Job's own.\n    with_image = startup_errors(node.arguments,
+          {**os.environ, **node.variables})\n    # An address template depends on the network interfaces of the node's pod.\n
+          \   certain = [error for error in errors if error in with_image and \"{{\" not in error]\n    if not node.is_complete:\n
+          \       # A hidden setting can resolve a conflict, but a node never accepts an invalid value.\n        sources =
+          tuple(\n            source\n            for name, setting in SETTINGS.items()\n            for source in (f\"{name}
+          in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags = flag_errors(node.arguments)\n
+          \       certain = [error for error in certain if error.startswith(sources) or error in flags]\n    for error in
+          errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning: this depends on what only the
+          node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return \"\\n\".join([f\"kvnode {__version__}
+          would not start with these settings:\", *certain])\n\n\ndef data_problem() -> str:\n    \"\"\"Return the reason
+          why this image cannot open the cluster's data, or an empty string.\"\"\"\n    command = [\"kvnode\", \"operator\",
+          \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command, stdout=subprocess.PIPE, check=False)\n
+          \   if status.returncode:\n        # A rollback or an upgrade may be what repairs the cluster.\n        sys.stderr.write(\"the
+          cluster's feature level is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
+          \   if level <= LEVEL:\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data,
+          because feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
+          problem := settings_problem(Path(sys.argv[1])) or data_problem():\n    sys.exit(\n        f\"{problem}\\nNo pod
+          was changed. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n"
+        - /etc/kvnode/settings
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: http://kvnode:8500
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: version-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/settings
+          name: kvnode-checked
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - downwardAPI:
+          items:
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/node']
+            path: node
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/settings']
+            path: settings.json
+        name: kvnode-checked
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -662,6 +942,29 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-peer-secret
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -685,8 +988,9 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
-  - kvnode-peer-secret
   - kvnode-acl
+  - kvnode-peer-secret
+  - kvnode-app-token
   resources:
   - secrets
   verbs:
@@ -698,6 +1002,18 @@ rules:
   - kvnode
   resources:
   - statefulsets
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - list
+- apiGroups:
+  - ''
+  resources:
+  - persistentvolumeclaims
   verbs:
   - get
 ---
@@ -720,6 +1036,27 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-peer-secret
+subjects:
+- kind: ServiceAccount
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -843,6 +1180,20 @@ apiVersion: v1
 automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -911,6 +1262,7 @@ spec:
         - --peer-secret-file=/etc/kvnode/peer-secret/secret
         - --acl-enabled
         - --acl-default-policy=deny
+        - --acl-protect-sessions
         env:
         - name: POD_NAME
           valueFrom:

@@ -1,5 +1,33 @@
 apiVersion: v1
 data:
+  access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For helm test, the load test and scaling down\",\n      \"Name\":
+    \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\"
+    { policy = \\\"write\\\" }\\nagent_prefix \\\"\\\" { policy = \\\"read\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\"
+    }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n
+    \     \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\":
+    [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
+    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
+    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+  applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
+    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
+    \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
+    \     \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n    }\n  ]\n}\n"
+kind: ConfigMap
+metadata:
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+---
+apiVersion: v1
+data:
   kvnode-0.toml: 'bootstrap_expect = 3
 
     '
@@ -11,6 +39,8 @@ data:
     '
 kind: ConfigMap
 metadata:
+  annotations:
+    kvnode/peer-secret: automatic
   labels:
     app.kubernetes.io/component: server
     app.kubernetes.io/instance: kvnode
@@ -40,6 +70,248 @@ spec:
   - backendRefs:
     - name: kvnode
       port: 8500
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '5'
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl-bc10c7f8
+  namespace: default
+spec:
+  backoffLimit: 2147483647
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: acl
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - sh
+        - -euc
+        - "# An older image ignores the variable, whereas it would reject the option.\napply_application_token() {\n  KVNODE_KEEP_RESTORED=true
+          kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the
+          chart's ACLs without this token gets it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase
+          $policies in\n  *'[managed by helm/applications]'*) apply_application_token ;;\n  *'[managed by helm]'*) echo \"no
+          token for applications; acl.applicationToken.enabled=true adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec
+          kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: http://kvnode:8500
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: acl
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/access
+          name: access
+          readOnly: true
+        - mountPath: /etc/kvnode/acl
+          name: tokens
+          readOnly: true
+        - mountPath: /etc/kvnode/application
+          name: application-token
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: OnFailure
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - configMap:
+          name: kvnode-acl
+        name: access
+      - name: tokens
+        secret:
+          items:
+          - key: jobs
+            path: jobs
+          - key: metrics
+            path: metrics
+          secretName: kvnode-acl
+      - name: application-token
+        secret:
+          secretName: kvnode-app-token
+  ttlSecondsAfterFinished: 0
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-10'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets-9ff52d63
+  namespace: default
+spec:
+  activeDeadlineSeconds: 300
+  backoffLimit: 5
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: secrets
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --statefulset=kvnode
+        - --peer-secret=kvnode-peer-secret
+        - --peer-secret-key=secret
+        - "--lockout-error=This release has pods or volumes that served clients without a token, and its new default would
+          deny them. Choose one:\n  enable ACLs step by step: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize:
+          components/acl-warn)\n  keep the store open:      --set acl.enabled=false (kustomize: components/acl-disabled)\nIf
+          no client needs time to get a token, set only acl.enabled=true (kustomize: components/acl-deny).\nSee \"Upgrade
+          a release without ACLs\" in docs/operations/kubernetes/acls.md."
+        - --token-secret=kvnode-acl
+        - --token-key=management
+        - --token-key=jobs
+        - --token-key=metrics
+        env:
+        - name: KVNODE_ACL_POLICY
+          value: kvnode-acl/deny
+        - name: KVNODE_CLAIM
+          value: data-kvnode-0
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
+        - name: JOB_NAME
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['batch.kubernetes.io/job-name']
+        - name: JOB_UID
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['batch.kubernetes.io/controller-uid']
+        - name: KVNODE_TEMPORARY_BINDING
+          value: kvnode-secrets/$(JOB_NAME)/$(JOB_UID)
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: secrets
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --token-secret=kvnode-app-token
+        - --token-key=token
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: application-token
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: kvnode-secrets
+      volumes:
+      - name: api-access
+        projected:
+          sources:
+          - serviceAccountToken:
+              expirationSeconds: 3600
+              path: token
+          - configMap:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              name: kube-root-ca.crt
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  fieldPath: metadata.namespace
+                path: namespace
+  ttlSecondsAfterFinished: 0
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -106,13 +378,52 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   labels:
-    app.kubernetes.io/component: test
+    app.kubernetes.io/component: jobs
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-test
+  name: kvnode-jobs
+  namespace: default
+spec:
+  egress:
+  - {}
+  podSelector:
+    matchExpressions:
+    - key: app.kubernetes.io/component
+      operator: In
+      values:
+      - acl
+      - backup
+      - level-check
+      - restore
+      - scale
+      - secrets
+      - test
+      - version-check
+    matchLabels:
+      app.kubernetes.io/instance: kvnode
+      app.kubernetes.io/name: kvnode
+  policyTypes:
+  - Ingress
+  - Egress
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: jobs
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-jobs-hook
   namespace: default
 spec:
   egress:
@@ -496,6 +807,70 @@ rules:
   - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  verbs:
+  - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-acl
+  - kvnode-peer-secret
+  - kvnode-app-token
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - rbac.authorization.k8s.io
+  resourceNames:
+  - kvnode-secrets
+  resources:
+  - rolebindings
+  verbs:
+  - patch
+  - delete
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - list
+- apiGroups:
+  - ''
+  resources:
+  - persistentvolumeclaims
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   labels:
@@ -514,6 +889,31 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-secrets
+subjects:
+- kind: ServiceAccount
+  name: kvnode-secrets
   namespace: default
 ---
 apiVersion: v1
@@ -580,6 +980,24 @@ metadata:
   name: kvnode
   namespace: default
 ---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
@@ -594,7 +1012,11 @@ metadata:
   namespace: default
 spec:
   endpoints:
-  - path: /metrics
+  - authorization:
+      credentials:
+        key: metrics
+        name: kvnode-acl
+    path: /metrics
     port: http
   selector:
     matchLabels:
@@ -652,6 +1074,10 @@ spec:
         - --config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml
         - --kubernetes-statefulset=kvnode
         - --majority-wait-s=30
+        - --peer-secret-file=/etc/kvnode/peer-secret/secret
+        - --acl-enabled
+        - --acl-default-policy=deny
+        - --acl-protect-sessions
         env:
         - name: POD_NAME
           valueFrom:
@@ -661,6 +1087,21 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_ACL_INITIAL_MANAGEMENT
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        - name: KVNODE_STARTUP_ERROR
+          valueFrom:
+            secretKeyRef:
+              key: startup-error
+              name: kvnode-acl
         - name: KVNODE_CLUSTER_HOSTS
           value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local,*
         image: kvnode:0.1.0
@@ -721,6 +1162,9 @@ spec:
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
+        - mountPath: /etc/kvnode/peer-secret
+          name: peer-secret
+          readOnly: true
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: api-access
           readOnly: true
@@ -758,6 +1202,12 @@ spec:
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap
+      - name: peer-secret
+        secret:
+          items:
+          - key: secret
+            path: secret
+          secretName: kvnode-peer-secret
       - name: api-access
         projected:
           sources:

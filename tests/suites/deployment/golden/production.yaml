@@ -2,13 +2,18 @@ apiVersion: v1
 data:
   access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For helm test, the load test and scaling down\",\n      \"Name\":
     \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\"
-    { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\n\"\n    },\n
-    \   {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix
-    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\": [],\n  \"Tokens\": [\n    {\n      \"Description\":
-    \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\":
-    \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n
-    \         \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n
-    \ ]\n}\n"
+    { policy = \\\"write\\\" }\\nagent_prefix \\\"\\\" { policy = \\\"read\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\"
+    }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n
+    \     \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\":
+    [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
+    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
+    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+  applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
+    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
+    \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
+    \     \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n    }\n  ]\n}\n"
 kind: ConfigMap
 metadata:
   labels:
@@ -34,6 +39,8 @@ data:
     '
 kind: ConfigMap
 metadata:
+  annotations:
+    kvnode/peer-secret: automatic
   labels:
     app.kubernetes.io/component: server
     app.kubernetes.io/instance: kvnode
@@ -447,6 +454,109 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 900
+      backoffLimit: 1
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: secrets
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - kubernetes
+            - require-peer-secret
+            - --peer-secret=kvnode-peer-secret
+            - --peer-secret-key=secret
+            env:
+            - name: CONSUL_HTTP_ADDR
+              value: https://kvnode:8500
+            - name: CONSUL_CACERT
+              value: /etc/kvnode/tls/ca.crt
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: jobs
+                  name: kvnode-acl
+            image: kvnode:0.1.0
+            imagePullPolicy: IfNotPresent
+            name: peer-secret
+            resources:
+              limits:
+                memory: 512Mi
+              requests:
+                cpu: 50m
+                memory: 128Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            volumeMounts:
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: api-access
+              readOnly: true
+            - mountPath: /etc/kvnode/tls
+              name: tls
+              readOnly: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: kvnode-peer-secret
+          volumes:
+          - name: api-access
+            projected:
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3600
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - name: tls
+            secret:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              secretName: kvnode-tls
+  schedule: 41 * * * *
+  successfulJobsHistoryLimit: 1
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
   name: kvnode-secrets
   namespace: default
 spec:
@@ -481,8 +591,6 @@ spec:
             - --tls-name=*.kvnode-headless.$(POD_NAMESPACE)
             - --tls-name=*.kvnode-headless.$(POD_NAMESPACE).svc
             - --tls-name=*.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
-            - --peer-secret=kvnode-peer-secret
-            - --peer-secret-key=secret
             - --token-secret=kvnode-acl
             - --token-key=management
             - --token-key=jobs
@@ -574,9 +682,12 @@ spec:
       - command:
         - sh
         - -euc
-        - 'exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
-
-          '
+        - "# An older image ignores the variable, whereas it would reject the option.\napply_application_token() {\n  KVNODE_KEEP_RESTORED=true
+          kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the
+          chart's ACLs without this token gets it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase
+          $policies in\n  *'[managed by helm/applications]'*) apply_application_token ;;\n  *'[managed by helm]'*) echo \"no
+          token for applications; acl.applicationToken.enabled=true adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec
+          kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: https://kvnode:8500
@@ -609,6 +720,9 @@ spec:
         - mountPath: /etc/kvnode/acl
           name: tokens
           readOnly: true
+        - mountPath: /etc/kvnode/application
+          name: application-token
+          readOnly: true
         - mountPath: /etc/kvnode/tls
           name: tls
           readOnly: true
@@ -632,6 +746,9 @@ spec:
           - key: metrics
             path: metrics
           secretName: kvnode-acl
+      - name: application-token
+        secret:
+          secretName: kvnode-app-token
       - name: tls
         secret:
           items:
@@ -798,6 +915,7 @@ metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
     helm.sh/hook-weight: '-10'
   labels:
     app.kubernetes.io/component: secrets
@@ -811,6 +929,14 @@ metadata:
 spec:
   activeDeadlineSeconds: 300
   backoffLimit: 5
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
   template:
     metadata:
       annotations:
@@ -836,6 +962,7 @@ spec:
         - --tls-name=*.kvnode-headless.$(POD_NAMESPACE)
         - --tls-name=*.kvnode-headless.$(POD_NAMESPACE).svc
         - --tls-name=*.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
+        - --statefulset=kvnode
         - --peer-secret=kvnode-peer-secret
         - --peer-secret-key=secret
         - --token-secret=kvnode-acl
@@ -843,6 +970,10 @@ spec:
         - --token-key=jobs
         - --token-key=metrics
         env:
+        - name: KVNODE_ACL_POLICY
+          value: kvnode-acl/deny
+        - name: KVNODE_CLAIM
+          value: data-kvnode-0
         - name: POD_NAMESPACE
           valueFrom:
             fieldRef:
@@ -850,6 +981,30 @@ spec:
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         name: secrets
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --token-secret=kvnode-app-token
+        - --token-key=token
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: application-token
         resources:
           limits:
             memory: 512Mi
@@ -916,7 +1071,7 @@ spec:
   template:
     metadata:
       annotations:
-        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8500","--peer-port=8300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--tls-cert-file=/etc/kvnode/tls/tls.crt","--tls-key-file=/etc/kvnode/tls/tls.key","--tls-ca-file=/etc/kvnode/tls/ca.crt","--tls-http=true","--tls-verify-clients=false","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"CONSUL_HTTP_ADDR","value":"https://localhost:8500"},{"name":"CONSUL_CACERT","value":"/etc/kvnode/tls/ca.crt"},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
+        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8500","--peer-port=8300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--tls-cert-file=/etc/kvnode/tls/tls.crt","--tls-key-file=/etc/kvnode/tls/tls.key","--tls-ca-file=/etc/kvnode/tls/ca.crt","--tls-http=true","--tls-verify-clients=false","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"CONSUL_HTTP_ADDR","value":"https://localhost:8500"},{"name":"CONSUL_CACERT","value":"/etc/kvnode/tls/ca.crt"},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
         kvnode/settings: '{}'
         linkerd.io/inject: disabled
       labels:
@@ -1034,6 +1189,7 @@ spec:
           items:
           - key: ca.crt
             path: ca.crt
+          optional: true
           secretName: kvnode-tls
 ---
 apiVersion: networking.k8s.io/v1
@@ -1671,6 +1827,29 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-peer-secret
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
   name: kvnode-renewal
   namespace: default
 rules:
@@ -1679,7 +1858,6 @@ rules:
   resourceNames:
   - kvnode-tls
   - kvnode-tls-ca
-  - kvnode-peer-secret
   - kvnode-acl
   resources:
   - secrets
@@ -1715,13 +1893,34 @@ rules:
   resourceNames:
   - kvnode-tls
   - kvnode-tls-ca
-  - kvnode-peer-secret
   - kvnode-acl
+  - kvnode-peer-secret
+  - kvnode-app-token
   resources:
   - secrets
   verbs:
   - get
   - patch
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - list
+- apiGroups:
+  - ''
+  resources:
+  - persistentvolumeclaims
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -1742,6 +1941,27 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-peer-secret
+subjects:
+- kind: ServiceAccount
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1853,6 +2073,20 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
   name: kvnode
+  namespace: default
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: v1
@@ -1987,6 +2221,7 @@ spec:
         - --peer-secret-file=/etc/kvnode/peer-secret/secret
         - --acl-enabled
         - --acl-default-policy=deny
+        - --acl-protect-sessions
         env:
         - name: POD_NAME
           valueFrom:

@@ -1,5 +1,33 @@
 apiVersion: v1
 data:
+  access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For helm test, the load test and scaling down\",\n      \"Name\":
+    \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\"
+    { policy = \\\"write\\\" }\\nagent_prefix \\\"\\\" { policy = \\\"read\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\"
+    }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n
+    \     \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\":
+    [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
+    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
+    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+  applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
+    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
+    \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
+    \     \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n    }\n  ]\n}\n"
+kind: ConfigMap
+metadata:
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+---
+apiVersion: v1
+data:
   kvnode-0.toml: 'bootstrap_expect = 3
 
     '
@@ -11,6 +39,8 @@ data:
     '
 kind: ConfigMap
 metadata:
+  annotations:
+    kvnode/peer-secret: automatic
   labels:
     app.kubernetes.io/component: server
     app.kubernetes.io/instance: kvnode
@@ -20,6 +50,103 @@ metadata:
     helm.sh/chart: kvnode-0.1.0
   name: kvnode-bootstrap
   namespace: default
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '5'
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+spec:
+  activeDeadlineSeconds: 900
+  backoffLimit: 8
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: acl
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - sh
+        - -euc
+        - "# An older image ignores the variable, whereas it would reject the option.\napply_application_token() {\n  KVNODE_KEEP_RESTORED=true
+          kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the
+          chart's ACLs without this token gets it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase
+          $policies in\n  *'[managed by helm/applications]'*) apply_application_token ;;\n  *'[managed by helm]'*) echo \"no
+          token for applications; acl.applicationToken.enabled=true adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec
+          kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: http://kvnode:8500
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: acl
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/access
+          name: access
+          readOnly: true
+        - mountPath: /etc/kvnode/acl
+          name: tokens
+          readOnly: true
+        - mountPath: /etc/kvnode/application
+          name: application-token
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - configMap:
+          name: kvnode-acl
+        name: access
+      - name: tokens
+        secret:
+          items:
+          - key: jobs
+            path: jobs
+          - key: metrics
+            path: metrics
+          secretName: kvnode-acl
+      - name: application-token
+        secret:
+          secretName: kvnode-app-token
 ---
 apiVersion: batch/v1
 kind: Job
@@ -66,6 +193,13 @@ spec:
         - -c
         - level_check.py
         - '{"data_dir":"/data","deployed_image":"","fullname":"kvnode","headless_services":["kvnode-headless.default.svc.cluster.local.","kvnode-read-headless.default.svc.cluster.local."],"is_ephemeral":false,"name":"kvnode","namespace":"default","port":8500,"replicas":3}'
+        env:
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+              optional: true
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         name: level-check
@@ -89,6 +223,272 @@ spec:
         runAsUser: 10001
         seccompProfile:
           type: RuntimeDefault
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-10'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+spec:
+  activeDeadlineSeconds: 300
+  backoffLimit: 5
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: secrets
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --statefulset=kvnode
+        - --peer-secret=kvnode-peer-secret
+        - --peer-secret-key=secret
+        - "--lockout-error=This release has pods or volumes that served clients without a token, and its new default would
+          deny them. Choose one:\n  enable ACLs step by step: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize:
+          components/acl-warn)\n  keep the store open:      --set acl.enabled=false (kustomize: components/acl-disabled)\nIf
+          no client needs time to get a token, set only acl.enabled=true (kustomize: components/acl-deny).\nSee \"Upgrade
+          a release without ACLs\" in docs/operations/kubernetes/acls.md."
+        - --token-secret=kvnode-acl
+        - --token-key=management
+        - --token-key=jobs
+        - --token-key=metrics
+        env:
+        - name: KVNODE_ACL_POLICY
+          value: kvnode-acl/deny
+        - name: KVNODE_CLAIM
+          value: kvnode-data
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: secrets
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --token-secret=kvnode-app-token
+        - --token-key=token
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: application-token
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: kvnode-secrets
+      volumes:
+      - name: api-access
+        projected:
+          sources:
+          - serviceAccountToken:
+              expirationSeconds: 3600
+              path: token
+          - configMap:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              name: kube-root-ca.crt
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  fieldPath: metadata.namespace
+                path: namespace
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-5'
+  labels:
+    app.kubernetes.io/component: version-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-version-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 0
+  template:
+    metadata:
+      annotations:
+        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8500","--peer-port=8300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
+        kvnode/settings: '{}'
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: version-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThe values may pin the previous
+          release's image, so this must also run there. Its argument is a directory\nwith the node's ``settings.json``, and
+          with the file ``node``, which has the arguments and variables of the\nnode's container.\n\"\"\"\n\nimport json\nimport
+          os\nimport re\nimport subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import NamedTuple\n\nfrom kvnode
+          import __version__\nfrom kvnode.agent.startup.preflight import value_problems\nfrom kvnode.config import SETTINGS,
+          SettingError, load\nfrom kvnode.config.invocation import Invocation\nfrom kvnode.config.loading import load_with_errors\nfrom
+          kvnode.feature_levels import LEVEL\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes' reference
+          to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
+          start of a variable's name that may configure a node.\"\"\"\n\n\nclass Node(NamedTuple):\n    \"\"\"The part of
+          a node's configuration that this Job can see.\"\"\"\n\n    arguments: list[str]\n    variables: dict[str, str]\n
+          \   is_complete: bool\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand
+          references as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and
+          variables.get(name) is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda
+          match: str(variables[match[1]]) if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read
+          the container's description, without the values that come from other objects.\"\"\"\n    container = json.loads((directory
+          / \"node\").read_text())\n    variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden
+          = each.get(\"valueFrom\")\n        variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\",
+          \"\"), variables)\n    arguments = [expand(text, variables) for text in container[\"args\"]]\n    known = {name:
+          value for name, value in variables.items() if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name)
+          for name in variables.keys() - known.keys())\n    is_complete = not (container[\"hasHiddenSettings\"] or hides_variable
+          or None in arguments)\n    return Node([each for each in arguments if each is not None], known, is_complete)\n\n\ndef
+          startup_errors(arguments: list[str], variables: dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with
+          which this image's node would exit. No certificate or secret file is read.\"\"\"\n    try:\n        loaded = load(arguments,
+          variables, Invocation(by_entry_point=True))\n    except SettingError as error:\n        return str(error).splitlines()\n
+          \   # A node starts with an invalid service or check.\n    return value_problems(loaded._replace(definitions=()))\n\n\ndef
+          flag_errors(arguments: list[str]) -> list[str]:\n    \"\"\"Return the error of an unknown flag, or of a flag's invalid
+          value.\"\"\"\n    try:\n        load_with_errors(arguments, {})  # it returns all other errors\n    except SettingError
+          as error:\n        return str(error).splitlines()\n    return []\n\n\ndef settings_problem(directory: Path) -> str:\n
+          \   \"\"\"Return the reason why a node would certainly not start with its settings, or an empty string.\"\"\"\n
+          \   node = read_node(directory)\n    errors = startup_errors(node.arguments, node.variables)\n    # The node also
+          has the image's variables, which cannot be told from this Job's own.\n    with_image = startup_errors(node.arguments,
+          {**os.environ, **node.variables})\n    # An address template depends on the network interfaces of the node's pod.\n
+          \   certain = [error for error in errors if error in with_image and \"{{\" not in error]\n    if not node.is_complete:\n
+          \       # A hidden setting can resolve a conflict, but a node never accepts an invalid value.\n        sources =
+          tuple(\n            source\n            for name, setting in SETTINGS.items()\n            for source in (f\"{name}
+          in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags = flag_errors(node.arguments)\n
+          \       certain = [error for error in certain if error.startswith(sources) or error in flags]\n    for error in
+          errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning: this depends on what only the
+          node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return \"\\n\".join([f\"kvnode {__version__}
+          would not start with these settings:\", *certain])\n\n\ndef data_problem() -> str:\n    \"\"\"Return the reason
+          why this image cannot open the cluster's data, or an empty string.\"\"\"\n    command = [\"kvnode\", \"operator\",
+          \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command, stdout=subprocess.PIPE, check=False)\n
+          \   if status.returncode:\n        # A rollback or an upgrade may be what repairs the cluster.\n        sys.stderr.write(\"the
+          cluster's feature level is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
+          \   if level <= LEVEL:\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data,
+          because feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
+          problem := settings_problem(Path(sys.argv[1])) or data_problem():\n    sys.exit(\n        f\"{problem}\\nNo pod
+          was changed. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n"
+        - /etc/kvnode/settings
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: http://kvnode:8500
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: version-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/settings
+          name: kvnode-checked
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - downwardAPI:
+          items:
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/node']
+            path: node
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/settings']
+            path: settings.json
+        name: kvnode-checked
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -154,10 +554,6 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  annotations:
-    helm.sh/hook: pre-install,pre-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-    helm.sh/hook-weight: '-20'
   labels:
     app.kubernetes.io/component: jobs
     app.kubernetes.io/instance: kvnode
@@ -165,7 +561,7 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-jobs-hook
+  name: kvnode-jobs
   namespace: default
 spec:
   egress:
@@ -193,14 +589,18 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
   labels:
-    app.kubernetes.io/component: test
+    app.kubernetes.io/component: jobs
     app.kubernetes.io/instance: kvnode
     app.kubernetes.io/managed-by: Helm
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
-  name: kvnode-test
+  name: kvnode-jobs-hook
   namespace: default
 spec:
   egress:
@@ -291,6 +691,11 @@ spec:
     env:
     - name: CONSUL_HTTP_ADDR
       value: http://kvnode:8500
+    - name: CONSUL_HTTP_TOKEN
+      valueFrom:
+        secretKeyRef:
+          key: jobs
+          name: kvnode-acl
     - name: STATEFULSET
       value: kvnode
     - name: POD_DOMAIN
@@ -383,6 +788,61 @@ rules:
   - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  verbs:
+  - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-acl
+  - kvnode-peer-secret
+  - kvnode-app-token
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - list
+- apiGroups:
+  - ''
+  resources:
+  - persistentvolumeclaims
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   labels:
@@ -401,6 +861,31 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-secrets
+subjects:
+- kind: ServiceAccount
+  name: kvnode-secrets
   namespace: default
 ---
 apiVersion: v1
@@ -467,6 +952,24 @@ metadata:
   name: kvnode
   namespace: default
 ---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -514,6 +1017,10 @@ spec:
         - --config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml
         - --kubernetes-statefulset=kvnode
         - --majority-wait-s=30
+        - --peer-secret-file=/etc/kvnode/peer-secret/secret
+        - --acl-enabled
+        - --acl-default-policy=deny
+        - --acl-protect-sessions
         env:
         - name: POD_NAME
           valueFrom:
@@ -523,6 +1030,16 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_ACL_INITIAL_MANAGEMENT
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
         - name: KVNODE_CLUSTER_HOSTS
           value: kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local
         image: kvnode:0.1.0
@@ -584,6 +1101,9 @@ spec:
         - mountPath: /etc/kvnode/bootstrap
           name: bootstrap
           readOnly: true
+        - mountPath: /etc/kvnode/peer-secret
+          name: peer-secret
+          readOnly: true
         - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
           name: api-access
           readOnly: true
@@ -621,6 +1141,12 @@ spec:
       - configMap:
           name: kvnode-bootstrap
         name: bootstrap
+      - name: peer-secret
+        secret:
+          items:
+          - key: secret
+            path: secret
+          secretName: kvnode-peer-secret
       - name: api-access
         projected:
           sources:

@@ -42,6 +42,34 @@ spec:
 ---
 apiVersion: v1
 data:
+  access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For helm test, the load test and scaling down\",\n      \"Name\":
+    \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\"
+    { policy = \\\"write\\\" }\\nagent_prefix \\\"\\\" { policy = \\\"read\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\"
+    }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n
+    \     \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\":
+    [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
+    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
+    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+  applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
+    \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
+    \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
+    \     \"Description\": \"kvnode-applications\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-applications-managed-by-helm\"\n
+    \       }\n      ],\n      \"SecretID\": \"@/etc/kvnode/application/token\"\n    }\n  ]\n}\n"
+kind: ConfigMap
+metadata:
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+---
+apiVersion: v1
+data:
   kvnode-0.toml: 'bootstrap_expect = 3
 
     '
@@ -131,6 +159,11 @@ spec:
               value: /etc/kvnode/tls/tls.crt
             - name: CONSUL_CLIENT_KEY
               value: /etc/kvnode/tls/tls.key
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: management
+                  name: kvnode-acl
             - name: TIMEOUT
               value: '3600'
             - name: KEEP
@@ -191,6 +224,115 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   annotations:
+    helm.sh/hook: post-install,post-upgrade,post-rollback
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-weight: '5'
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-acl
+  namespace: default
+spec:
+  activeDeadlineSeconds: 2700
+  backoffLimit: 8
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: acl
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - sh
+        - -euc
+        - "# An older image ignores the variable, whereas it would reject the option.\napply_application_token() {\n  KVNODE_KEEP_RESTORED=true
+          kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json\n}\n# Data that has the
+          chart's ACLs without this token gets it only on request.\npolicies=$(kvnode acl policy list --output json)\ncase
+          $policies in\n  *'[managed by helm/applications]'*) apply_application_token ;;\n  *'[managed by helm]'*) echo \"no
+          token for applications; acl.applicationToken.enabled=true adds one\" ;;\n  *) apply_application_token ;;\nesac\nexec
+          kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json\n"
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: https://kvnode:8500
+        - name: CONSUL_CACERT
+          value: /etc/kvnode/tls/ca.crt
+        - name: CONSUL_CLIENT_CERT
+          value: /etc/kvnode/tls/tls.crt
+        - name: CONSUL_CLIENT_KEY
+          value: /etc/kvnode/tls/tls.key
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: acl
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/access
+          name: access
+          readOnly: true
+        - mountPath: /etc/kvnode/acl
+          name: tokens
+          readOnly: true
+        - mountPath: /etc/kvnode/application
+          name: application-token
+          readOnly: true
+        - mountPath: /etc/kvnode/tls
+          name: tls
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - configMap:
+          name: kvnode-acl
+        name: access
+      - name: tokens
+        secret:
+          items:
+          - key: jobs
+            path: jobs
+          - key: metrics
+            path: metrics
+          secretName: kvnode-acl
+      - name: application-token
+        secret:
+          secretName: kvnode-app-token
+      - name: tls
+        secret:
+          secretName: kvnode-tls
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
     helm.sh/hook: pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
@@ -239,6 +381,12 @@ spec:
           value: /etc/kvnode/tls/tls.crt
         - name: CONSUL_CLIENT_KEY
           value: /etc/kvnode/tls/tls.key
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+              optional: true
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         name: level-check
@@ -316,12 +464,13 @@ spec:
         - -euc
         - "# Restore a snapshot into a new cluster. This must be idempotent, because Argo CD runs it on every sync. It fails
           if the\n# cluster has keys, unless this script restored them. If SNAPSHOT is a directory, its newest snapshot is
-          used.\n# It exits with 3 if the restore skipped records. The Job does not retry that, because a retry would report
-          success.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n    AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n'
-          \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n# Convert file names to their sources: NAME.NAMESPACE, or only NAME for
-          chart 0.2.0 and other programs.\nsources() { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\\.snap$/\\1/p; t; s/[-_.0-9:TZ]*\\.snap$//p';
-          }\n# Print the newest snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.\nnewest()
-          {\n    case ${SOURCE:-} in\n    \"\") # Manual snapshots, such as before.snap, count only if there is no scheduled
+          used.\n# It exits with 3, which the Job does not retry, if the operator must decide: the snapshot has no tokens,
+          or the restore\n# skipped records. A retry of the latter would report success.\nif [ -n \"${S3_CA_CERT:-}\" ]; then\n
+          \   AWS_CA_BUNDLE=$(mktemp) && export AWS_CA_BUNDLE && printf '%s\\n' \"$S3_CA_CERT\" > \"$AWS_CA_BUNDLE\"\nfi\n#
+          Convert file names to their sources: NAME.NAMESPACE, or only NAME for chart 0.2.0 and other programs.\nsources()
+          { sed -En 's/-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\\.snap$/\\1/p; t; s/[-_.0-9:TZ]*\\.snap$//p'; }\n# Print the newest
+          snapshot of a directory, or of SOURCE in it. This fails if the snapshot could be another cluster's.\nnewest() {\n
+          \   case ${SOURCE:-} in\n    \"\") # Manual snapshots, such as before.snap, count only if there is no scheduled
           one.\n        pattern='.-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?'\n        ls -1 \"$1\" | grep -E \"$pattern\\.snap\\$\"
           > /dev/null || pattern= ;;\n    *.*) pattern=\"^${SOURCE%%.*}-[0-9]{8}T[0-9]{6}Z(\\.${SOURCE#*.})?\" ;;\n    *)
           pattern=\"^$SOURCE-[0-9]{8}T[0-9]{6}Z(\\.[a-z0-9-]+)?\" ;;\n    esac\n    files=$(ls -1 \"$1\" | grep -E \"$pattern\\.snap\\$\"
@@ -344,17 +493,21 @@ spec:
           >&2\n                exit 1\n            fi\n            echo \"already restored from $(kvnode kv get kvnode/restored)\"\n
           \           echo \"if that restore skipped records, the pod that received it logged restore_skipped\"\n            exit
           0\n        fi\n        if [ -d \"$SNAPSHOT\" ]; then\n            SNAPSHOT=$(newest \"$SNAPSHOT\")\n        fi\n
-          \       kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\" || {\n            case $SNAPSHOT
-          in\n            s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\" >&2
-          ;;\n            esac\n            echo \"if the snapshot is encrypted, restore.identity must name the Secret with
-          its private key\" >&2\n            exit 1\n        }\n        # --once writes the key kvnode/restored with the data,
-          so the next attempt can detect success if the response is\n        # lost.\n        kvnode snapshot restore ${TIMEOUT:+--timeout
-          \"$TIMEOUT\"} \"$@\" --once \"$SNAPSHOT\" && exit 0\n        if [ $? = 3 ]; then\n            [ -z \"${ALLOW_SKIPPED:-}\"
-          ] || exit 0\n            echo \"the cluster now serves the snapshot without the records above; to accept that and
-          complete the release,\" \\\n                \"run helm upgrade with the same values (restore.allowSkipped accepts
-          it in advance)\" >&2\n            exit 3\n        fi\n        attempts=$((attempts + 1))\n    fi\n    tries=$((tries
-          + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\" >&2; exit 1; }\n    sleep 2\ndone\nexit
-          1\n"
+          \       summary=$(kvnode snapshot inspect ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" \"$SNAPSHOT\") || {\n            case
+          $SNAPSHOT in\n            s3://*/) echo \"in the chart, the address is restore.s3Url, and --source is restore.source\"
+          >&2 ;;\n            esac\n            echo \"if the snapshot is encrypted, restore.identity must name the Secret
+          with its private key\" >&2\n            exit 1\n        }\n        printf '%s\\n' \"$summary\"\n        if [ -n
+          \"${REQUIRE_TOKENS:-}\" ] && ! printf '%s\\n' \"$summary\" | grep -q '^ *ACLToken '; then\n            echo \"nothing
+          was restored: the snapshot has no ACL tokens, so this release would deny its clients.\" \\\n                \"Uninstall
+          it, and install it again with acl.enabled=true (clients need a new token)\" \\\n                \"or acl.enabled=false
+          (every client may read and write all data)\" >&2\n            exit 3\n        fi\n        # --once writes the key
+          kvnode/restored with the data, so the next attempt can detect success if the response is\n        # lost.\n        kvnode
+          snapshot restore ${TIMEOUT:+--timeout \"$TIMEOUT\"} \"$@\" --once \"$SNAPSHOT\" && exit 0\n        if [ $? = 3 ];
+          then\n            [ -z \"${ALLOW_SKIPPED:-}\" ] || exit 0\n            echo \"the cluster now serves the snapshot
+          without the records above; to accept that and complete the release,\" \\\n                \"run helm upgrade with
+          the same values (restore.allowSkipped accepts it in advance)\" >&2\n            exit 3\n        fi\n        attempts=$((attempts
+          + 1))\n    fi\n    tries=$((tries + 1))\n    [ \"$tries\" -lt 120 ] || { echo \"the cluster is not responding\"
+          >&2; exit 1; }\n    sleep 2\ndone\nexit 1\n"
         env:
         - name: CONSUL_HTTP_ADDR
           value: https://kvnode:8500
@@ -364,10 +517,17 @@ spec:
           value: /etc/kvnode/tls/tls.crt
         - name: CONSUL_CLIENT_KEY
           value: /etc/kvnode/tls/tls.key
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
         - name: TIMEOUT
           value: '1800'
         - name: SNAPSHOT
           value: /backup/kv-20260101T000000Z.snap
+        - name: REQUIRE_TOKENS
+          value: 'true'
         image: kvnode:0.1.0
         imagePullPolicy: IfNotPresent
         name: restore
@@ -411,6 +571,283 @@ spec:
         name: kvnode-tmp
       - name: tls
         secret:
+          secretName: kvnode-tls
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-10'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+spec:
+  activeDeadlineSeconds: 300
+  backoffLimit: 5
+  podFailurePolicy:
+    rules:
+    - action: FailJob
+      onExitCodes:
+        operator: In
+        values:
+        - 3
+      onPodConditions: []
+  template:
+    metadata:
+      annotations:
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: secrets
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --statefulset=kvnode
+        - "--lockout-error=This release has pods or volumes that served clients without a token, and its new default would
+          deny them. Choose one:\n  enable ACLs step by step: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize:
+          components/acl-warn)\n  keep the store open:      --set acl.enabled=false (kustomize: components/acl-disabled)\nIf
+          no client needs time to get a token, set only acl.enabled=true (kustomize: components/acl-deny).\nSee \"Upgrade
+          a release without ACLs\" in docs/operations/kubernetes/acls.md."
+        - --token-secret=kvnode-acl
+        - --token-key=management
+        - --token-key=jobs
+        - --token-key=metrics
+        env:
+        - name: KVNODE_ACL_POLICY
+          value: kvnode-acl/deny
+        - name: KVNODE_CLAIM
+          value: data-kvnode-0
+        - name: POD_NAMESPACE
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: secrets
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      - args:
+        - kubernetes
+        - ensure-secrets
+        - --token-secret=kvnode-app-token
+        - --token-key=token
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: application-token
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+          name: api-access
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      serviceAccountName: kvnode-secrets
+      volumes:
+      - name: api-access
+        projected:
+          sources:
+          - serviceAccountToken:
+              expirationSeconds: 3600
+              path: token
+          - configMap:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              name: kube-root-ca.crt
+          - downwardAPI:
+              items:
+              - fieldRef:
+                  fieldPath: metadata.namespace
+                path: namespace
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  annotations:
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+    helm.sh/hook-weight: '-5'
+  labels:
+    app.kubernetes.io/component: version-check
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-version-check
+  namespace: default
+spec:
+  activeDeadlineSeconds: 240
+  backoffLimit: 0
+  template:
+    metadata:
+      annotations:
+        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--join-srv=_raft._tcp.kvnode-headless.$(POD_NAMESPACE).svc.cluster.local","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=8500","--peer-port=8300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=kvnode","--majority-wait-s=30","--tls-cert-file=/etc/kvnode/tls/tls.crt","--tls-key-file=/etc/kvnode/tls/tls.key","--tls-ca-file=/etc/kvnode/tls/ca.crt","--tls-http=true","--tls-verify-clients=true","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"kvnode-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_AWAIT_RESTORE","value":"true"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"kvnode-acl"}}},{"name":"CONSUL_HTTP_ADDR","value":"https://localhost:8500"},{"name":"CONSUL_CACERT","value":"/etc/kvnode/tls/ca.crt"},{"name":"CONSUL_CLIENT_CERT","value":"/etc/kvnode/tls/tls.crt"},{"name":"CONSUL_CLIENT_KEY","value":"/etc/kvnode/tls/tls.key"},{"name":"KVNODE_CLUSTER_HOSTS","value":"kvnode.$(POD_NAMESPACE).svc.cluster.local,kvnode-headless.$(POD_NAMESPACE).svc.cluster.local"}],"hasHiddenSettings":false}'
+        kvnode/settings: '{}'
+        linkerd.io/inject: disabled
+      labels:
+        app.kubernetes.io/component: version-check
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+    spec:
+      automountServiceAccountToken: false
+      containers:
+      - command:
+        - python3
+        - -c
+        - "\"\"\"Fail if this image's node would reject its settings or the cluster's data.\n\nThe values may pin the previous
+          release's image, so this must also run there. Its argument is a directory\nwith the node's ``settings.json``, and
+          with the file ``node``, which has the arguments and variables of the\nnode's container.\n\"\"\"\n\nimport json\nimport
+          os\nimport re\nimport subprocess\nimport sys\nfrom pathlib import Path\nfrom typing import NamedTuple\n\nfrom kvnode
+          import __version__\nfrom kvnode.agent.startup.preflight import value_problems\nfrom kvnode.config import SETTINGS,
+          SettingError, load\nfrom kvnode.config.invocation import Invocation\nfrom kvnode.config.loading import load_with_errors\nfrom
+          kvnode.feature_levels import LEVEL\n\nREFERENCE = re.compile(r\"\\$(?:\\$|\\(([^)]*)\\))\")\n\"\"\"Kubernetes' reference
+          to a variable, or its escaped dollar sign.\"\"\"\nNODE_VARIABLE = re.compile(r\"KVNODE_|CONSUL_(?!HTTP_)\")\n\"\"\"The
+          start of a variable's name that may configure a node.\"\"\"\n\n\nclass Node(NamedTuple):\n    \"\"\"The part of
+          a node's configuration that this Job can see.\"\"\"\n\n    arguments: list[str]\n    variables: dict[str, str]\n
+          \   is_complete: bool\n\n\ndef expand(text: str, variables: dict[str, str | None]) -> str | None:\n    \"\"\"Expand
+          references as the kubelet does. Return None if one may have a value that is not known.\"\"\"\n    if any(name and
+          variables.get(name) is None for name in REFERENCE.findall(text)):\n        return None\n    return REFERENCE.sub(lambda
+          match: str(variables[match[1]]) if match[1] else \"$\", text)\n\n\ndef read_node(directory: Path) -> Node:\n    \"\"\"Read
+          the container's description, without the values that come from other objects.\"\"\"\n    container = json.loads((directory
+          / \"node\").read_text())\n    variables: dict[str, str | None] = {}\n    for each in container[\"env\"]:\n        is_hidden
+          = each.get(\"valueFrom\")\n        variables[each[\"name\"]] = None if is_hidden else expand(each.get(\"value\",
+          \"\"), variables)\n    arguments = [expand(text, variables) for text in container[\"args\"]]\n    known = {name:
+          value for name, value in variables.items() if value is not None}\n    hides_variable = any(NODE_VARIABLE.match(name)
+          for name in variables.keys() - known.keys())\n    is_complete = not (container[\"hasHiddenSettings\"] or hides_variable
+          or None in arguments)\n    return Node([each for each in arguments if each is not None], known, is_complete)\n\n\ndef
+          startup_errors(arguments: list[str], variables: dict[str, str]) -> list[str]:\n    \"\"\"Return the errors with
+          which this image's node would exit. No certificate or secret file is read.\"\"\"\n    try:\n        loaded = load(arguments,
+          variables, Invocation(by_entry_point=True))\n    except SettingError as error:\n        return str(error).splitlines()\n
+          \   # A node starts with an invalid service or check.\n    return value_problems(loaded._replace(definitions=()))\n\n\ndef
+          flag_errors(arguments: list[str]) -> list[str]:\n    \"\"\"Return the error of an unknown flag, or of a flag's invalid
+          value.\"\"\"\n    try:\n        load_with_errors(arguments, {})  # it returns all other errors\n    except SettingError
+          as error:\n        return str(error).splitlines()\n    return []\n\n\ndef settings_problem(directory: Path) -> str:\n
+          \   \"\"\"Return the reason why a node would certainly not start with its settings, or an empty string.\"\"\"\n
+          \   node = read_node(directory)\n    errors = startup_errors(node.arguments, node.variables)\n    # The node also
+          has the image's variables, which cannot be told from this Job's own.\n    with_image = startup_errors(node.arguments,
+          {**os.environ, **node.variables})\n    # An address template depends on the network interfaces of the node's pod.\n
+          \   certain = [error for error in errors if error in with_image and \"{{\" not in error]\n    if not node.is_complete:\n
+          \       # A hidden setting can resolve a conflict, but a node never accepts an invalid value.\n        sources =
+          tuple(\n            source\n            for name, setting in SETTINGS.items()\n            for source in (f\"{name}
+          in {directory}/settings.json:\", f\"{setting.variable}:\")\n        )\n        flags = flag_errors(node.arguments)\n
+          \       certain = [error for error in certain if error.startswith(sources) or error in flags]\n    for error in
+          errors:\n        if error not in certain:\n            sys.stderr.write(f\"warning: this depends on what only the
+          node can see: {error}\\n\")\n    if not certain:\n        return \"\"\n    return \"\\n\".join([f\"kvnode {__version__}
+          would not start with these settings:\", *certain])\n\n\ndef data_problem() -> str:\n    \"\"\"Return the reason
+          why this image cannot open the cluster's data, or an empty string.\"\"\"\n    command = [\"kvnode\", \"operator\",
+          \"upgrade\", \"status\", \"--output=json\"]\n    status = subprocess.run(command, stdout=subprocess.PIPE, check=False)\n
+          \   if status.returncode:\n        # A rollback or an upgrade may be what repairs the cluster.\n        sys.stderr.write(\"the
+          cluster's feature level is unknown, so it was not checked\\n\")\n        return \"\"\n    level = json.loads(status.stdout)[\"level\"]\n
+          \   if level <= LEVEL:\n        return \"\"\n    return (\n        f\"kvnode {__version__} cannot open the data,
+          because feature level {level} is final. \"\n        \"To go back, restore a snapshot into a new release.\"\n    )\n\n\nif
+          problem := settings_problem(Path(sys.argv[1])) or data_problem():\n    sys.exit(\n        f\"{problem}\\nNo pod
+          was changed. \"\n        \"If Helm now reports pending-rollback, roll back to the newer revision.\"\n    )\n"
+        - /etc/kvnode/settings
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: https://kvnode:8500
+        - name: CONSUL_CACERT
+          value: /etc/kvnode/tls/ca.crt
+        - name: CONSUL_CLIENT_CERT
+          value: /etc/kvnode/tls/tls.crt
+        - name: CONSUL_CLIENT_KEY
+          value: /etc/kvnode/tls/tls.key
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: jobs
+              name: kvnode-acl
+        image: kvnode:0.1.0
+        imagePullPolicy: IfNotPresent
+        name: version-check
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - mountPath: /etc/kvnode/settings
+          name: kvnode-checked
+          readOnly: true
+        - mountPath: /etc/kvnode/tls
+          name: tls
+          readOnly: true
+      enableServiceLinks: false
+      restartPolicy: Never
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      volumes:
+      - downwardAPI:
+          items:
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/node']
+            path: node
+          - fieldRef:
+              fieldPath: metadata.annotations['kvnode/settings']
+            path: settings.json
+        name: kvnode-checked
+      - name: tls
+        secret:
+          optional: true
           secretName: kvnode-tls
 ---
 apiVersion: networking.k8s.io/v1
@@ -598,6 +1035,11 @@ spec:
       value: /etc/kvnode/tls/tls.crt
     - name: CONSUL_CLIENT_KEY
       value: /etc/kvnode/tls/tls.key
+    - name: CONSUL_HTTP_TOKEN
+      valueFrom:
+        secretKeyRef:
+          key: jobs
+          name: kvnode-acl
     - name: STATEFULSET
       value: kvnode
     - name: POD_DOMAIN
@@ -679,7 +1121,11 @@ metadata:
   namespace: default
 spec:
   podMetricsEndpoints:
-  - path: /metrics
+  - authorization:
+      credentials:
+        key: metrics
+        name: kvnode-acl
+    path: /metrics
     port: http
     scheme: https
     tlsConfig:
@@ -734,6 +1180,60 @@ rules:
   - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resources:
+  - secrets
+  verbs:
+  - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-acl
+  - kvnode-app-token
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - apps
+  resourceNames:
+  - kvnode
+  resources:
+  - statefulsets
+  verbs:
+  - get
+- apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - list
+- apiGroups:
+  - ''
+  resources:
+  - persistentvolumeclaims
+  verbs:
+  - get
+---
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   labels:
@@ -752,6 +1252,31 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-secrets
+subjects:
+- kind: ServiceAccount
+  name: kvnode-secrets
   namespace: default
 ---
 apiVersion: v1
@@ -819,6 +1344,24 @@ metadata:
   name: kvnode
   namespace: default
 ---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: '-20'
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-secrets
+  namespace: default
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -875,6 +1418,9 @@ spec:
         - --tls-http=true
         - --tls-verify-clients=true
         - --peer-secret-file=/etc/kvnode/peer-secret/secret
+        - --acl-enabled
+        - --acl-default-policy=deny
+        - --acl-protect-sessions
         env:
         - name: POD_NAME
           valueFrom:
@@ -886,6 +1432,16 @@ spec:
               fieldPath: metadata.namespace
         - name: KVNODE_AWAIT_RESTORE
           value: 'true'
+        - name: KVNODE_ACL_INITIAL_MANAGEMENT
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              key: management
+              name: kvnode-acl
         - name: CONSUL_HTTP_ADDR
           value: https://localhost:8500
         - name: CONSUL_CACERT

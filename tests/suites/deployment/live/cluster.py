@@ -37,6 +37,8 @@ BELOW_FLOOR_TAG = "0.7.0-dev"
 MODE = os.environ.get("KVNODE_TEST_KUBERNETES", "")
 SET = "kv-kvnode"
 UPGRADE = "helm upgrade kv helm/kvnode --reset-then-reuse-values --wait"
+WITHOUT_HOOKS = "acl.enabled=false,peerSecret.generate=false,versionCheck.enabled=false"
+"""Values with which no Job tries the image first, so that a wrong one reaches the pods."""
 PATIENCE_S = 900
 RESTRICTED = {
     "runAsNonRoot": True, "allowPrivilegeEscalation": False,

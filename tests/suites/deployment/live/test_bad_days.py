@@ -11,6 +11,7 @@ from tests.suites.deployment.live.cluster import (
     PREVIOUS_TAG,
     SET,
     UPGRADE,
+    WITHOUT_HOOKS,
     Namespace,
     Writer,
     guide,
@@ -35,7 +36,7 @@ def images(kv: Namespace) -> list[str]:
 
 
 def test_mistyped_tag_costs_one_pod(kv: Namespace) -> None:
-    kv.sh(INSTALL)
+    kv.sh(f"{INSTALL} --set {WITHOUT_HOOKS}")
     writer = Writer(kv)
     good = images(kv)[0]
     checked = f"command {NO_WAIT} --timeout 10s --set versionCheck.enabled=true,image.tag=typo"

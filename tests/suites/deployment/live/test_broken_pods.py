@@ -8,6 +8,7 @@ from kvnode import __version__
 from tests.suites.deployment.live.cluster import (
     SET,
     UPGRADE,
+    WITHOUT_HOOKS,
     Namespace,
     Writer,
     edited,
@@ -40,10 +41,19 @@ def follow_the_way_out(kv: Namespace, correction: str, diagnosis: str) -> None:
 
 
 def test_first_install_with_a_wrong_image_is_repaired(kv: Namespace) -> None:
-    kv.sh("helm install kv helm/kvnode --set image.tag=typo,image.pullPolicy=Never")
+    kv.sh(
+        f"helm install kv helm/kvnode --set image.tag=typo,image.pullPolicy=Never,{WITHOUT_HOOKS}"
+    )
     until(lambda: kv.sh("kubectl get pods").count("ErrImage") == 3, "three pods without an image")
     follow_the_way_out(kv, f"image.tag={__version__}", "does not belong to a cluster yet")
     kv.kvnode("kv put repaired yes")
+
+
+def test_first_install_with_a_wrong_image_stops_at_its_job(kv: Namespace) -> None:
+    install = "command helm install kv helm/kvnode --timeout 20s --set image.tag=typo,replicas=1"
+    assert "pre-install" in kv.sh(install, check=False)
+    kv.sh(f"{UPGRADE} --set image.tag={__version__}")
+    kv.kvnode(f"kv put --token {kv.app_token()} repaired yes")
 
 
 def test_production_release_stops_and_survives_too_little_memory(kv: Namespace) -> None:
@@ -69,7 +79,7 @@ def test_production_release_stops_and_survives_too_little_memory(kv: Namespace) 
 
 
 def test_version_check_rejects_a_wrong_setting_and_needs_no_quorum(kv: Namespace) -> None:
-    kv.sh("helm install kv helm/kvnode --wait --set versionCheck.enabled=true")
+    kv.sh("helm install kv helm/kvnode --wait")
     writer = Writer(kv)
     wrong = f"{NO_WAIT} --set settings.value_bytes_max=1Gi"
     assert "above the maximum" in kv.sh(wrong, check=False)

@@ -65,14 +65,17 @@ def test_copies_exit_and_the_original_keeps_serving(kv: Namespace, second: Names
     kv.await_members(3)
     before = restarts(kv)
 
-    second.sh(INSTALL)
+    for secret in kv.get("secrets -l app.kubernetes.io/managed-by=kvnode")["items"]:
+        second.apply(secret | {"metadata": {"name": secret["metadata"]["name"]}})
+    second.sh(f"{INSTALL} --no-hooks")  # the ACL Job would wait for the copies
 
     def have_exited_twice() -> bool:
         assert restarts(kv) == before
         for pod in second.get("pods")["items"]:
             if address := pod["status"].get("podIP"):
                 url = f"{address}:8500/v1/kv"
-                requests = f"curl -sf -m 2 -X PUT {url}/by-copy || curl -sf -m 2 '{url}/w/0?stale'"
+                curl = f"curl -sf -m 2 -H X-Consul-Token:{kv.app_token()}"
+                requests = f"{curl} -X PUT {url}/by-copy || {curl} '{url}/w/0?stale'"
                 assert second.sh(f"{requests} || echo failed") == "failed\n"
         counts = restarts(second).values()
         return len(counts) == 3 and min(counts) >= 2

@@ -96,10 +96,10 @@ def test_scaling_by_hand_and_growing_volumes(kv: Namespace) -> None:
     writer.stop()
 
 
-def test_tls_and_a_peer_secret_are_enabled_on_a_running_cluster(kv: Namespace) -> None:
+def test_tls_is_enabled_on_a_running_cluster(kv: Namespace) -> None:
     kv.sh("helm install kv helm/kvnode --wait")
     writer = Writer(kv)
-    kv.sh(guide("Enable both on a running cluster")[0])
+    kv.sh(guide("Enable TLS on a running cluster")[0])
     kv.await_members(3)
     writer.stop()
 

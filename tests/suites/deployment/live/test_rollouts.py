@@ -32,7 +32,8 @@ def assert_wrong_setting_costs_one_pod(kv: Namespace) -> None:
 
 
 def test_wrong_setting_leaves_the_cluster_writable(kv: Namespace) -> None:
-    kv.sh("helm install kv helm/kvnode --wait --set settings.value_bytes_max=1Mi")
+    values = "settings.value_bytes_max=1Mi,versionCheck.enabled=false"
+    kv.sh(f"helm install kv helm/kvnode --wait --set {values}")
     writer = Writer(kv)
     assert_wrong_setting_costs_one_pod(kv)
     kv.sh("helm rollback kv")  # Helm 4's --wait can fail on the pod that is being replaced
@@ -93,7 +94,8 @@ def test_kubectl_scale_and_helm_test_with_another_api_port(kv: Namespace, port: 
     address = {"KUBERNETES_SERVICE_HOST": CONTROL, "KUBERNETES_SERVICE_PORT": port}
     values = {"extraEnv": [{"name": name, "value": value} for name, value in address.items()]}
     rule = f"PREROUTING -d {CONTROL} -p tcp --dport {port} -j REDIRECT --to-ports 6443"
-    kv.sh("helm install kv helm/kvnode -f -", text=json.dumps(values))
+    # The ACL Job would wait for the pods, which wait for the rule.
+    kv.sh("helm install kv helm/kvnode --set acl.enabled=false -f -", text=json.dumps(values))
     rules = kv.get(f"networkpolicy {SET}")["spec"]["egress"]
     if any(
         {"port": port, "protocol": "TCP"} in each["ports"] for each in rules if "to" not in each

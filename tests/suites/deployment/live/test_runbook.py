@@ -84,7 +84,8 @@ def test_connection_and_security_alerts_of_a_production_release(kv: Namespace) -
 
 def test_failed_backup_job_reports_its_full_claim(kv: Namespace) -> None:
     kv.sh("helm install kv helm/kvnode --wait --set replicas=1,backup.enabled=true,backup.size=4Mi")
-    put = f"curl -sSf -T - {kv.get(f'pod {SET}-0')['status']['podIP']}:8500/v1/kv/$n"
+    address = kv.get(f"pod {SET}-0")["status"]["podIP"]
+    put = f"curl -sSf -H X-Consul-Token:{kv.app_token()} -T - {address}:8500/v1/kv/$n"
     kv.sh(f"for n in $(seq 10); do head -c 500000 /dev/urandom | {put}; done")
     kv.sh(f"kubectl create job --from=cronjob/{SET}-backup full")
     kv.sh(f"kubectl wait --for=condition=Failed job/full --timeout={PATIENCE_S}s")
@@ -92,7 +93,7 @@ def test_failed_backup_job_reports_its_full_claim(kv: Namespace) -> None:
 
 
 def test_open_peer_port_hung_disk_and_rolled_back_volume(kv: Namespace) -> None:
-    values = "acl.enabled=true,acl.defaultPolicy=deny,peerSecret.withAcl=false"
+    values = "'extraArgs={--peer-secret=allow-none}'"
     kv.sh(f"helm install kv helm/kvnode --wait --set {values}")
     kv.await_members(3)
     await_event(kv, guide("KvnodeAclsBypassable")[0], "peer_port_unprotected")

@@ -24,7 +24,7 @@ from tests.suites.deployment.live.cluster import (
 )
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
-INSTALL = f"helm install kv {PREVIOUS_CHART} --wait"
+INSTALL = f"helm install kv {PREVIOUS_CHART} --set acl.enabled=false --wait"
 INSTALL_OLD = f"{INSTALL} --set image.tag={BELOW_FLOOR_TAG}"
 NEW_IMAGE = f"--set image.tag={__version__}"
 SECURED = "--set acl.enabled=true,tls.enabled=true,tls.source=generated"
@@ -130,7 +130,7 @@ def test_check_passes_before_any_other_object_exists(kv: Namespace) -> None:
 
 
 def test_rollback_past_finalization_is_rejected(kv: Namespace) -> None:
-    values = f"replicas=1,versionCheck.enabled=true,image.tag={BELOW_FLOOR_TAG}"
+    values = f"replicas=1,acl.enabled=false,image.tag={BELOW_FLOOR_TAG}"
     kv.sh(f"helm install kv helm/kvnode --wait --set {values}")
     writer = Writer(kv)
     follow(kv, rejection(kv, f"{UPGRADE} {NEW_IMAGE}"))

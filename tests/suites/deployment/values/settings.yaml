@@ -9,4 +9,8 @@ extraEnv:
   - {name: KVNODE_DATACENTER, value: "{{ .Release.Namespace }}"}
 extraEnvFrom:
   - secretRef: {name: kvnode-env}
+acl:
+  enabled: true
+peerSecret:
+  generate: true
 terminationGracePeriodSeconds: 90

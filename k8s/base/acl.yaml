@@ -1,0 +1,165 @@
+# Registers the generated tokens and their policies in the cluster.
+# Generated from the chart: pytest -m integration tests/suites/deployment/test_manifests.py --rewrite-golden
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: kvnode-acl
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/name: kvnode
+data:
+  access.json: |
+    {
+      "Policies": [
+        {
+          "Description": "For helm test, the load test and scaling down",
+          "Name": "kvnode-jobs",
+          "Rules": "key_prefix \"helm-test/\" { policy = \"write\" }\nkey_prefix \"load-test/\" { policy = \"write\" }\nagent_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\noperator = \"write\"\n"
+        },
+        {
+          "Description": "For Prometheus",
+          "Name": "kvnode-metrics",
+          "Rules": "agent_prefix \"\" { policy = \"read\" }"
+        }
+      ],
+      "Roles": [],
+      "Templates": [],
+      "Tokens": [
+        {
+          "Description": "kvnode-jobs",
+          "Policies": [
+            {
+              "Name": "kvnode-jobs"
+            }
+          ],
+          "SecretID": "@/etc/kvnode/acl/jobs"
+        },
+        {
+          "Description": "kvnode-metrics",
+          "Policies": [
+            {
+              "Name": "kvnode-metrics"
+            }
+          ],
+          "SecretID": "@/etc/kvnode/acl/metrics"
+        }
+      ]
+    }
+  applications.json: |
+    {
+      "Policies": [
+        {
+          "Description": "For applications",
+          "Name": "kvnode-applications-managed-by-helm",
+          "Rules": "key_prefix \"\" { policy = \"write\" } session_prefix \"\" { policy = \"write\" } service_prefix \"\" { policy = \"write\" } node_prefix \"\" { policy = \"read\" }"
+        }
+      ],
+      "Tokens": [
+        {
+          "Description": "kvnode-applications",
+          "Policies": [
+            {
+              "Name": "kvnode-applications-managed-by-helm"
+            }
+          ],
+          "SecretID": "@/etc/kvnode/application/token"
+        }
+      ]
+    }
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: kvnode-acl
+  labels:
+    app.kubernetes.io/component: acl
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/name: kvnode
+spec:
+  backoffLimit: 2147483647
+  ttlSecondsAfterFinished: 0
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: acl
+        app.kubernetes.io/instance: kvnode
+        app.kubernetes.io/name: kvnode
+        sidecar.istio.io/inject: 'false'
+      annotations:
+        linkerd.io/inject: disabled
+    spec:
+      restartPolicy: OnFailure
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsGroup: 10001
+        runAsNonRoot: true
+        runAsUser: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+      - name: acl
+        image: kvnode
+        imagePullPolicy: IfNotPresent
+        command:
+        - sh
+        - -euc
+        - |
+          # An older image ignores the variable, whereas it would reject the option.
+          apply_application_token() {
+            KVNODE_KEEP_RESTORED=true kvnode acl apply --owner=helm/applications --prune /etc/kvnode/access/applications.json
+          }
+          # Data that has the chart's ACLs without this token gets it only on request.
+          policies=$(kvnode acl policy list --output json)
+          case $policies in
+            *'[managed by helm/applications]'*) apply_application_token ;;
+            *'[managed by helm]'*) echo "no token for applications; acl.applicationToken.enabled=true adds one" ;;
+            *) apply_application_token ;;
+          esac
+          exec kvnode acl apply --owner=helm --prune /etc/kvnode/access/access.json
+        env:
+        - name: CONSUL_HTTP_ADDR
+          value: http://kvnode:8500
+        - name: CONSUL_HTTP_TOKEN
+          valueFrom:
+            secretKeyRef:
+              name: kvnode-acl
+              key: management
+        resources:
+          limits:
+            memory: 512Mi
+          requests:
+            cpu: 50m
+            memory: 128Mi
+        securityContext:
+          allowPrivilegeEscalation: false
+          capabilities:
+            drop:
+            - ALL
+          readOnlyRootFilesystem: true
+        volumeMounts:
+        - name: access
+          mountPath: /etc/kvnode/access
+          readOnly: true
+        - name: tokens
+          mountPath: /etc/kvnode/acl
+          readOnly: true
+        - name: application-token
+          mountPath: /etc/kvnode/application
+          readOnly: true
+      volumes:
+      - name: access
+        configMap:
+          name: kvnode-acl
+      - name: tokens
+        secret:
+          secretName: kvnode-acl
+          items:
+          - key: jobs
+            path: jobs
+          - key: metrics
+            path: metrics
+      - name: application-token
+        secret:
+          secretName: kvnode-app-token
