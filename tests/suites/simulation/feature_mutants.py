@@ -15,6 +15,7 @@ from kvnode.replica.clocks.session_timers import SessionTimers
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.membership.joining.rollback import RollbackDetector
 from kvnode.replica.membership.operation.level_floor import LevelFloor
+from kvnode.replica.membership.operation.upgrade import Upgrade
 from kvnode.scheduling.steps import Steps, finish
 from kvnode.store.batch import Batch
 from kvnode.store.cache.watches import RowWatches
@@ -302,6 +303,20 @@ plant(
     "the level stays below the floor",
     "RC-88",
     replacing(LevelFloor, "tick", lambda *_: None),
+    faults=("version",),
+    workloads=("keys", "upgrades"),
+)
+plant(
+    "a new entry before its level",
+    "levels",
+    replacing(Upgrade, "level_error", lambda *_: None),
+    faults=("version",),
+    workloads=("keys", "upgrades"),
+)
+plant(
+    "an outdated member is not detected",
+    "levels",
+    replacing(Upgrade, "_too_old", lambda *_: ""),
     faults=("version",),
     workloads=("keys", "upgrades"),
 )
