@@ -61,7 +61,9 @@ class SimulatedCluster:
         """Start all machines as initial members, as if a bootstrap had set at most this feature level."""
         members = tuple(machine.member() for machine in self.machines)
         for machine in self.machines:
-            machine.belongs(members, min(level, *(m.level for m in self.machines)))
+            machine.belongs(
+                members, min(level, *(min(m.level, m.build.level) for m in self.machines))
+            )
         for machine in self.machines:
             machine.start()
         return self

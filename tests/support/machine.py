@@ -66,7 +66,7 @@ class Machine:
         self.scale: ScaleSource | None = None
         self.build = CURRENT
         self.level = LEVEL
-        """The level that the node announces. On the previous build, a low one imitates an older release."""
+        """Limits the level that the node announces. With the previous build, it imitates an older release."""
         self.disk = SimDisk(f"{cluster.seed}/disk/{name}", capacity=None)
         self.engines = self._new_engines()
         self.clock_error_s = 0.0
@@ -207,9 +207,9 @@ class Machine:
             settings.bootstrap_expect, record.runs, recovered.hard_state.term,
             recovered.base.last.index + len(recovered.entries),
         )  # fmt: skip
-        if self.level:
-            version = RELEASES[self.level] if self.level < build.level else build.version
-            hello = hello._replace(level=self.level, cluster_level=record.level, version=version)
+        if level := min(self.level, build.level):
+            version = RELEASES[level] if level < build.level else build.version
+            hello = hello._replace(level=level, cluster_level=record.level, version=version)
         self.transport = SimTransport(
             self.cluster.network, self.name, hello, self.clock, self.on_sent, build
         )

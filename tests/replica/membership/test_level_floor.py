@@ -268,7 +268,7 @@ def test_forgotten_old_member_does_not_keep_an_empty_node_from_joining(is_invite
 
 
 def test_old_empty_node_is_told_why_it_cannot_join():
-    cluster = SimulatedCluster(3).found()
+    cluster = SimulatedCluster(3, level=LEVEL_FLOOR).found()
     old = cluster.add("old")
     old.build, old.level = PREVIOUS_BUILD, OLD
     old.start()
