@@ -15,7 +15,7 @@ data:
         {
           "Description": "For helm test, the load test and scaling down",
           "Name": "kvnode-jobs",
-          "Rules": "key_prefix \"helm-test/\" { policy = \"write\" }\nkey_prefix \"load-test/\" { policy = \"write\" }\nagent_prefix \"\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }\noperator = \"write\"\n"
+          "Rules": "key_prefix \"helm-test/\" { policy = \"write\" }\nkey_prefix \"load-test/\" { policy = \"write\" }\nnode_prefix \"\" { policy = \"read\" }\noperator = \"write\"\n"
         },
         {
           "Description": "For Prometheus",

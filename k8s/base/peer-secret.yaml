@@ -53,7 +53,7 @@ spec:
               valueFrom:
                 secretKeyRef:
                   name: kvnode-acl
-                  key: jobs
+                  key: management
             resources:
               limits:
                 memory: 512Mi

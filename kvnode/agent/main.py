@@ -52,6 +52,9 @@ def run_agent(
     Returns:
         The exit code. After a fatal error the process exits without returning.
     """
+    if loaded.config.startup_error:
+        sys.stderr.write(f"kvnode: {loaded.config.startup_error}\n")
+        return 2
     die_with_parent()
     with tuned_allocator(), _directory(loaded.config) as config:
         stored, host_name = stored_record(config), socket.gethostname()

@@ -353,9 +353,7 @@ def _report_unknown(config: Config, findings: ConfigNotices) -> None:
 
 
 def _conflicts(config: Config, given: Mapping[str, Value]) -> Iterator[str]:
-    """Yield an error for each pair of settings that conflict, and ``startup_error``."""
-    if config.startup_error:
-        yield config.startup_error
+    """Yield an error for each pair of settings that conflict."""
     if config.bootstrap and given.get("bootstrap_expect", 1) not in (0, 1):
         yield "--bootstrap: creates a single-node cluster; remove it or --bootstrap-expect"
     if config.heartbeat_ms % config.tick_ms:

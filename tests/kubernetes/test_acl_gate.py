@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator
@@ -13,12 +14,12 @@ import pytest
 
 from kvnode.config import Config
 from kvnode.config.loading import load
-from kvnode.errors import SettingError
 from kvnode.kubernetes import ApiServer
 from kvnode.kubernetes.acl_gate import ERROR_KEY, admit_acls
 from kvnode.kubernetes.past import read_past
 from kvnode.kubernetes.secrets import Secrets
 from tests.support.deployment import api_server
+from tests.support.waiting import HANG_S
 
 RIGHTS = [
     *((verb, "secrets", "") for verb in ("create", "get", "patch")),
@@ -172,9 +173,13 @@ async def test_job_and_replaced_pod_fail_with_the_same_message(
     secret = server.secret("kv-acl")
     assert secret["management"], "the pod cannot start, and print the message, without it"
     assert server.secret("kv-peers")["secret"].startswith(b"allow-none\n")
-    with pytest.raises(SettingError, match=r"^choose one$"):
-        load(["--dev"], {"KVNODE_STARTUP_ERROR": secret[ERROR_KEY].decode()})
-    assert load(["--dev"], {"KVNODE_STARTUP_ERROR": ""}).config.dev
+    agent = [sys.executable, "-m", "kvnode", "agent", "--dev", "--http-port=0", "--peer-port=0"]
+    variables = {**os.environ, "KVNODE_STARTUP_ERROR": secret[ERROR_KEY].decode()}
+    pod = await asyncio.to_thread(
+        subprocess.run, agent, env=variables, capture_output=True, text=True, timeout=HANG_S
+    )
+    assert (pod.returncode, pod.stderr) == (2, "kvnode: choose one\n")
+    assert not load(["--dev"], {"KVNODE_STARTUP_ERROR": ""}).config.startup_error
 
 
 @pytest.mark.integration

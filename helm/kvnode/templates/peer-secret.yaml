@@ -45,7 +45,8 @@ containers:
       - --peer-secret={{ include "kvnode.peerSecretName" . }}
       - --peer-secret-key={{ .Values.peerSecret.key }}
     env:
-      {{- include "kvnode.jobEnv" (dict "root" . "key" "jobs") | nindent 6 }}
+      {{- /* No other token may read the members' settings, and the peer secret already gives full access. */}}
+      {{- include "kvnode.jobEnv" (dict "root" . "key" "management") | nindent 6 }}
     {{- include "kvnode.jobContainer" (dict "root" .) | nindent 4 }}
     volumeMounts:
       - name: api-access

@@ -278,7 +278,7 @@ def test_chart_load_test_runs_any_mix_but_cannot_touch_other_sessions(
     file = tmp_path / "access.json"
     file.write_text(json.dumps(document(tmp_path, values)))
     assert run(url, MANAGEMENT, "acl", "apply", str(file)).exit_code == 0
-    job = the(render("helm-4", values), "CronJob")["spec"]["jobTemplate"]
+    job = the(render("helm-4", values), "CronJob", "kvnode-load-test")["spec"]["jobTemplate"]
     words = job["spec"]["template"]["spec"]["containers"][0]["args"]
     for mix in ("production", "lock,watch,txn"):
         done = run(

@@ -408,6 +408,9 @@ def container_of(
     known = {"POD_NAME": pod, "PODNAME": pod, "POD_NAMESPACE": "default", "NAMESPACE": "default"}
     # Use the pod name for other ``valueFrom`` variables, such as the pod's UID.
     other = {v["name"]: pod for v in container.get("env", []) if "value" not in v}
+    for variable in container.get("env", []):
+        if reference := variable.get("valueFrom", {}).get("secretKeyRef"):
+            other[variable["name"]] = world.secrets[reference["name"]][reference["key"]].decode()
     for name, value in (other | environment(container, **known)).items():
         flags += ["--env", f"{name}={value}"]
     volumes = {v["name"]: v for v in spec.get("volumes", [])}

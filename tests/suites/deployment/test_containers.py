@@ -27,7 +27,7 @@ from tests.suites.deployment.containers import (
 )
 from tests.support.chaos.machines import tool
 from tests.support.deployment.api_server import ApiServer
-from tests.support.deployment.charts import ROOT, Object, expanded, parsed, render, the
+from tests.support.deployment.charts import ROOT, Object, environment, expanded, parsed, render, the
 from tests.support.waiting import block_until
 
 pytestmark = [
@@ -93,7 +93,9 @@ def cluster(world: World, service: str, name: str) -> Iterator[Cluster]:
 @pytest.fixture
 def chart(tmp_path: Path) -> Iterator[Cluster]:
     """Provide the chart's default cluster with no pods started."""
-    with cluster(World(render("helm-4"), tmp_path), "kvnode-headless", "kvnode") as deployment:
+    objects = render("helm-4")
+    world = World(objects, tmp_path, make_secrets(objects, tmp_path / "api"))
+    with cluster(world, "kvnode-headless", "kvnode") as deployment:
         yield deployment
 
 
@@ -200,7 +202,6 @@ def test_unwritable_volume_is_reported(chart: Cluster, tmp_path: Path) -> None:
 
 SECURE = {
     "tls": {"enabled": True},
-    "peerSecret": {"generate": True},
     "backup": {"enabled": True, "existingClaim": "backups", "keep": 2},
 }
 
@@ -217,16 +218,16 @@ def make_secrets(objects: list[Object], folder: Path) -> dict[str, dict[str, byt
         for name in rule.get("resourceNames", [""])
     }
 
-    arguments = expanded(job["containers"][0], POD_NAMESPACE="default")
-
     async def make() -> dict[str, dict[str, bytes]]:
         async with ApiServer(folder) as api:
             account = api.account("job", *rights)
-            process = await asyncio.create_subprocess_exec(
-                sys.executable, "-m", "kvnode", *arguments,
-                "--kubernetes-api", api.url, "--kubernetes-credentials", str(account),
-            )  # fmt: skip
-            assert await process.wait() == 0
+            for container in job["containers"]:
+                process = await asyncio.create_subprocess_exec(
+                    sys.executable, "-m", "kvnode", *expanded(container, POD_NAMESPACE="default"),
+                    "--kubernetes-api", api.url, "--kubernetes-credentials", str(account),
+                    env=os.environ | environment(container),
+                )  # fmt: skip
+                assert await process.wait() == 0
             names = [name for kind, name in api.objects if kind == "secrets"]
             return {name: api.secret(name) for name in names}
 
@@ -238,7 +239,10 @@ def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
     objects = render("helm-4", SECURE)
     backups = tmp_path / "backups"
     world = World(objects, tmp_path, make_secrets(objects, tmp_path / "api"), {"backups": backups})
-    assert world.secrets.keys() == {"kvnode-tls", "kvnode-tls-ca", "kvnode-peer-secret"}
+    assert world.secrets.keys() == {
+        f"kvnode-{name}" for name in ("tls", "tls-ca", "peer-secret", "acl", "app-token")
+    }
+    token = world.secrets["kvnode-acl"]["management"].decode()
     ca = tmp_path / "ca.crt"
     ca.write_bytes(world.secrets["kvnode-tls"]["ca.crt"])
 
@@ -246,7 +250,7 @@ def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
         done = pod.network.inside(
             str(tool("curl")), "--silent", "--max-time", "20", "--write-out", "\n%{http_code}", *words,
             "--cacert", str(ca), "--resolve", f"kvnode:8500:{pod.address}", f"https://kvnode:8500{path}",
-            check=False,
+            "--header", f"X-Consul-Token: {token}", check=False,
         )  # fmt: skip
         body, _, status = done.stdout.rpartition("\n")
         return int(status or 0), body
@@ -258,6 +262,9 @@ def test_cluster_works_with_tls_and_a_peer_secret(tmp_path: Path) -> None:
         assert request(deployment.pods[0], "/kv/a", "--data-binary", "b")[0] == 200
         assert request(deployment.pods[2], "/kv/a") == (200, "b")
         assert deployment.pods[1].http("/kv/a")[0] in (0, 400), "plain HTTP on the TLS port"
+        acl_job = the(objects, "Job", "kvnode-acl")["spec"]["template"]["spec"]
+        done = run_job(world, deployment.net, "acl", acl_job)
+        assert done.returncode == 0, done.stdout + done.stderr
         run_helm_test(deployment)
 
         job = the(objects, "CronJob", "kvnode-backup")["spec"]["jobTemplate"]["spec"]

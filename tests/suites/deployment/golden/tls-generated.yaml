@@ -2,13 +2,13 @@ apiVersion: v1
 data:
   access.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For helm test, the load test and scaling down\",\n      \"Name\":
     \"kvnode-jobs\",\n      \"Rules\": \"key_prefix \\\"helm-test/\\\" { policy = \\\"write\\\" }\\nkey_prefix \\\"load-test/\\\"
-    { policy = \\\"write\\\" }\\nagent_prefix \\\"\\\" { policy = \\\"read\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\"
-    }\\noperator = \\\"write\\\"\\n\"\n    },\n    {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n
-    \     \"Rules\": \"agent_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\":
-    [],\n  \"Tokens\": [\n    {\n      \"Description\": \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\":
-    \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\":
-    \"kvnode-metrics\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\":
-    \"@/etc/kvnode/acl/metrics\"\n    }\n  ]\n}\n"
+    { policy = \\\"write\\\" }\\nnode_prefix \\\"\\\" { policy = \\\"read\\\" }\\noperator = \\\"write\\\"\\n\"\n    },\n
+    \   {\n      \"Description\": \"For Prometheus\",\n      \"Name\": \"kvnode-metrics\",\n      \"Rules\": \"agent_prefix
+    \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Roles\": [],\n  \"Templates\": [],\n  \"Tokens\": [\n    {\n      \"Description\":
+    \"kvnode-jobs\",\n      \"Policies\": [\n        {\n          \"Name\": \"kvnode-jobs\"\n        }\n      ],\n      \"SecretID\":
+    \"@/etc/kvnode/acl/jobs\"\n    },\n    {\n      \"Description\": \"kvnode-metrics\",\n      \"Policies\": [\n        {\n
+    \         \"Name\": \"kvnode-metrics\"\n        }\n      ],\n      \"SecretID\": \"@/etc/kvnode/acl/metrics\"\n    }\n
+    \ ]\n}\n"
   applications.json: "{\n  \"Policies\": [\n    {\n      \"Description\": \"For applications\",\n      \"Name\": \"kvnode-applications-managed-by-helm\",\n
     \     \"Rules\": \"key_prefix \\\"\\\" { policy = \\\"write\\\" } session_prefix \\\"\\\" { policy = \\\"write\\\" } service_prefix
     \\\"\\\" { policy = \\\"write\\\" } node_prefix \\\"\\\" { policy = \\\"read\\\" }\"\n    }\n  ],\n  \"Tokens\": [\n    {\n
