@@ -199,7 +199,9 @@ def load_args(file: Path, pod: str, folder: Path) -> LoadedConfig:
         PODIP="10.0.0.7", LOG_FORMAT="json",
     )  # fmt: skip
     assert words[0] == "agent"
-    return load([word.replace("/etc/kvnode", str(folder)) for word in words[1:]], {})
+    for mount in ("/etc/kvnode", "/consul/config"):
+        words = [word.replace(mount, str(folder)) for word in words]
+    return load(words[1:], {})
 
 
 def test_agent_manifests_are_found() -> None:

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from tests.support import released
-from tests.support.deployment.charts import CHOSEN, render, the
+from tests.support.deployment.charts import CHOSEN, Object, render, the
+from tests.support.deployment.released_charts import rendered
 
 pytestmark = pytest.mark.integration
 
@@ -35,6 +36,12 @@ HIDDEN_SOURCES: list[Values] = [
 def check(directory: Path, values: Values, version: str = "", **variables: str) -> tuple[int, str]:
     """Run the Job's command with a release, against a cluster that has no quorum."""
     objects = render("helm-4", CHOSEN | values)
+    return run_job(directory, objects, version, **variables)
+
+
+def run_job(
+    directory: Path, objects: list[Object], version: str, **variables: str
+) -> tuple[int, str]:
     pod = the(objects, "Job", "kvnode-version-check")["spec"]["template"]
     (container,) = pod["spec"]["containers"]
     *_, script, mount = container["command"]
@@ -119,3 +126,15 @@ def test_variables_of_the_image_or_the_job_cause_no_rejection(tmp_path: Path) ->
 
 def test_setting_that_the_image_does_not_know_passes(tmp_path: Path) -> None:
     assert check(tmp_path, {"extraArgs": ["--hcl=newer_setting = 60"]}, released.PREVIOUS)[0] == 0
+
+
+@pytest.mark.parametrize(("has_secret", "expected"), [(True, 0), (False, 1)])
+def test_previous_charts_job_stops_this_image_only_for_an_open_peer_port(
+    tmp_path: Path, has_secret: bool, expected: int
+) -> None:
+    """That Job passes the path of a pod's bootstrap file, but does not mount its directory."""
+    values = f"versionCheck: {{enabled: true}}\nacl: {{enabled: true}}\npeerSecret: {{withAcl: {has_secret}}}"
+    objects = rendered("helm-4", released.tree() / "helm/kvnode", values)
+    assert isinstance(objects, list), objects
+    code, output = run_job(tmp_path, objects, "")
+    assert (code, "the peer port" in output) == (expected, not has_secret), output

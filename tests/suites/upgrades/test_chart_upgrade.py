@@ -60,9 +60,10 @@ def test_previous_chart_runs_the_current_image(tmp_path: Path) -> None:
         objects = rendered("helm-4", chart, values)
         assert isinstance(objects, list)
         stateful = voters(objects)
-        pod = f"{stateful['metadata']['name']}-0"
         (tmp_path / name).mkdir()
-        assert agent_config(objects, stateful, pod, tmp_path / name).node_name == pod
+        for ordinal in (0, 20):  # `kubectl scale` adds pods that have no bootstrap file
+            pod = f"{stateful['metadata']['name']}-{ordinal}"
+            assert agent_config(objects, stateful, pod, tmp_path / name).node_name == pod
 
 
 def test_breaking_changes_are_detected() -> None:
