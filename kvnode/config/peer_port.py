@@ -6,9 +6,13 @@ certificates. ``agent.startup.private_node`` completes the decision with the sto
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from kvnode.config.listeners import http_listeners
 from kvnode.config.protections import has_peer_tls, is_loopback
 from kvnode.config.settings import SETTINGS, Config
+from kvnode.errors import MembershipRefused
+from kvnode.net.addresses import parse_address
 
 
 def may_be_private(config: Config) -> bool:
@@ -44,3 +48,15 @@ def open_port_error(config: Config) -> str:
         "running cluster, begin that file with the line allow-none (docs/operations/tls.md). To leave the "
         "port open, set KVNODE_PEER_SECRET=allow-none"
     )
+
+
+def check_join(config: Config, address: str) -> None:
+    """Raise ``MembershipRefused`` if the node at ``address`` could not connect to this private node."""
+    if "bind" in config.given or not is_loopback(config.bind):
+        return
+    with suppress(ValueError):  # the join reports an invalid address
+        if not is_loopback(parse_address(address, config.peer_port).host):
+            raise MembershipRefused(
+                "this node listens for peers only on loopback; restart it with --bind, or join a loopback "
+                "address"
+            )

@@ -17,6 +17,7 @@ from kvnode.config import Config, SettingError
 from kvnode.raft.types import Member, Membership, NodeId
 from tests.support.chaos.machines import NamespaceMachine, lacks_machines
 from tests.support.chaos.sandbox_cluster import PEER_PORT, SandboxCluster, sandbox_cluster
+from tests.support.http.endpoint import MANAGEMENT
 from tests.support.launcher import Launched, launch
 from tests.support.processes import ACL_FLAGS, ENVIRONMENT, NodeProcess
 from tests.support.waiting import until
@@ -115,6 +116,9 @@ async def test_single_node_is_private_until_it_is_opened_on_purpose(
             await first.serve(*flags)
             assert not await first.is_reachable(cluster)
         assert validate(tmp_path, **file).returncode == 0
+        join = ("-m", "kvnode", "join", f"--token={MANAGEMENT}", second.machine.address)
+        with pytest.raises(OSError, match="restart it with --bind"):
+            first.machine.run(sys.executable, *join)
 
         first.start("--bind=0.0.0.0", *ACL_FLAGS)
         assert await first.exited() == 2

@@ -6,8 +6,9 @@ import pytest
 
 from kvnode.config import Config, SettingError, load
 from kvnode.config.invocation import Invocation
-from kvnode.config.peer_port import may_be_private
+from kvnode.config.peer_port import check_join, may_be_private
 from kvnode.embedded import Node
+from kvnode.errors import MembershipRefused
 
 ACLS = "--acl-enabled --acl-default-policy=deny"
 TLS = "--tls-cert-file=c --tls-key-file=k --tls-ca-file=a"
@@ -80,3 +81,12 @@ def test_embedded_node_with_acls_needs_a_secret_only_beyond_loopback() -> None:
         Node(address="10.0.0.1:8300", peers=["10.0.0.2:8300"], **acls)
     Node(address="10.0.0.1:8300", peers=["10.0.0.2:8300"], peer_secret="s" * 32, **acls)
     Node(address="127.0.0.1:8300", peers=["127.0.0.1:8301"], **acls)
+
+
+def test_private_node_joins_only_loopback_addresses() -> None:
+    with pytest.raises(MembershipRefused, match="restart it with --bind"):
+        check_join(config("--dev"), "n2")
+    check_join(config("--dev"), "127.0.0.1:8301")
+    check_join(config("--dev"), "http://invalid")
+    check_join(config("--bind=127.0.0.1"), "own-host-name")
+    check_join(config("--client=0.0.0.0"), "n2")

@@ -23,6 +23,7 @@ from kvnode.acl.rules import Access
 from kvnode.catalog.filter_fields import MEMBER
 from kvnode.catalog.filters import parse_filter
 from kvnode.catalog.serializers import node_meta
+from kvnode.config.peer_port import check_join
 from kvnode.errors import KvnodeError, MembershipRefused
 from kvnode.features import RELEASES
 from kvnode.http import metrics, route_permissions
@@ -259,6 +260,7 @@ class AgentRoutes:
             raise ApiError(500, "WAN Federation is disabled")
         address = request.name
         try:
+            check_join(self._settings, address)
             await wait_for(partial(self._replica.join, address))
         except KvnodeError as error:
             message = f"1 error occurred:\n\t* Failed to join {address}: {error}\n\n"
