@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.chaos.guarantees import digests_equal
 from tests.support.processes import (
+    ACL_FLAGS,
     LONG_TIMEOUTS,
     Cluster,
     Node,
@@ -107,3 +108,17 @@ async def test_acls_are_enabled_without_denying_a_write(tmp_path: Path) -> None:
             f"{cluster.nodes[2].url}/v1/kv/rules/x", data=b"1"
         ) as response:
             assert response.status == 403
+
+
+async def test_acls_are_rolled_back_by_removing_their_settings(tmp_path: Path) -> None:
+    """The servers began without ACL settings, so each could have inherited those of the others."""
+    async with running_cluster(tmp_path, flags=["--dns-port=-1"]) as cluster:
+        await cluster.ready()
+        plain = cluster.nodes[0].flags
+        for flags, status in (([*plain, *ACL_FLAGS], 403), (plain, 404)):
+            for node in cluster.nodes:
+                assert await asyncio.to_thread(node.stop) == 0
+                node.flags = flags
+                node.start()
+                await cluster.ready()
+                assert (await node.request("GET", "/v1/kv/a")).status == status

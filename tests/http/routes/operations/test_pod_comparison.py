@@ -71,6 +71,7 @@ async def test_differing_servers_are_named_until_they_are_corrected(
     first.flags += ["--dns-domain=CONSUL", "--session-ttl-min-s=10"]
     second.flags += ["--key-bytes-max=100"]
     odd.flags = [flag for flag in sound if not flag.startswith("--acl-")]
+    odd.flags += ["--acl-enabled=false"]
     odd.flags += ["--value-bytes-max=1234", "--session-ttl-min-s=1", "--dns-domain=other"]
     expected = [
         "kvnode-2: its ACLs are disabled, so its clients bypass the ACLs of the other members",
