@@ -49,5 +49,5 @@ def vote_result(voters: frozenset[NodeId], votes: Mapping[NodeId, bool]) -> Vote
 
 
 def has_majority(voters: frozenset[NodeId], nodes: frozenset[NodeId]) -> bool:
-    """Whether ``nodes`` contains a majority of ``voters``."""
-    return len(voters & nodes) >= majority(len(voters))
+    """Whether ``nodes`` contains a majority of ``voters``. An empty set has none."""
+    return 2 * len(voters & nodes) > len(voters)

@@ -88,3 +88,15 @@ def test_transfer_to_a_dead_voter_does_not_block_writes(cluster: SimulatedCluste
     cluster.run(0.1)
     assert write.value
     assert isinstance(outcome.error, MembershipRefused)
+
+
+def test_last_voter_stays_while_the_removal_of_the_other_is_uncommitted() -> None:
+    cluster = SimulatedCluster(2).found()
+    leader, other = cluster.led_by(0), cluster.machines[1]
+    cluster.run(1)
+    leader.journal.hold = True
+    leader.replica.remove_member(other.record.node_id, Completion())
+    cluster.until(lambda: len(leader.replica.raft.membership.voters) == 1)
+    (outcome,) = leave(leader)
+    assert isinstance(outcome.error, MembershipRefused)
+    assert leader.replica.state == "running"

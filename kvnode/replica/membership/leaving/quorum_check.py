@@ -66,7 +66,7 @@ class QuorumCheck:
         raft, connected = self._node.raft, self._node.transport.connected()
         others = raft.membership.voters - {raft.id}
         reachable = frozenset(n for n in others if connected.get(n))
-        return bool(others) and has_majority(others, reachable)
+        return has_majority(others, reachable)
 
     def staying(self) -> frozenset[NodeId]:
         """Return the other voters that are connected and not stopping."""
