@@ -76,7 +76,7 @@ def test_restoring_release_rejects_clients_and_backups(kv: Namespace) -> None:
     writer.stop()
     kv.run_cron_job(f"{SET}-backup")
     values = f"--set replicas=1,restore.enabled=true,restore.existingClaim={SET}-backup"
-    values += ",acl.enabled=false,peerSecret.generate=false"  # no hook generates their Secrets
+    values += f",{WITHOUT_HOOKS}"
     kv.sh(f"helm install kv2 helm/kvnode --wait --no-hooks {values}")
     until(lambda: "await_restore" in curl(kv, "/v1/kv/beat", "kv2-kvnode"), "the Service")
     assert "await_restore" in curl(kv, "/v1/kv/beat", "kv2-kvnode", "-X PUT")
