@@ -114,7 +114,10 @@ class Authorizer:
         if access is Access.LIST and not self.requires_list:
             return True
         if any_name:
-            return any(self.allows_any(each, access) for each in resource.split("|"))
+            is_allowed = any(self.allows_any(each, access) for each in resource.split("|"))
+            if is_allowed and self._note is not None and not self.under_deny().grants(permission):
+                self._note(permission)
+            return is_allowed
         if self.as_granted(permission) is not permission:
             return True
         if below:
@@ -190,11 +193,14 @@ class Authorizer:
         """Return the same rules without the audit of default accesses, to check without accessing."""
         return self.audited(None)
 
-    def covers(self, permission: Permission) -> bool:
-        """Whether a rule decides on a permission, so that the default policy makes no difference."""
+    def under_deny(self) -> Authorizer:
+        """Return the same rules with the default policy ``deny``."""
+        return Authorizer(self._merged, default_allow=False, requires_list=self.requires_list)
+
+    def rule_for(self, permission: Permission) -> Access | None:
+        """Return the access that a rule gives to a permission's name, or None if no rule applies."""
         names = self._names.get(permission.resource) or _ResourceRules()
-        find = names.find_prefix if permission.below else names.find
-        return find(permission.name) is not None
+        return (names.find_prefix if permission.below else names.find)(permission.name)
 
     def reads_all(self, resource: str) -> bool:
         """Whether every name of a resource may be read."""
@@ -257,7 +263,7 @@ class Authorizer:
         """Audit a list of the names under a prefix by the rules, even if it is cached or has no rows."""
         if self._note is not None:
             permission = Permission(resource, Access.READ, prefix, below=True)
-            if not self.covers(permission):
+            if self.rule_for(permission) is None:
                 self._note(permission)
 
     def readable_keys(self) -> tuple[Range, ...]:

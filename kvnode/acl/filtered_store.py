@@ -421,16 +421,6 @@ def reads_any_below(source: ReadableStore | View, prefix: bytes) -> bool:
     return authorizer.reads_any_below(prefix)
 
 
-def audit_read(store: ReadableStore, key: bytes, *, is_prefix: bool) -> None:
-    """Audit a read of a key or a prefix that only the default policy allows, without reading."""
-    authorizer = authorizer_of(store)
-    if authorizer is not None and authorizer.audits_defaults:
-        if is_prefix:
-            authorizer.audit_list("key", key)
-        else:
-            authorizer.allows("key", Access.READ, key)
-
-
 def unreadable_prefix(prefix: bytes) -> PermissionDenied:
     """Return the error for a token that may read no key under a prefix."""
     return denial_of(Permission("key", Access.READ, prefix, below=True))

@@ -32,6 +32,8 @@ def authorize_sessions(authorizer: Authorizer, command: Command, source: RowSour
         OperationsDenied: Some operations of a transaction use a protected session.
         PermissionDenied: Another command uses a protected session.
     """
+    if authorizer.audits_defaults:
+        _audit(authorizer, command, source)
     bounds = authorizer.write_bounds()
     if not bounds:
         return ()
@@ -50,6 +52,14 @@ def authorize_sessions(authorizer: Authorizer, command: Command, source: RowSour
             raise OperationsDenied(denied, _DENIED)
         raise denial_of(denied[0], _DENIED)
     return bounds if len(bounds) <= _FEW_BOUNDS else _narrowed(bounds, occupied)
+
+
+def _audit(authorizer: Authorizer, command: Command, source: RowSource) -> None:
+    """Audit the held keys that only the default policy lets the token write."""
+    bounds = authorizer.under_deny().write_bounds()
+    for session_id in set(controlled_sessions(command, source.get).values()) if bounds else ():
+        for _, key in held_ranges(source.scan, session_id, bounds):
+            authorizer.allows("key", Access.WRITE, key)
 
 
 def _narrowed(bounds: Bounds, numbers: set[int]) -> Bounds:

@@ -60,8 +60,8 @@ from kvnode.store.results import Result
 
 _CACHED_TOKENS_MAX: Final = 10_000
 _UNVERIFIED_TOKENS_MAX: Final = 1_000
-_OBSERVATION_S: Final = 30.0
-"""Under ``warn``, a client's cached responses last this long, because serving one audits no row."""
+OBSERVATION_S: Final = 25.0
+"""Under ``warn``, cached responses and blocking queries last this long at most, as neither reads rows."""
 _DNS_CLIENTS: Final = "DNS"
 """Stands for the address of DNS clients, which all use the node's token."""
 
@@ -111,7 +111,7 @@ class AccessControl:
         self.restrictions = Restrictions.of(settings)
         self.is_enabled = settings.acl_enabled
         self.denies = self.restrictions.denies
-        self._warns = self._policy == "warn"
+        self.warns = self._policy == "warn"
         self.is_known = True
         """False while an agent has yet to learn its servers' restrictions. It then serves no data."""
         self.has_managed_server = False
@@ -159,7 +159,7 @@ class AccessControl:
         self.restrictions = restrictions
         self.is_enabled = restrictions.acl_enabled
         self.denies = restrictions.denies
-        self._warns = self._policy == "warn"
+        self.warns = self._policy == "warn"
         self.freshness.is_needed = self.is_enabled and self._limits_stale_reads
         self._forget_tokens()
         for listener in self.on_restricted:
@@ -316,10 +316,10 @@ class AccessControl:
     def _find_at(self, secret: str, address: str) -> _Resolved:
         """Like ``_find``, but under ``warn`` its default accesses are recorded with a client's address."""
         found = self._find(secret)
-        if not self._warns:
+        if not self.warns:
             return found
         now = self._clock()
-        if now - self._observed_since > _OBSERVATION_S or len(self._observed) >= _CACHED_TOKENS_MAX:
+        if now - self._observed_since > OBSERVATION_S or len(self._observed) >= _CACHED_TOKENS_MAX:
             self._observed.clear()
             self._observed_since = now
         observed = self._observed.get((found, address))
@@ -379,9 +379,15 @@ class AccessControl:
         if required and is_audited:
             self.audit.granted(caller, self._find(caller.secret).public_id, required)
 
-    def allows(self, secret: str, need: Permission) -> bool:
-        """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown."""
-        return not self.is_enabled or self._find(secret).authorizer.grants(need)
+    def allows(self, secret: str, need: Permission, address: str = "") -> bool:
+        """Whether a token has a permission. Raises ``PermissionDenied`` if the token is unknown.
+
+        ``address`` is that of a client whose request would fail without the permission.
+        """
+        if not self.is_enabled:
+            return True
+        found = self._find_at(secret, address) if address else self._find(secret)
+        return found.authorizer.grants(need)
 
     def permit(
         self, caller: Caller, command: Command, *, is_caught_up: bool
@@ -474,7 +480,10 @@ class AccessControl:
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
         """Record a final denial, and write it to the audit log."""
         accessor = self.accessor(caller.secret)
-        self._denials.add(accessor, canonical_ip(caller.address), denied.lacks or "a known token")
+        if denied.reason != Reason.ALREADY_BOOTSTRAPPED:
+            self._denials.add(
+                accessor, canonical_ip(caller.address), denied.lacks or "a known token"
+            )
         self.audit.denied(caller, accessor, denied.lacks)
 
     def denials(self, query: DenialsQuery) -> NodeDenials:
@@ -492,7 +501,13 @@ class AccessControl:
             return Authorizer(merged, default_allow=False)
 
         def has_rule(accessor: str, permission: Permission) -> bool:
-            return rules_under_deny(accessor).covers(permission)
+            rules = rules_under_deny(accessor)
+            if permission.any_name:
+                return rules.grants(permission)
+            granted = rules.rule_for(
+                permission
+            )  # a list may omit the keys that a longer rule denies
+            return granted is not None and granted >= permission.access
 
         report = self._denials.report(query.since_s, query.limit, has_rule)
         return report._replace(policy=self._policy)

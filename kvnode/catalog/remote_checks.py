@@ -7,14 +7,14 @@ each connection is tested after names and redirects have been resolved (``agent.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Final
 
 from kvnode.catalog.check_kinds import PROBED_TYPES, probed_hosts
 from kvnode.features import Feature
 from kvnode.net.api_error import ApiError
-from kvnode.net.own_host import is_host_local, is_own_source, parse_ip
+from kvnode.net.own_host import is_host_local, is_localhost, is_own_source, parse_ip
 from kvnode.store.commands.catalog import Register
 from kvnode.store.encoding.catalog import Check
 
@@ -36,17 +36,23 @@ class RemoteChecks:
         self._trusted = [ip_network(cidr) for cidr in trusted_networks]
 
     def restricted(
-        self, command: Register, address: str, headers: Mapping[str, str], level: int
+        self,
+        command: Register,
+        address: str,
+        headers: Mapping[str, str],
+        level: int,
+        probers: Iterable[str] = (),
     ) -> Register:
         """Return a caller's registration, with its probes marked if it is on another host.
 
+        ``probers`` are the hosts of the other nodes that may run them.
         Below the mark's feature level, only evident targets are stopped.
 
         Raises:
             ApiError: The caller is on another host, and a target is a loopback or link-local address.
         """
         probes = [check for check in command.checks if check.type in PROBED_TYPES]
-        if not probes or self._is_local(address, headers):
+        if not probes or self._is_local(address, headers, probers):
             return command
         for check in probes:
             if any(map(is_host_local, probed_hosts(check.definition))):
@@ -55,14 +61,17 @@ class RemoteChecks:
             return command
         return command._replace(checks=tuple(map(_marked, command.checks)))
 
-    def _is_local(self, address: str, headers: Mapping[str, str]) -> bool:
+    def _is_local(self, address: str, headers: Mapping[str, str], probers: Iterable[str]) -> bool:
         try:
             if any(parse_ip(address) in network for network in self._trusted):
                 return True
         except ValueError:
             return False
-        # A proxy on this host passes on the requests of others.
-        return is_own_source(address) and not any(name in headers for name in _PROXY_HEADERS)
+        if any(name in headers for name in _PROXY_HEADERS):  # a proxy on this host serves others
+            return False
+        return is_own_source(address) and all(
+            is_localhost(host) or is_own_source(host) for host in probers
+        )
 
 
 def _marked(check: Check) -> Check:

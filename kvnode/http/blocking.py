@@ -23,7 +23,6 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import defaultdict, deque
-from contextlib import suppress
 from functools import partial
 
 from kvnode.auth.revocation import Revocations
@@ -76,6 +75,7 @@ class BlockingQuery:
         "response",
         "secret",
         "settled",
+        "wait_s",
         "watch",
         "watcher",
     )
@@ -90,6 +90,7 @@ class BlockingQuery:
     ) -> None:
         """Create a query that is not parked yet."""
         self.options = options
+        self.wait_s = options.wait_s
         self.watch = watch
         self.done = done
         self.secret = secret
@@ -159,6 +160,7 @@ class BlockingQueryManager:
         done: Done[ReadView],
         secret: str = "",
         client: str = "",
+        wait_max_s: float | None = None,
     ) -> BlockingQuery:
         """Evaluate a query, and park it until there is a change.
 
@@ -168,11 +170,14 @@ class BlockingQueryManager:
             done: Called once, either when the store may be read or with an error.
             secret: The request's token. The query stops waiting when that token's permissions change.
             client: The token or address. At the limit on watchers, the largest client's queries fail first.
+            wait_max_s: Shortens the client's wait time.
 
         Returns:
             A handle to pass to ``cancel`` if the client disconnects.
         """
         query = BlockingQuery(options, watch, done, secret, client)
+        if wait_max_s is not None:
+            query.wait_s = min(query.wait_s, wait_max_s)
         if self._park_on_arrival(query):
             return query
         if options.consistency in self._woken:
@@ -194,12 +199,6 @@ class BlockingQueryManager:
         self._closing = True
         for query in list(self._parked):
             self._expire(query)
-
-    def audit_parked(self) -> None:
-        """Read the data of each parked query again, so that its client's default accesses are current."""
-        for query in self._parked:
-            with suppress(KvnodeError):
-                query.watch.has_changed(self._replica.store, self._replica.watches.changed_since)
 
     # -- evaluation -------------------------------------------------------------------------------
 
@@ -272,7 +271,7 @@ class BlockingQueryManager:
             watch.key, is_prefix=watch.is_prefix, callback=partial(self._changed, parked)
         )
         if parked.deadline is None:
-            wait_s = parked.options.wait_s
+            wait_s = parked.wait_s
             wait_s += self._rng.uniform(0, wait_s / JITTER)
             parked.deadline = self._loop.call_later(wait_s, self._expire, parked)
         if parked not in self._parked:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from kvnode.acl.filtered_store import audit_read, reads_all_below
+from kvnode.acl.filtered_store import reads_all_below
 from kvnode.auth.audit import Caller
 from kvnode.auth.enforcer import AccessControl
-from kvnode.http.operations import KEYS, ChangedSince, Listing, WatchCondition
+from kvnode.http.operations import ChangedSince, Listing, WatchCondition
 from kvnode.store.readable import ReadableStore
 
 
@@ -14,8 +14,6 @@ def filtered_watch(access: AccessControl, caller: Caller, watch: WatchCondition)
 
     def has_changed(_unfiltered: ReadableStore, changed_since: ChangedSince) -> bool | Listing:
         store = access.store(caller.secret, caller.address)
-        if watch.watches is KEYS:  # a key that has not changed is not read
-            audit_read(store, watch.key, is_prefix=watch.is_prefix)
 
         def visibly_changed_since(index: int, prefix: bytes) -> bool | None:
             """Return None (unknown) if the prefix has hidden keys, because their changes must not count."""

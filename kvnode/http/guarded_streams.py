@@ -8,7 +8,7 @@ from contextlib import aclosing
 
 from kvnode.acl.permissions import Permission
 from kvnode.auth.audit import Caller
-from kvnode.auth.enforcer import AccessControl
+from kvnode.auth.enforcer import OBSERVATION_S, AccessControl
 from kvnode.auth.revocation import Revocations
 from kvnode.errors import PermissionDenied
 
@@ -30,7 +30,7 @@ async def while_allowed(
             lacking = [
                 str(permission)
                 for permission in needs
-                if not access.allows(caller.secret, permission)
+                if not access.allows(caller.secret, permission, caller.address)
             ]
         except PermissionDenied as denied:
             return denied
@@ -40,7 +40,14 @@ async def while_allowed(
         if waiting is not None and not waiting.expired() and denial() is not None:
             waiting.reschedule(0)
 
+    def observe() -> None:
+        """Check the permissions of an idle stream, so that its client stays among the denials."""
+        nonlocal timer
+        timer = asyncio.get_running_loop().call_later(OBSERVATION_S, observe)
+        interrupt()
+
     revocations.subscribe(caller.secret, chunks, interrupt)
+    timer = asyncio.get_running_loop().call_later(OBSERVATION_S, observe)
     try:
         async with aclosing(chunks):
             while denial() is None:
@@ -58,6 +65,7 @@ async def while_allowed(
                     break
                 yield chunk
     finally:
+        timer.cancel()
         revocations.unsubscribe(caller.secret, chunks)
     if (denied := denial()) is not None:
         access.refused(caller, denied)

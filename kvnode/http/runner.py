@@ -16,7 +16,7 @@ from kvnode.acl.filtered_store import require_permissions, unreadable_prefix
 from kvnode.acl.permissions import Permission, visible
 from kvnode.acl.rules import Access
 from kvnode.auth.audit import ANONYMOUS_CALLER, Caller
-from kvnode.auth.enforcer import AccessControl, enforced
+from kvnode.auth.enforcer import OBSERVATION_S, AccessControl, enforced
 from kvnode.auth.revocation import Revocations
 from kvnode.auth.users import identity_of
 from kvnode.errors import BadRequest, KvnodeError, PermissionDenied
@@ -394,7 +394,12 @@ class Runner:
                 response = Cancellable(respond)
                 done = self._read_callback(operation, response.send, caller)
                 query = self._blocking.start(
-                    operation.options, watch, done, caller.secret, self.client_of(caller)
+                    operation.options,
+                    watch,
+                    done,
+                    caller.secret,
+                    self.client_of(caller),
+                    OBSERVATION_S if access is not None and access.warns else None,
                 )
                 query.response = response
                 return query

@@ -20,7 +20,10 @@ def is_host_local(host: str) -> bool:
     try:
         ip = parse_ip(host)
     except ValueError:
-        return not host or is_localhost(host)
+        try:
+            ip = IPv4Address(socket.inet_aton(host))  # a resolver also accepts 127.1 and 2130706433
+        except (OSError, ValueError):
+            return not host or is_localhost(host)
     return ip.is_loopback or ip.is_link_local or ip.is_unspecified
 
 

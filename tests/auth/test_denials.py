@@ -71,10 +71,15 @@ class Site:
         return {(each["Address"], each["Description"]): each["Lacks"] for each in clients}
 
 
+async def idle_log(*_):
+    yield b"first\n"
+    await asyncio.Event().wait()
+
+
 @pytest.fixture
 async def site(start):
     site = Site()
-    site.node = await start({"access": site.access}, site.replica)
+    site.node = await start({"access": site.access, "follow_log": idle_log}, site.replica)
     await site.admin("PUT", "/v1/kv/app/a", "1")
     service = {"Node": "h", "Address": "192.0.2.1", "Service": {"Service": "web"}}
     await site.admin("PUT", "/v1/catalog/register", service)
@@ -88,6 +93,7 @@ REQUESTS = [
     ("GET /v1/kv/app/empty/?keys", APP),
     ("PUT /v1/kv/app/b", APP),
     ("DELETE /v1/kv/app/old/?recurse", APP),
+    ("GET /batch", APP),
     ("GET /v1/health/service/web", DISCOVERY),
     ("GET /v1/catalog/nodes", DISCOVERY),
     ("GET /v1/catalog/services", DISCOVERY + ' service_prefix "" { policy = "read" }'),
@@ -112,7 +118,12 @@ async def test_public_routes_and_the_anonymous_tokens_rules_list_nobody(site):
     await site.admin("PUT", "/v1/acl/policy", {"Name": "public", "Rules": APP})
     anonymous = "/v1/acl/token/00000000-0000-0000-0000-000000000002"
     await site.admin("PUT", anonymous, {"Policies": [{"Name": "public"}]})
-    for line in ("GET /v1/status/leader", "GET /health/live", "GET /v1/kv/app/?recurse"):
+    for line in (
+        "GET /v1/status/leader",
+        "GET /health/live",
+        "PUT /v1/acl/bootstrap",
+        "GET /v1/kv/app/?recurse",
+    ):
         await site.send(FIRST, line)
     assert await site.lacking() == {}
 
@@ -132,17 +143,57 @@ async def test_token_is_listed_until_its_rules_cover_what_it_used(site):
     assert await site.lacking() == {}
 
 
-@pytest.mark.parametrize("path", ["kv/app/a?", "kv/app/?recurse&", "health/service/web?"])
-async def test_waiting_client_stays_listed(site, path):
-    _, writer = await site.open(FIRST, f"GET /v1/{path}index=999999&wait=10m")
+@pytest.mark.parametrize(
+    "path", ["kv/app/a?", "kv/app/?recurse&", "health/service/web?", "catalog/nodes?"]
+)
+async def test_blocking_query_ends_early_so_that_its_client_is_listed(site, path):
+    reader, writer = await site.open(FIRST, f"GET /v1/{path}index=999999&wait=10m")
     await until(lambda: site.node.server.admission_control.parked)
     site.now += 300
-    assert set(await site.lacking("?since=1m")) == {(FIRST, "Anonymous Token")}
+    await asyncio.sleep(30)
+    assert not site.node.server.admission_control.parked
+    assert (await read_response(reader)).status == 200
     writer.close()
-    await until(lambda: not site.node.server.admission_control.parked)
+    assert set(await site.lacking("?since=1m")) == {(FIRST, "Anonymous Token")}
     site.now += 300
     assert await site.lacking("?since=1m") == {}
     assert (await site.admin("GET", "/usage/denials?since=1m"))["HasOlder"]
+
+
+async def test_blocking_query_keeps_its_wait_under_another_policy(site):
+    site.access.restrict(Restrictions.from_mode("allow"))
+    _, writer = await site.open(FIRST, "GET /v1/kv/app/a?index=999999&wait=10m")
+    await until(lambda: site.node.server.admission_control.parked)
+    await asyncio.sleep(60)
+    assert site.node.server.admission_control.parked
+    writer.close()
+
+
+@pytest.mark.parametrize("path", ["/v1/agent/monitor", "/v1/watch/app/"])
+async def test_idle_stream_stays_listed(site, path):
+    reader, writer = await site.open(FIRST, f"GET {path}")
+    await reader.readuntil(b"\r\n\r\n")
+    site.now += 300
+    await asyncio.sleep(30)
+    assert set(await site.lacking("?since=1m")) == {(FIRST, "Anonymous Token")}
+    writer.close()
+
+
+@pytest.mark.parametrize(("rules", "lacks"), [("", [["key:write on app/lock"]]), (APP, [])])
+async def test_destroying_a_session_needs_its_keys(site, rules, lacks):
+    session = (await site.admin("PUT", "/v1/session/create", {"NodeChecks": []}))["ID"]
+    await site.admin("PUT", f"/v1/kv/app/lock?acquire={session}")
+    token = await site.token("sessions", rules + ' session_prefix "" { policy = "write" }')
+    assert await site.send(FIRST, f"PUT /v1/session/destroy/{session}", token["SecretID"]) == 200
+    assert list((await site.lacking()).values()) == lacks
+
+
+async def test_rule_that_grants_too_little_keeps_the_row(site):
+    token = await site.token("job", "")
+    await site.send(FIRST, "PUT /v1/kv/app/x", token["SecretID"])
+    policy = {"Name": "job", "Rules": APP.replace("write", "read")}
+    await site.admin("PUT", f"/v1/acl/policy/{token['Policies'][0]['ID']}", policy)
+    assert await site.lacking() == {(FIRST, "job"): ["key:write on app/x"]}
 
 
 async def test_dns_is_one_client(site):

@@ -180,10 +180,7 @@ class InheritedAcls:
         mode = self.access.restrictions.mode
         if self._is_agent() or mode == Restrictions.of(self._config).mode:
             return ""
-        return (
-            f"this server enforces ACL settings ({mode}) that it has inherited; add them to "
-            "the configuration of every server"
-        )
+        return f"this server enforces ACL settings ({mode}) that it has inherited"
 
     def _content(self) -> bytes:
         servers = {node_id: each._asdict() for node_id, each in self._reports.items()}

@@ -24,7 +24,12 @@ from kvnode.net.documents.usage import DenialsJson, DeniedClientJson
 def denials(
     cluster: ClusterAccess,
     since: Annotated[
-        float, duration_option("--since", least=1, help="Period to report, such as 1m or 24h.")
+        float,
+        duration_option(
+            "--since",
+            least=1,
+            help="Period to report, such as 24h. Below 1m, it can miss clients.",
+        ),
     ] = 600.0,
     output: OutputOption = Output.text,
 ) -> None:
@@ -64,8 +69,7 @@ def _blind_spots(report: DenialsJson) -> Iterator[str]:
             yield f"{name} does not observe its clients; it needs ACLs with the default policy warn"
         elif observed_s < report["SinceSeconds"]:
             yield (
-                f"{name} has observed its clients for only {_duration(observed_s)}; "
-                "wait, or pass a shorter --since"
+                f"{name} has observed its clients for only {_duration(observed_s)}; try again later"
             )
     if report["Truncated"]:
         yield "only the most recent clients are listed"

@@ -27,7 +27,6 @@ from kvnode.http.server.pipeline import Pipeline
 from kvnode.http.server.rate_limit import ClientLimits
 from kvnode.http.usage_report import summarize
 from kvnode.net.keepalive import probe_idle_clients
-from kvnode.replica.member_reports import DenialsQuery, NodeDenials
 from kvnode.scheduling.fair_budget import FairBudget
 from kvnode.tls.listener import HandshakeRejection, TlsListener
 from kvnode.tls.plain import PlainListener
@@ -138,7 +137,8 @@ class HttpServer:
         context.replica.member_usage.describe = lambda query: summarize(
             self.admission_control, query, loop.time()
         )
-        context.replica.member_denials.describe = self._denials
+        if access is not None:
+            context.replica.member_denials.describe = access.denials
         routes = build_routes(context, self.registry, access, feeds, self.admission_control)
         self.router = Router(routes)
         self.recorder.client_routes = frozenset(
@@ -160,12 +160,6 @@ class HttpServer:
         self._fast_server = FastPathServer(fast_context)
         self._listeners: list[PlainListener | TlsListener] = []
         self._tls, self._tls_refused = context.tls, context.tls_refused
-
-    def _denials(self, query: DenialsQuery) -> NodeDenials:
-        if self.access is None:
-            return NodeDenials()
-        self._blocking.audit_parked()
-        return self.access.denials(query)
 
     @property
     def port(self) -> int:

@@ -43,6 +43,7 @@ def marks(node):
         {"HTTP": "http://user@App.Localhost.:1/"},
         {"HTTP": "http://[::ffff:127.0.0.9]:1/"},
         {"HTTP": "http://169.254.7.7/"},
+        {"HTTP": "http://127.1:1/"},
         {"TCP": ":1"},
         {"UDP": "0.0.0.0:1"},
         {"GRPC": "[::1]:1/health"},
@@ -69,6 +70,19 @@ async def test_other_target_is_marked(start, route, options, is_marked):
     node = await start(replica=replica, **options)
     assert (await register(node, route, {"HTTP": "http://web.example/"})).status == 200
     assert marks(node) == [is_marked]
+
+
+@pytest.mark.parametrize(("servers", "status"), [(1, 200), (3, 400)])
+async def test_own_host_is_remote_for_the_other_servers(start, servers, status):
+    """The simulated servers have addresses of their own, and any of them runs the cluster's checks."""
+    node = await start(replica=ObservedReplica(servers), cluster_hosts=("kv",))
+    check = {"HTTP": "http://web.example/", "Interval": "10s"}
+    body = json.dumps({"Name": "web", "Address": "192.0.2.7", "Check": check})
+    await node.request("PUT", "/v1/agent/service/register", body, headers={"Host": "kv"})
+    stored = node.replica.store.catalog().check("_cluster", "service:web")
+    assert stored.definition.is_remote == (servers > 1)
+    fields = {"ServiceID": "web", "HTTP": "http://localhost:1/"}
+    assert (await register(node, "check", fields, {"Host": "kv"})).status == status
 
 
 @pytest.mark.parametrize("host", ["10.0.0.7", "2001:db8::7", "localhost.example", "notlocalhost"])
@@ -112,10 +126,12 @@ async def test_names_and_redirects_do_not_lead_to_the_host(tmp_path):
         (node,) = cluster.nodes
         machine, api = node.machine, f"{node.url}/v1"
         machine.run("ip", "addr", "add", f"{_LINK_LOCAL}/32", "dev", "lo")
+        (tmp_path / "hosts").write_text("127.0.0.1 inside.example\n")
+        machine.run("mount", "--bind", str(tmp_path / "hosts"), "/etc/hosts")
         public = f"http://{machine.address}:9000"
         urls = {
             "public": public,
-            "name": "http://127.1:9000/",
+            "name": "http://inside.example:9000/",
             "redirect": f"{public}/to/localhost",
             "link-local": f"{public}/to/{_LINK_LOCAL}",
         }

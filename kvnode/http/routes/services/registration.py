@@ -11,7 +11,7 @@ Behind a load balancer, the cluster owns the entries instead; see ``kvnode.catal
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from typing import Final
 
@@ -48,7 +48,7 @@ from kvnode.http.routes.services.agent_requests import (
     with_warning,
 )
 from kvnode.http.unimplemented_options import SELECTORS
-from kvnode.net.addresses import canonical_ip
+from kvnode.net.addresses import canonical_ip, parse_address
 from kvnode.net.api_error import ApiError
 from kvnode.replica.clocks.heartbeats import repeated_check
 from kvnode.replica.facade import ReplicaFacade
@@ -190,7 +190,19 @@ class RegistrationRoutes:
     def _restricted(self, request: Request, command: Register) -> Register:
         # A node that has no data yet knows no level, and must not take it to be low.
         level = self._replica.store.level() or LEVEL
-        return self._remote_checks.restricted(command, request.address, request.headers, level)
+        probers = self._hosts_of_servers() if command.node == CLUSTER_NODE else ()
+        return self._remote_checks.restricted(
+            command, request.address, request.headers, level, probers
+        )
+
+    def _hosts_of_servers(self) -> Iterator[str]:
+        for member in self._replica.status().members:
+            if member.voter and member.name != self._node:
+                yield parse_address(member.address).host
+
+    def _placed(self, request: Request, node: str, command: Register) -> Register:
+        """Move a registration to a node. The cluster's checks also run on other hosts than the caller's."""
+        return self._restricted(request, placed_on(node, command))
 
     def _register_for_cluster(self, request: Request, command: Register, service: Service) -> Write:
         sender = self._agent.sender(request)
@@ -210,7 +222,9 @@ class RegistrationRoutes:
             return self._agent.write(command, partial(self._registered, command), warning)
         if canonical_ip(service.address) == sender:
             service = service._replace(source=sender)
-        command = placed_on(CLUSTER_NODE, command._replace(service=service, sender=sender))
+        command = self._placed(
+            request, CLUSTER_NODE, command._replace(service=service, sender=sender)
+        )
         return self._agent.write(command, partial(self._registered, command))
 
     def _registered(self, command: Register, value: Value) -> Response:
@@ -245,7 +259,9 @@ class RegistrationRoutes:
             if warning or not command.sender or fold(check.check_id) == fold(NODE_MAINTENANCE):
                 return self._agent.write(command, warning=warning)
             command = command._replace(checks=(check._replace(source=command.sender),))
-            plan = partial(self._register_cluster_check, placed_on(CLUSTER_NODE, command))
+            plan = partial(
+                self._register_cluster_check, self._placed(request, CLUSTER_NODE, command)
+            )
             return confirmed(request.options, plan)
 
         def respond(value: Value) -> Response:
@@ -258,7 +274,7 @@ class RegistrationRoutes:
             RecordChange(
                 request,
                 target,
-                lambda node, _: placed_on(node, command),
+                lambda node, _: self._placed(request, node, command),
                 respond,
                 may_fall_back=False,
             )
