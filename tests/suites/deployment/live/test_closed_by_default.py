@@ -104,11 +104,13 @@ def test_open_release_is_stopped_and_then_closed_by_the_manual(
     start_agent(second, kv, "agent")
     until(lambda: "agent" in kv.kvnode("members"), "the agent without a secret")
     assert "agent has no peer secret" in kv.sh(require)
-    second.sh(
-        "kubectl exec agent -- kvnode leave --token " + kv.secret(f"{SET}-acl", "management"),
-        check=False,
-    )
-    until(lambda: "agent" not in kv.kvnode("operator raft list-peers"), "the agent's departure")
+    second.sh("kubectl delete pod agent")
+
+    def has_left() -> bool:
+        kv.kvnode("force-leave agent", check=False)  # it fails while the agent counts as reachable
+        return "agent" not in kv.kvnode("operator raft list-peers")
+
+    until(has_left, "the agent's removal")
     secret = kv.secret(f"{SET}-peer-secret", "secret").split()[-1]
     start_agent(second, kv, "updated", rf"{secret}\nallow-none")
     until(lambda: "updated" in kv.kvnode("members"), "the agent with the secret")
