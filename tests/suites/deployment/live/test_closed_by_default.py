@@ -92,7 +92,7 @@ def test_open_release_is_stopped_and_then_closed_by_the_manual(
     warn, denials, deny = guide("Enable ACLs")
     assert "allow-none" in kv.sh(warn)
     kv.await_members(3)
-    assert "anonymous" in kv.sh(denials, check=False)
+    assert "key:write on w/" in kv.sh(denials, check=False)
     with_token = Writer(kv)
     anonymous.stop()
     recent = f"{denials.strip()} --since 10s && echo none"
