@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import warnings
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncContextDecorator, ContextDecorator
 from functools import wraps
@@ -54,33 +53,36 @@ class _Blocking(ContextDecorator):
         return call
 
     def _around_function(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """Decorate a plain function, which may be another decorator's wrapper of a coroutine function.
-
-        While an event loop runs, such a wrapper counts as a coroutine function, because a blocking wait could
-        stop the lock's holder. Without ``functools.wraps``, only the result of its first call reveals it.
-        """
+        """Decorate a plain function. A call whose body would run only afterwards raises ``TypeError``."""
         blocking = super().__call__(function)
-        wrapped = inspect.unwrap(function, stop=_is_coroutine_function)
-        returns_coroutines = _is_coroutine_function(wrapped)
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
-            nonlocal returns_coroutines
-            if returns_coroutines and asyncio._get_running_loop() is not None:
-                return self._around_coroutine(function)(*args, **kwargs)
             result = blocking(*args, **kwargs)
-            if isinstance(result, CoroutineType):
-                returns_coroutines = True
-                return self._around_coroutine(lambda: result)()
-            if isinstance(result, GeneratorType | AsyncGeneratorType):
-                message = (
-                    f"the body of {result.__qualname__} runs only after kvnode's decorator has ended; "
-                    "decorate the function that iterates over it"
-                )
-                warnings.warn(message, RuntimeWarning, stacklevel=2)
+            _reject_deferred(result)
             return result
 
         return call
+
+
+def _reject_deferred(result: object) -> None:
+    """Discard a result whose code has yet to run, and raise ``TypeError``."""
+    generator = getattr(result, "gen", result)  # as in the result of ``contextlib.contextmanager``
+    if isinstance(generator, GeneratorType | AsyncGeneratorType):
+        remedy = (
+            "use a with block inside the generator, or decorate the function that iterates over it"
+        )
+    elif inspect.isawaitable(result):
+        remedy = "put it directly above the async def"
+        if isinstance(result, CoroutineType):
+            result.close()
+        elif isinstance(result, asyncio.Future):
+            result.cancel()
+    else:
+        return
+    raise TypeError(
+        f"the function's body would run only after kvnode's decorator has ended; {remedy}"
+    )
 
 
 def _is_coroutine_function(function: Callable[..., Any]) -> bool:

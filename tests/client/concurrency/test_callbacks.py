@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import io
 import subprocess
 import sys
@@ -225,17 +226,13 @@ async def test_outage_in_on_follower_does_not_undo_a_cancellation(kv):
     await cancel(campaign)
 
 
-@pytest.mark.parametrize(
-    "wrap", [lambda work: work, lambda work: lambda *args: work(*args)], ids=["direct", "stacked"]
-)
-async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_loop(sync, wrap):
+async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_loop(sync):
     inside = []
 
     def contenders():
         return sum("decorated" in session.name for session in sync.sessions())
 
     @sync.lock("decorated")
-    @wrap
     async def work(number):
         inside.append(number)
         if not everyone_waits.is_set():
@@ -249,21 +246,6 @@ async def test_synchronous_decorator_excludes_coroutines_without_blocking_their_
     await until(lambda: inside)
     assert await asyncio.gather(first, work(1), work(2)) == [0, 1, 2]
     assert not contenders()
-
-
-async def test_first_call_of_a_wrapped_coroutine_waits_without_blocking_the_loop(sync):
-    async def work():
-        return sync.keys("wrapped")
-
-    @sync.lock("wrapped", wait_s=HANG_S)
-    @wraps(work)
-    def wrapper():
-        return work()
-
-    with sync.lock("wrapped"):
-        waiting = asyncio.create_task(wrapper())
-        await until(lambda: sum("wrapped" in each.name for each in sync.sessions()) == 2)
-    assert await waiting == ("wrapped/.lock",)
 
 
 def test_wrapper_that_runs_its_coroutine_holds_the_lock(sync):
@@ -307,10 +289,35 @@ def test_synchronous_decorator_registers_a_service_for_each_event_loop(sync):
         sync.close()
 
 
-def test_decorator_warns_about_a_body_that_it_does_not_cover(sync):
-    @sync.lock("generator")
-    def numbers():
-        yield 1
+@pytest.mark.parametrize("kind", ["coroutine", "task", "generator", "async generator", "manager"])
+async def test_body_that_would_run_without_the_lock_is_an_error(sync, kind):
+    ran = []
 
-    with pytest.warns(RuntimeWarning, match="numbers runs only after"):
-        assert list(numbers()) == [1]
+    async def work():
+        ran.append(kind)
+
+    def numbers():
+        yield ran.append(kind)
+
+    async def stream():
+        yield ran.append(kind)
+
+    function = {
+        "coroutine": wraps(work)(lambda: work()),
+        "task": lambda: asyncio.create_task(work()),
+        "generator": numbers,
+        "async generator": stream,
+        "manager": contextlib.contextmanager(numbers),
+    }[kind]
+    for _ in range(2):
+        with pytest.raises(TypeError, match="would run only after"):
+            sync.lock("deferred")(function)()
+    await asyncio.sleep(0)
+    assert (ran, sync.keys("deferred")) == ([], ())
+
+
+def test_wrapper_that_consumes_its_generator_holds_the_lock(sync):
+    def keys():
+        yield from sync.keys("consumer")
+
+    assert sync.lock("consumer")(wraps(keys)(lambda: list(keys())))() == ["consumer/.lock"]
