@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from functools import lru_cache
 from typing import Any, Literal
 
 from kvnode.client import catalog_results
 from kvnode.client.catalog_results import CatalogNode, CheckStatus, HealthCheck, ServiceInstance
 from kvnode.client.concurrency.background import Cleanups
-from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.durations import Duration
+from kvnode.client.failures import permission_denied
 from kvnode.client.handles import ServiceHandle
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import with_metadata
@@ -27,7 +26,6 @@ from kvnode.client.routes import (
     string_list,
 )
 from kvnode.client.upkeep.watching import WAIT_S, watch
-from kvnode.client.wording import token_lacks
 from kvnode.errors import BadRequest
 
 
@@ -65,6 +63,9 @@ class Catalog:
             passing: If False, also return instances with a warning or a critical check.
             where: A filter expression, such as ``Service.Meta.zone == "a"``.
             consistency: The consistency mode.
+
+        Raises:
+            PermissionDenied: The token may not read the service, or may read no node.
         """
         found = await self.read_instances(
             name, tags=tags, passing=passing, where=where, consistency=consistency
@@ -91,7 +92,7 @@ class Catalog:
             "GET", path, [*query, *blocking], safe=True, wait_s=wait_s
         )
         if permission := reply.headers.get("X-Kvnode-Lacks"):
-            _log_hidden_service(name, permission)
+            raise permission_denied("Permission denied", permission)
         return with_metadata(catalog_results.parse_instances(reply.body), reply.headers)
 
     def watch_instances(
@@ -239,9 +240,3 @@ class Catalog:
     ) -> None:
         body = None if document is None else json.dumps(dict(document)).encode()
         await self.requester.request("PUT", path, query, body=body, safe=True)
-
-
-@lru_cache(maxsize=256)
-def _log_hidden_service(name: str, permission: str) -> None:
-    """Log why a list of instances is empty. The cache prevents repeated log lines."""
-    LOG.warning("no instance of %r is visible, because %s", name, token_lacks(permission))

@@ -181,7 +181,7 @@ def _classify(url: URL, reply: Reply, reason: Reason | None) -> KvnodeError:
         return OutcomeUnknown(text_of(body))
     text = with_own_advice(explain(url, *reply), reason)
     if status == 403:
-        return _permission_denied(text, headers.get("X-Kvnode-Lacks", ""))
+        return permission_denied(text, headers.get("X-Kvnode-Lacks", ""))
     if status == 413:
         return ValueTooLarge(text)
     if status == 429:
@@ -211,7 +211,7 @@ def _classify(url: URL, reply: Reply, reason: Reason | None) -> KvnodeError:
     return NotNow(text, took_effect=took_effect)
 
 
-def _permission_denied(text: str, permission: str) -> PermissionDenied:
+def permission_denied(text: str, permission: str) -> PermissionDenied:
     """Return an error whose traceback names the permission. Its message stays Consul's."""
     error = PermissionDenied(text, permission=permission)
     if permission:

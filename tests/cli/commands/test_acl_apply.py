@@ -18,6 +18,7 @@ from typer.testing import CliRunner, Result
 from kvnode.cli.acl.file import read_acl_file
 from kvnode.cli.app import app
 from kvnode.client import SyncKvnodeClient
+from kvnode.errors import PermissionDenied
 from kvnode.tls import authority
 from tests.support.acl.logins import CONFIG, signed
 from tests.support.deployment.charts import SUITE, render, the
@@ -486,9 +487,7 @@ def test_mistakes_in_a_login_give_warnings(url: str, tmp_path: Path, flags: list
     assert "BindPattern" in groups
 
 
-def test_team_of_the_example_finds_its_service(
-    url: str, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_team_of_the_example_finds_its_service(url: str, tmp_path: Path) -> None:
     template = yaml.safe_load(EXAMPLE.read_text())["Templates"][0] | {"TemplateName": "finder"}
     links = [{"TemplateName": "finder", "TemplateVariables": {"Name": "found"}}]
     access = {"Templates": [template], "Tokens": [{"Description": "f", "TemplatedPolicies": links}]}
@@ -496,13 +495,11 @@ def test_team_of_the_example_finds_its_service(
         assert kv.instances("found") == ()
         kv.register_service("found")
         assert len(kv.instances("found")) == 1
-        assert caplog.messages == []
         template["Template"] = re.sub("node_prefix.*", "", template["Template"])
         assert apply(url, tmp_path, access).exit_code == 0
-        assert kv.instances("found") == kv.instances("found") == ()
-    assert caplog.messages == [
-        "no instance of 'found' is visible, because the token lacks node:read"
-    ]
+        with pytest.raises(PermissionDenied) as denied:
+            kv.instances("found")
+        assert denied.value.permission == "node:read"
 
 
 @pytest.mark.parametrize(
