@@ -6,11 +6,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import ClassVar, NamedTuple
 
-from kvnode.client.concurrency.runtime import LOG
 from kvnode.client.environment import Environment
 from kvnode.client.network.login import SERVICE_ACCOUNT
 from kvnode.client.tls import ClientTls
-from kvnode.errors import BadRequest, KvnodeError, RemoteProtocolError
+from kvnode.errors import BadRequest, RemoteProtocolError
 from kvnode.text.decoding import trim
 
 
@@ -52,12 +51,11 @@ class Credentials(NamedTuple):
 
 
 class DefaultDestination:
-    """The destination of a client without an address. It can change in two cases.
+    """The destination of a client without an address.
 
-    - ``CONSUL_HTTP_ADDR`` turns out to name Consul, and kvnode runs at the default address. The variable is
-      then meant for other applications.
-    - The client is used in a test that has its own cluster. It does not return afterwards, because a later
-      cleanup would delete real keys.
+    ``CONSUL_HTTP_ADDR`` counts only if it names kvnode, because it may be meant for other applications. In a
+    test that has its own cluster, the client moves there. It does not return afterwards, because a later
+    cleanup would delete real keys.
     """
 
     of_test: ClassVar[Environment | None] = None
@@ -67,45 +65,31 @@ class DefaultDestination:
         """Read the environment without connecting."""
         self._credentials = credentials
         self._test = self.of_test
-        environment, local = Environment(), Environment(consul=False)
-        if environment.text("http_addr").startswith("unix:") and not local.text("http_addr"):
-            _warn(local.addresses())
-            environment = local
-        self._local = local if environment.text("http_addr") != local.text("http_addr") else None
-        """The alternative to ``CONSUL_HTTP_ADDR``, until that server has been identified."""
-        self.current = credentials.destination(None, environment)
+        environment, own = Environment(), Environment(consul=False)
+        self._is_unverified = environment.text("http_addr") != own.text("http_addr")
+        """Whether the address is that of ``CONSUL_HTTP_ADDR``, and its server has yet to be identified."""
+        self._is_socket = self._is_unverified and environment.text("http_addr").startswith("unix:")
+        self.current = credentials.destination(None, own if self._is_socket else environment)
 
-    async def update(self, is_kvnode: Callable[[Destination, bool], Awaitable[bool]]) -> None:
-        """Update ``current`` before a request. The second argument of ``is_kvnode`` allows retries.
+    async def update(self, is_kvnode: Callable[[Destination], Awaitable[bool]]) -> None:
+        """Update ``current`` before a request.
 
         Raises:
-            KvnodeError: ``CONSUL_HTTP_ADDR`` is unreachable. An outage must not select another cluster.
+            BadRequest: Only ``CONSUL_HTTP_ADDR`` is set, and its server is not kvnode.
+            KvnodeError: That server is unreachable.
         """
         if (test := self.of_test) is not None and test is not self._test:
             if test.addresses() != self.current.addresses:  # otherwise keep the connections
                 self.current = self._credentials.destination(None, test)
-            self._test, self._local = test, None
-        if (local := self._local) is None:
+            self._test, self._is_unverified = test, False
+        if not self._is_unverified:
             return
-        is_consul = False
+        is_foreign = self._is_socket
         # A gateway may pass only some routes, or require a token.
         with suppress(BadRequest, RemoteProtocolError):
-            is_consul = not await is_kvnode(self.current, True)
-        if is_consul:
-            destination = self._credentials.destination(None, local)
-            try:
-                is_running = await is_kvnode(destination, False)
-            except KvnodeError:
-                is_running = False
-            if self._local is not None:  # otherwise a concurrent request has decided
-                self.current = destination if is_running else self.current
-                _warn(self.current.addresses)
-        self._local = None
-
-
-def _warn(addresses: Sequence[str]) -> None:
-    LOG.warning(
-        "kvnode: CONSUL_HTTP_ADDR does not name a kvnode server; using %s. Set KVNODE_HTTP_ADDR to choose "
-        "the cluster",
-        ", ".join(address.rpartition("@")[2] for address in addresses),  # without passwords
-    )
+            is_foreign = is_foreign or not await is_kvnode(self.current)
+        if is_foreign:
+            raise BadRequest(
+                "CONSUL_HTTP_ADDR does not name a kvnode server; set KVNODE_HTTP_ADDR to choose the cluster"
+            )
+        self._is_unverified = False

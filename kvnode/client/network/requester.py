@@ -135,9 +135,7 @@ class Requester:
             # aiohttp would treat a timeout of 0 or less as no limit
             raise Timeout("no time was left to send the request", took_effect="no")
 
-    async def _identify(
-        self, deadline: float | None, destination: Destination, retry: bool
-    ) -> bool:
+    async def _identify(self, deadline: float | None, destination: Destination) -> bool:
         """Return whether a destination is kvnode, without sending it a token."""
         probe = Requester(
             Destination(destination.addresses, destination.tls),
@@ -149,9 +147,8 @@ class Requester:
         probe._is_address_unverified = True
         try:
             await probe.request(
-                "GET", "/v1/status/leader", [("stale", "")], safe=True, retry=retry,
-                deadline=deadline if retry else time.monotonic() + self.connect_timeout_s,
-            )  # fmt: skip
+                "GET", "/v1/status/leader", [("stale", "")], safe=True, deadline=deadline
+            )
         finally:
             await probe.close()
         return probe.has_seen_kvnode

@@ -1,4 +1,4 @@
-"""The choice between ``CONSUL_HTTP_ADDR`` and the default address."""
+"""``CONSUL_HTTP_ADDR`` counts only if it names kvnode, whichever other servers run."""
 
 from __future__ import annotations
 
@@ -8,28 +8,27 @@ import pytest
 from aiohttp import web
 
 from kvnode.client import KvnodeClient, environment
-from kvnode.errors import PeerUnreachable
+from kvnode.errors import BadRequest, PeerUnreachable
 from tests.client.scripted_server import scripted_handler, serving
 
 
 @pytest.mark.parametrize(
     ("named", "default", "writes"),
     [
-        ("consul", "kvnode", [[], [None]]),
-        ("socket", "kvnode", [[], [None]]),
+        ("consul", "kvnode", [[], []]),
+        ("socket", "kvnode", [[], []]),
         ("kvnode", "kvnode", [["secret"], []]),
-        ("consul", "consul", [["secret"], []]),
-        ("consul", "down", [["secret"], []]),
+        ("consul", "consul", [[], []]),
+        ("consul", "down", [[], []]),
         ("down", "kvnode", [[], []]),
     ],
 )
-async def test_local_kvnode_is_preferred_only_to_consul(
+async def test_client_writes_only_to_the_kvnode_that_the_variable_names(
     named: str,
     default: str,
     writes: list,
     refusing: str,
     monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
 ) -> None:
     addresses, requests = [], []
     async with AsyncExitStack() as stack:
@@ -47,10 +46,10 @@ async def test_local_kvnode_is_preferred_only_to_consul(
         monkeypatch.setenv("CONSUL_HTTP_TOKEN", "secret")
         monkeypatch.setattr(environment, "DEFAULT_ADDRESS", addresses[1])
         async with KvnodeClient(patient=False) as kv:
-            with pytest.raises(PeerUnreachable) if named == "down" else nullcontext():
+            expected = {"down": pytest.raises(PeerUnreachable), "kvnode": nullcontext()}
+            with expected.get(named, pytest.raises(BadRequest, match="set KVNODE_HTTP_ADDR")):
                 await kv.put("a", "1")
     assert writes == [
         [each.headers.get("X-Consul-Token") for each in seen if each.method == "PUT"]
         for seen in requests
     ]
-    assert caplog.text.count("Set KVNODE_HTTP_ADDR") == (named in ("consul", "socket"))
