@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import nullcontext, suppress
 from datetime import timedelta
 from enum import Enum
+from functools import cached_property
 from importlib import import_module
 from itertools import product
 from types import NoneType
@@ -63,7 +64,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
         *,
         client: SyncKvnodeClient | None = None,
         typed: bool | None = None,
-        keep_case: bool | None = None,
+        keep_case: bool = True,
     ) -> None:
         """Read the keys.
 
@@ -74,8 +75,8 @@ class KvnodeSettingsSource(EnvSettingsSource):
             client: The client for reading a prefix. By default the environment variables configure one.
             typed: Whether ``80`` and ``true`` are a number and a boolean where a string also fits, as in
                 ``Any``. Keys do not record that. By default they stay strings, with a warning.
-            keep_case: Whether dictionary keys keep their case, as in a file. By default they are lowercased
-                like variables, with a warning, unless the class is ``case_sensitive``.
+            keep_case: Whether dictionary keys keep their case, as in a file. If False, they are lowercased
+                like variables, unless the class is ``case_sensitive``.
         """
         if isinstance(keys, str):
             with (
@@ -128,8 +129,11 @@ class KvnodeSettingsSource(EnvSettingsSource):
         """Whether pydantic-settings reads a key: one outside any folder, or an alias like ``cache/url``."""
         if is_placeholder(item):
             return False
-        is_field = self._fold(item.key) in map(self._fold, self._field_names)
-        return is_field or "/" not in unescape(item.key)
+        return "/" not in unescape(item.key) or self._fold(item.key) in self._folded_names
+
+    @cached_property
+    def _folded_names(self) -> frozenset[str]:
+        return frozenset(map(self._fold, self._field_names))
 
     def _is_variable_of_field(self, name: str) -> bool:
         name = self._fold(name).removeprefix(self._fold(self.env_prefix))
@@ -140,14 +144,6 @@ class KvnodeSettingsSource(EnvSettingsSource):
 
     def _fold(self, name: str) -> str:
         return name if self.case_sensitive else name.lower()
-
-    def _key(self, name: str, *, is_read: bool) -> str:
-        """Return the dictionary key for a name that is not a field."""
-        if self._keep_case is None and is_read and name != self._fold(name):
-            LOG.warning(
-                "the dictionary key %s is lowercased; pass keep_case= to KvnodeSettingsSource", name
-            )
-        return name if self._keep_case else self._fold(name)
 
     def _children(
         self, entries: _Entries, parent: Expected
@@ -165,7 +161,7 @@ class KvnodeSettingsSource(EnvSettingsSource):
             name = (
                 spellings.get(name)
                 or spellings.get(self._fold(name))
-                or self._key(name, is_read=bool(other.kinds))
+                or (name if self._keep_case else self._fold(name))
             )
             groups.setdefault(name, []).append((rest, item))
         for alias, expected in fields:

@@ -91,9 +91,7 @@ def test_imported_document_equals_the_document(schema: Any, data: st.DataObject)
     model, documents = schema
     document = data.draw(documents)
     for name, dump in (("a.json", json.dumps), ("a.yaml", yaml.safe_dump)):
-        assert imported(model, dump(document), name, typed=True, keep_case=True) == model(
-            **document
-        )
+        assert imported(model, dump(document), name, typed=True) == model(**document)
 
 
 @pytest.mark.parametrize("prefix", ["", "APP_"])
@@ -117,7 +115,7 @@ def test_flags_of_keys_reach_the_source(address: str) -> None:
     with SyncKvnodeClient(address) as kv:
         for item in read(content, "a.yaml"):
             kv.put(f"app/{item.key}", item.value, flags=item.flags)
-        assert model(**KvnodeSettingsSource(model, "app", client=kv, keep_case=True)()) == model(
+        assert model(**KvnodeSettingsSource(model, "app", client=kv)()) == model(
             **yaml.safe_load(content)
         )
 
@@ -144,10 +142,10 @@ def test_ambiguous_value_stays_a_string_with_a_warning(caplog: pytest.LogCapture
     assert "db/port is read as a string" in caplog.text
 
 
-def test_dictionary_keys_are_lowercased_by_default(caplog: pytest.LogCaptureFixture) -> None:
-    model = model_of({"headers": dict[str, str]})
-    assert imported(model, "headers: {Host: a}", "a.yaml").headers == {"host": "a"}
-    assert "pass keep_case=" in caplog.text
+def test_dictionary_keys_keep_their_case_by_default() -> None:
+    model, text = model_of({"flags": dict[str, bool]}), "Flags: {newCheckout: true}"
+    assert imported(model, text, "a.yaml").flags == {"newCheckout": True}
+    assert imported(model, text, "a.yaml", keep_case=False).flags == {"newcheckout": True}
 
 
 def converted(kind: Any, text: str, **config: Any) -> Any:
