@@ -10,6 +10,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import date, time
+from functools import reduce
 from typing import Any, Final, NamedTuple, Self
 
 from kvnode.formats.items import Item, text_item, within_limit
@@ -35,6 +36,12 @@ class CapitalizedBoolean(str):
     """A spelling such as ``True``, which is a boolean in every version of YAML but not in JSON or TOML."""
 
     __slots__ = ()
+
+
+class Document(list[Item]):
+    """The items of a YAML, TOML or JSON document, with the tree that they came from."""
+
+    tree: Tree
 
 
 class Shape(NamedTuple):
@@ -72,7 +79,7 @@ class Shape(NamedTuple):
 # -- trees to items -----------------------------------------------------------------------------------
 
 
-def flatten(tree: Any) -> list[Item]:
+def flatten(tree: Any) -> Document:
     """Return the items of a tree. The elements of a list are named by their index, starting at 0.
 
     Raises:
@@ -87,7 +94,9 @@ def flatten(tree: Any) -> list[Item]:
         found[item.key] = item
         if len(found) > KEYS_MAX:
             raise ValueError(f"the file has more than {KEYS_MAX} keys")
-    return list(found.values())
+    document = Document(found.values())
+    document.tree = tree
+    return document
 
 
 def _children(prefix: str, parent: Tree | list[Any], shape: Shape) -> Iterator[Item]:
@@ -132,6 +141,26 @@ def merge(earlier: Any, later: Any) -> Any:
     if not (isinstance(earlier, dict) and isinstance(later, dict)):
         return later
     return earlier | {name: merge(earlier.get(name), value) for name, value in later.items()}
+
+
+def combine(inputs: Sequence[Sequence[Item]]) -> list[Item]:
+    """Return the items of several inputs, of which later ones override earlier ones.
+
+    Documents are combined by ``merge``, so a list replaces another as a whole. All else is combined by key.
+
+    Raises:
+        ValueError: The merged documents spell one key in two ways, or have too many keys.
+    """
+    documents = [items.tree for items in inputs if isinstance(items, Document)]
+    latest = {item.key: (item, isinstance(items, Document)) for items in inputs for item in items}
+    if len(documents) < 2:
+        return [item for item, _ in latest.values()]
+    merged = {item.key: item for item in flatten(reduce(merge, documents))}
+    return [
+        merged[key] if is_merged else item
+        for key, (item, is_merged) in latest.items()
+        if key in merged or not is_merged
+    ]
 
 
 # -- items to trees -----------------------------------------------------------------------------------

@@ -65,6 +65,7 @@ from kvnode.formats.consul import Export, dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
+from kvnode.formats.trees import combine
 
 Prune = Annotated[
     bool,
@@ -328,11 +329,14 @@ def import_(
     )
     data = data or ["-"]
     inputs = list(zip(data, read_inputs(data, form, options), strict=True))
-    found = {item.key: item for _, items in inputs for item in items}
+    try:
+        combined = combine([items for _, items in inputs])
+    except ValueError as error:
+        fail(f"the files cannot be combined: {error}", code=2)
     exports = [given for given, items in inputs if isinstance(items, Export)]
     store(
         cluster,
-        list(found.values()),
+        combined,
         prefix,
         output,
         dry_run=dry_run,

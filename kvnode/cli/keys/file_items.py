@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import repeat
 from pathlib import Path
 from typing import Final
 
@@ -15,7 +16,7 @@ from kvnode.formats import FileFormat, Item, read
 from kvnode.formats.consul import Export
 from kvnode.formats.folders import read_folder
 from kvnode.formats.options import ReadOptions
-from kvnode.gocompat.scopes import MergedScopes, require_mergeable
+from kvnode.gocompat.scopes import DEFAULT_SCOPE, MergedScopes, require_mergeable
 
 _WARNINGS_MAX: Final = 20
 
@@ -25,18 +26,24 @@ def read_inputs(
 ) -> list[Sequence[Item]]:
     """Return the items of each argument, or exit with 2.
 
-    The keys under ``prefix`` must not conflict between the namespaces and partitions of one export.
-    Separate arguments may conflict, because a later one is meant to override an earlier one.
+    The keys under ``prefix`` must not conflict between the namespaces and partitions of the exports. Within
+    one of those, a later argument overrides an earlier one.
     """
     inputs = [_read_items(given, form, options) for given in arguments]
+    exports = [items for items in inputs if isinstance(items, Export)]
     merged = MergedScopes()
-    for export in (items for items in inputs if isinstance(items, Export)):
-        scoped = [(scope, item) for scope, item in export.scoped if item.key.startswith(prefix)]
+    if any(export.scoped for export in exports):
+        scoped = [
+            (item.key, scope, item)
+            for export in exports
+            for scope, item in export.scoped or zip(repeat(DEFAULT_SCOPE), export)
+            if item.key.startswith(prefix)
+        ]
         try:
-            require_mergeable((item.key, scope, item) for scope, item in scoped)
+            require_mergeable(scoped)
         except ValueError as error:
             fail(str(error), code=2)
-        for scope, _ in scoped:
+        for _, scope, _ in scoped:
             merged.add(scope)
     if warning := merged.warning():
         warn(warning)

@@ -1,0 +1,62 @@
+"""Several inputs of ``kvnode kv import`` combine without a wrong result, and large ones are rejected."""
+
+from __future__ import annotations
+
+import base64
+import json
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+
+def imported(run, tmp_path, *inputs):
+    """Import arguments and ``(name, text)`` files, and return the values by key."""
+    words = []
+    for each in inputs:
+        if not isinstance(each, str):
+            (tmp_path / each[0]).write_text(each[1])
+        words.append(each if isinstance(each, str) else str(tmp_path / each[0]))
+    done = run("kv", "import", "--prefix", "mix/", *words)
+    pairs = json.loads(run("kv", "list", "mix/", "-o", "json").stdout)
+    return done, {pair["key"].removeprefix("mix/"): pair["value"] for pair in pairs}
+
+
+BASE = ("base.yaml", "admins: [ann, bob, eve]\ndb: {host: a, port: 1}")
+DB = {"db/host": "a", "db/port": "1"}
+
+
+@pytest.mark.parametrize(
+    ("later", "expected"),
+    [
+        ([("prod.yaml", "admins: [ops]")], {"admins/0": "ops", **DB}),
+        ([("prod.toml", "admins = []")], {"admins": "[]", **DB}),
+        (
+            [("prod.json", '{"admins": null, "db": {"host": "b"}}')],
+            {"admins": "", **DB, "db/host": "b"},
+        ),
+        ([("prod.yaml", "admins: x\ndb: {}")], {"admins": "x", **DB}),
+        (["admins/0=ops"], {"admins/0": "ops", "admins/1": "bob", "admins/2": "eve", **DB}),
+        (
+            ["db/host=b", "admins/5=x", ("prod.yaml", "admins: [ops]")],
+            {"admins/0": "ops", "admins/5": "x", **DB, "db/host": "b"},
+        ),
+    ],
+)
+def test_documents_are_merged_and_other_inputs_combine_by_key(run, tmp_path, later, expected):
+    assert imported(run, tmp_path, BASE, *later)[1] == expected
+
+
+def export(name, value, **scope):
+    row = {"key": "k", "flags": 0, "value": base64.b64encode(value).decode(), **scope}
+    return name, json.dumps([row])
+
+
+@pytest.mark.parametrize(
+    ("scope", "expected"),
+    [({"namespace": "red"}, {}), ({}, {}), ({"namespace": "Blue"}, {"k": "2"})],
+)
+def test_key_in_two_namespaces_is_rejected_across_files(run, tmp_path, scope, expected):
+    files = export("a.json", b"1", namespace="blue"), export("b.json", b"2", **scope)
+    done, values = imported(run, tmp_path, *files)
+    assert (done.exit_code, values) == (0 if expected else 2, expected)
