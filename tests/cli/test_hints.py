@@ -21,18 +21,17 @@ def keys(run: Run) -> list[str]:
 @pytest.mark.parametrize(
     ("line", "warning"),
     [
-        ("mv --recurse web site", "also selects web-prod/; write web/"),
+        ("mv --recurse web site --force", "also selects web-prod/; write web/"),
         ("mv --recurse web site --dry-run", "also selects web-prod/"),
         ("cp --recurse web site", "also selects web-prod/"),
         ("delete --recurse web", "also selects web-prod/"),
-        ("delete --recurse api", "also selects api-prod/"),
-        ("delete --recurse db", "also selects db2"),
-        ("purge --recurse web", "also selects web-prod/"),
+        ("delete --recurse api --force", "also selects api-prod/"),
+        ("delete --recurse db --dry-run", "also selects db2"),
+        ("purge --recurse web --force", "also selects web-prod/"),
         ("txn", "also selects web-prod/"),
         ("rollback --recurse api {before}", "also selects api-prod/a"),
         ("import --prefix shop/config price=1", "as in shop/configprice; write shop/config/"),
         ("cp --recurse web/ site", "as in siteNAME; write site/"),
-        ("put cert", "the value is empty, because none was given; pass - "),
         ("mv web/a web/old/", "the key web/old/ itself; write web/old/a "),
         ("cp db2 old/ --dry-run", "write old/db2 "),
         ("mv web/a web/old/a", ""),
@@ -57,6 +56,29 @@ def test_only_a_probable_mistake_gets_a_warning(run: Run, line: str, warning: st
     assert done.exit_code == 0, done.output
     assert warning in done.stderr
     assert ("warning" in done.stderr) == bool(warning)
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "remedy"),
+    [
+        ("kv delete --recurse web --yes", 1, "also selects web-prod/; write web/"),
+        ("kv mv --recurse web site", 1, "also selects web-prod/; write web/"),
+        ("kv purge --recurse web", 1, "also selects web-prod/; write web/"),
+        ("quota set shop --keys 0", 1, "write shop/"),
+        ("kv put web/a", 2, "pass - to read it from stdin"),
+    ],
+)
+def test_mistake_that_would_lose_data_changes_nothing(
+    run: Run, line: str, code: int, remedy: str
+) -> None:
+    run("kv", "import", "web/a=1", "web-prod/a=1")
+    before = run("kv", "export").stdout
+    done = run(*line.split(), stdin="2")
+    assert (done.exit_code, remedy in done.stderr) == (code, True)
+    assert (run("kv", "export").stdout, run("quota", "list", "-o", "json").stdout) == (
+        before,
+        "[]\n",
+    )
 
 
 @pytest.mark.parametrize(

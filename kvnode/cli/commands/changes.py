@@ -9,8 +9,8 @@ import typer
 
 from kvnode.cli.commands.kv import Key
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import document
+from kvnode.cli.keys.neighbors import Force, check_neighbors
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -90,6 +90,7 @@ def purge(
     recurse: Annotated[
         bool, typer.Option("--recurse", help="Purge all keys under the prefix.")
     ] = False,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Erase the earlier values of a key from the history, such as a leaked secret. This cannot be undone.
@@ -101,7 +102,7 @@ def purge(
     Examples: kvnode kv purge app/password · kvnode kv purge --recurse app/secrets/
     """
     if recurse:
-        KeyApi(lambda: cluster).check_neighbors(key)
+        check_neighbors(cluster, key, stops=not force)
     count = cluster.call(lambda kv: kv.purge_history(key, recurse=recurse))
     erased = f"{count} earlier value{'' if count == 1 else 's'}"
     name = key or "all keys"

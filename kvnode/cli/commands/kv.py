@@ -20,13 +20,13 @@ from kvnode.cli.formatting import (
     report_deleted_key,
     report_deleted_prefix,
 )
-from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_bytes
 from kvnode.cli.keys.copying import Transfer
 from kvnode.cli.keys.deletion import confirm_deletion, preview_deletion, undo_warning
 from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run
 from kvnode.cli.keys.missing_slash import warn_of_joined_names
 from kvnode.cli.keys.moments import call_on_history, moment_option
+from kvnode.cli.keys.neighbors import Force, check_neighbors
 from kvnode.cli.keys.tree import draw
 from kvnode.cli.output import (
     Output,
@@ -173,11 +173,11 @@ def put(
         number = cluster.call(lambda kv: kv.add(key, add, cas=cas, ttl_s=ttl))
         _print_number(number, index_mismatch("changed", key), output)
         return
+    if value is None and key and not key.endswith("/"):
+        fail("missing value; pass - to read it from stdin, or '' for an empty one", code=2)
     written = KeyApi(lambda: cluster).put(
         key, argument_bytes(value or ""), ttl, flags=flags or None, cas=cas
     )
-    if written and value is None and not key.endswith("/"):
-        warn("the value is empty, because none was given; pass - as the value to read stdin")
     finish(output, *put_outcome(key, written))
 
 
@@ -194,6 +194,7 @@ def delete(
     ] = False,
     show_values: ShowValues = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Delete a key, or all keys with a prefix. Deleting a missing key succeeds.
@@ -209,7 +210,7 @@ def delete(
     require_dry_run(dry_run=dry_run, show_values=show_values)
     api = KeyApi(lambda: cluster)
     if recurse:
-        api.check_neighbors(key)
+        check_neighbors(cluster, key, stops=not force, dry_run=dry_run)
     if dry_run:
         cluster.call(
             lambda kv: preview_deletion(kv, key, output, recurse=recurse, show_values=show_values)
@@ -341,6 +342,7 @@ def move(
     overwrite: Overwrite = False,
     dry_run: DryRun = False,
     show_values: ShowValues = False,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Atomically move a key, or all keys with a prefix. Locked keys cannot be moved.
@@ -348,15 +350,21 @@ def move(
     Examples: kvnode kv mv app/db app/database · kvnode kv mv --recurse live/ old/
     """
     transfer = Transfer("move", source, target, recurse, overwrite)
-    _transfer(cluster, transfer, output, dry_run=dry_run, show_values=show_values)
+    _transfer(cluster, transfer, output, stops=not force, dry_run=dry_run, show_values=show_values)
 
 
 def _transfer(
-    cluster: ClusterAccess, transfer: Transfer, output: Output, *, dry_run: bool, show_values: bool
+    cluster: ClusterAccess,
+    transfer: Transfer,
+    output: Output,
+    *,
+    dry_run: bool,
+    show_values: bool,
+    stops: bool = False,
 ) -> None:
     require_dry_run(dry_run=dry_run, show_values=show_values)
     if transfer.recurse:
-        KeyApi(lambda: cluster).check_neighbors(transfer.source)
+        check_neighbors(cluster, transfer.source, stops=stops, dry_run=dry_run)
         if transfer.source.endswith("/"):
             warn_of_joined_names(transfer.target, ["NAME"])
     cluster.call(lambda kv: transfer.run(kv, output, dry_run=dry_run, show_values=show_values))

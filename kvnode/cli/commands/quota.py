@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Annotated, Final
 
 import typer
 
 from kvnode.cli.cluster.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
 from kvnode.cli.connection import ClusterAccess
+from kvnode.cli.keys.neighbors import Force
+from kvnode.cli.keys.plans import require_force
 from kvnode.cli.output import (
     Output,
     OutputOption,
@@ -42,6 +45,7 @@ def set_(
             help="The maximum total length of keys and values, such as 500kB or 2GiB.",
         ),
     ] = None,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Set the quota of a prefix, replacing both of its limits. Existing keys are never deleted.
@@ -53,6 +57,13 @@ def set_(
         limits["bytes"] = parse_size(size, "--bytes")
     if not limits:
         fail("a quota needs a limit: add --keys, --bytes or both", code=2)
+    if (
+        prefix[-1:].isalnum() and not force
+    ):  # a quota also covers the folders that are created later
+        problem = f"the prefix {prefix} also selects folders such as {prefix}-prod/"
+        require_force(
+            [f"{problem}; write {shlex.quote(prefix + '/')} for only that folder"], dry_run=False
+        )
     has_changed = cluster.call(lambda kv: _change(kv, prefix, limits))
     reason = f"{prefix!r} already has this quota"
     finish_effect(output, has_changed, f"set the quota of {prefix!r}", reason, prefix=prefix)

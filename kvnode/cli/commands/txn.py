@@ -12,7 +12,6 @@ from typing import Annotated, Any, Final
 import typer
 
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.fast_start.key_api import KeyApi
 from kvnode.cli.formatting import document
 from kvnode.cli.hints import hint_undo
 from kvnode.cli.inputs import open_seekable
@@ -27,6 +26,7 @@ from kvnode.cli.keys.effects import (
     undo_if_many,
     with_effect,
 )
+from kvnode.cli.keys.neighbors import check_neighbors
 from kvnode.cli.keys.plans import print_dry_run
 from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
@@ -111,7 +111,7 @@ def txn(
     with suppress(ValueError):  # the server reports what is wrong with the body
         for operation in _key_operations(operations):
             if operation.get("verb") == "delete-tree":
-                KeyApi(lambda: cluster).check_neighbors(str(operation.get("key") or ""))
+                check_neighbors(cluster, str(operation.get("key") or ""), stops=False)
     if dry_run:
         before, after = cluster.call(lambda kv: _predict(kv, operations))
         print_dry_run(plan_of(before, after), output, values=show_values)

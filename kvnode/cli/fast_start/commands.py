@@ -118,10 +118,8 @@ def _delete(target: ConnectionOptions, arguments: list[str], options: Mapping[st
     if "--recurse" not in options:
         existed = api.exists(key)
         return report_deleted_key(_in_json(options), key, api.delete(key, cas=cas), existed)
-    if cas is not None or (is_interactive() and "--yes" not in options):
+    if cas is not None or (is_interactive() and "--yes" not in options) or api.neighbor(key):
         raise _Unsupported
-
-    api.check_neighbors(key)
     count = api.count(key)
     undo = api.undo_if_logged(api.delete_tree(key), key)
     return report_deleted_prefix(_in_json(options), key, count, undo)

@@ -27,7 +27,7 @@ Query = Mapping[str, str | int | None]
 PLAIN_KEY: Final = re.compile(r"(?:(?!\.{1,2}(?:/|$))[A-Za-z0-9_.~-]+(?:/|$))+")
 """Keys that need no escaping in a URL path."""
 _NEIGHBORS_MAX: Final = 1000
-"""The number of keys and folders that ``check_neighbors`` examines."""
+"""The number of keys and folders that ``neighbor`` examines."""
 
 
 class KeyApi:
@@ -117,16 +117,17 @@ class KeyApi:
 
         return self.cluster.call(lambda kv: count_keys(kv, prefix))
 
-    def check_neighbors(self, prefix: str) -> None:
-        """List the names that a prefix selects, and warn if some of them suggest that it lacks its slash."""
+    def neighbor(self, prefix: str) -> str:
+        """List the names that a prefix selects, and return a message if it seems to lack its slash."""
         if prefix[-1:] in ("", "/"):
-            return
-        from kvnode.cli.keys.missing_slash import warn_of_neighbors
+            return ""
+        from kvnode.cli.keys.missing_slash import describe_neighbor
 
         # A token may be allowed to write keys but not to list them. The write reports any other problem.
         with suppress(BadRequest, ValueError, TypeError):
             listed = self.items(prefix, {"keys": True, "separator": "/", "limit": _NEIGHBORS_MAX})
-            warn_of_neighbors(prefix, [str(name) for name in json.loads(listed)])
+            return describe_neighbor(prefix, [str(name) for name in json.loads(listed)])
+        return ""
 
     def put(
         self, key: str, value: bytes, ttl_s: float | None = None, **query: str | int | None

@@ -1,7 +1,7 @@
-"""Warns if a write's prefix seems to lack its slash. It imports little, so that ``fast_start`` can use it.
+"""Detects that a write's prefix lacks its slash. It imports little, so that ``fast_start`` can use it.
 
 A prefix is literal, as in Consul. ``web`` therefore also selects its *neighbor* ``web-prod/``, and as a
-target it is joined with ``port`` to ``webport``. Both may be intended, so these checks stop nothing.
+target it is joined with ``port`` to ``webport``. Both may be intended, so the user can insist.
 """
 
 from __future__ import annotations
@@ -17,19 +17,17 @@ _NUMBERED: Final = re.compile(r"[\W_]\d+|\d+([\W_].*)?", re.DOTALL)
 """The rest of a folder's name that only numbers it, as in ``web-2``, ``web1`` and ``web1.example``."""
 
 
-def warn_of_neighbors(prefix: str, keys: Sequence[str]) -> None:
-    """Warn if a prefix selects one of the keys only because it lacks a slash."""
+def describe_neighbor(prefix: str, keys: Sequence[str]) -> str:
+    """Return a message if a prefix selects one of the keys only because it lacks a slash."""
     if prefix[-1:] in ("", "/"):
-        return
+        return ""
     folder = prefix + "/"
     has_folder = any(key.startswith(folder) for key in keys)
     for key in keys:
         is_outside = key != prefix and not key.startswith(folder)
         if is_outside and (has_folder or is_in_other_folder(prefix, key)):
-            warn(
-                f"the prefix {prefix} also selects {key}; write {shlex.quote(folder)} for only that folder"
-            )
-            return
+            return f"the prefix {prefix} also selects {key}; write {shlex.quote(folder)} for only that folder"
+    return ""
 
 
 def warn_of_joined_names(prefix: str, names: Iterable[str]) -> None:

@@ -17,7 +17,7 @@ from kvnode.cli.formatting import NOTHING_CHANGED, counted_keys, document
 from kvnode.cli.hints import hint, hint_fields, hint_undo, warn
 from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
-from kvnode.cli.keys.missing_slash import warn_of_neighbors
+from kvnode.cli.keys.missing_slash import describe_neighbor
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
 from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
 from kvnode.cli.streams import one_line
@@ -225,8 +225,8 @@ def check_scope(plan: Plan, prefix: str, *, dry_run: bool) -> None:
             f"the prefix {prefix} also selects {counted_keys(len(plan.neighbors))} outside {folder}, such "
             f"as {plan.neighbors[0]}; write {folder} for only that folder"
         )
-    else:
-        warn_of_neighbors(prefix, [change.key for change in plan.changes + plan.conflicts])
+    elif message := describe_neighbor(prefix, [each.key for each in plan.changes + plan.conflicts]):
+        warn(message)
     written = {change.key for change in plan.changes + plan.conflicts}
     duplicated = []
     for move in plan.moves:
