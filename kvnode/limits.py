@@ -20,7 +20,7 @@ This module imports nothing from kvnode, so every layer can use it.
 from __future__ import annotations
 
 import sys
-from typing import Final, NamedTuple
+from typing import IO, Final, NamedTuple
 
 KIB: Final = 1024
 MIB: Final = 1024 * KIB
@@ -50,6 +50,13 @@ class Limit(NamedTuple):
     def check_text(self, text: str) -> None:
         """Raise ``LimitError`` if the UTF-8 encoding of ``text`` is longer than the maximum."""
         self.check(text_bytes(text))
+
+    def read(self, file: IO[bytes]) -> bytes:
+        """Read a file or a pipe to its end, but raise ``LimitError`` as soon as it exceeds the maximum."""
+        content = file.read(self.maximum + 1)
+        if len(content) > self.maximum:
+            raise LimitError(f"{self.subject} exceeds the limit of {self.shown()}")
+        return content
 
     def shown(self) -> str:
         """Return the maximum with its unit, such as ``64 KiB``."""
@@ -201,6 +208,11 @@ RESTORE_INDEX_BUMP: Final = Limit("archives", "the bump-index of a restore", 1 <
 
 # -- Imported files -------------------------------------------------------------------------------
 
+INPUT_FILE: Final = Limit(
+    "files", "the size of a command's input file or directory", 256 * MIB, "bytes"
+)
+DOCUMENT: Final = Limit("files", "the size of a configuration file", 16 * MIB, "bytes")
+YAML_NODES: Final = Limit("files", "the number of names and values in a YAML file", 500_000)
 IMPORT_KEY: Final = Limit("files", "the length of an imported key", 64 * KIB, "characters")
 IMPORT_KEYS: Final = Limit("files", "the total length of imported keys", 64 * MIB, "characters")
 YAML_ALIAS_TEXT: Final = Limit("files", "the text that YAML aliases repeat", 64 * MIB, "characters")

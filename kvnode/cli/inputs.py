@@ -14,6 +14,7 @@ from typing import IO
 import typer
 
 from kvnode.cli.output import fail
+from kvnode.limits import INPUT_FILE, LimitError
 from kvnode.text.decoding import decode_text
 
 
@@ -25,7 +26,7 @@ def argument_bytes(given: str) -> bytes:
         typer.Exit: The input cannot be read. The message omits the argument, which may be a secret.
     """
     if given == "-":
-        return standard_input().read()
+        return _within_limit(standard_input(), "standard input")
     if not given.startswith("@"):
         return given.encode(errors="surrogateescape")
     try:
@@ -39,12 +40,20 @@ def argument_bytes(given: str) -> bytes:
 
 
 def file_bytes(name: str) -> bytes:
-    """Read a file or a named pipe.
+    """Read a file or a named pipe, or exit with 2 if it is too large.
 
     Raises:
         OSError: It cannot be read.
     """
-    return path(name).read_bytes()
+    with path(name).open("rb") as file:
+        return _within_limit(file, name)
+
+
+def _within_limit(file: IO[bytes], name: str) -> bytes:
+    try:
+        return INPUT_FILE.read(file)
+    except LimitError as error:
+        fail(f"{name}: {error}", code=2)
 
 
 def standard_input() -> IO[bytes]:

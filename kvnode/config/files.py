@@ -11,6 +11,7 @@ from kvnode.config.definitions import KINDS_BY_KEY
 from kvnode.config.hcl import parse_hcl
 from kvnode.config.notices import Notice
 from kvnode.errors import SettingError
+from kvnode.limits import DOCUMENT, LimitError
 from kvnode.text.decoding import decode_text
 from kvnode.text.toml import parse_toml
 
@@ -61,7 +62,10 @@ def _unreadable(path: Path, error: OSError) -> SettingError:
 def read_document(path: Path, form: str, notices: list[Notice]) -> dict[str, Any]:
     """Read and parse one file, or raise ``SettingError``. With ``auto``, the extension is the format."""
     try:
-        content = path.read_bytes()
+        with path.open("rb") as file:
+            content = DOCUMENT.read(file)
+    except LimitError as error:
+        raise SettingError(f"{path}: {error}") from error
     except OSError as error:
         raise _unreadable(path, error) from error
     if not content.strip():

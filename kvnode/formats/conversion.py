@@ -26,6 +26,7 @@ from kvnode.formats import (
 from kvnode.formats.items import Item, text_item
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import AmbiguousInput, ReadOptions, Variables
+from kvnode.limits import DOCUMENT
 from kvnode.text.decoding import decode_text
 
 _SHOWN_MAX: Final = 10
@@ -61,6 +62,7 @@ _HEADER: Final = re.compile(r"\[\[?[^\[\]{},]+\]\]?[ \t]*([;#].*)?(\n|$)")
 """A section header in INI or TOML."""
 _COLON: Final = re.compile(r"^[^\n=#;!\[]*:([ \t]|$)", re.MULTILINE)
 """A ``name: value`` line, which indicates YAML unless the file begins with a section header."""
+_EXPORT: Final = re.compile(r"\s*\[\s*\{")
 _NO_OPTIONS: Final = ReadOptions()
 
 
@@ -89,6 +91,8 @@ def read(
     is_tree = form in TREE_FORMATS
     form = form or _format_of(PurePath(name).name.lower())
     text = decode_text(content)
+    if not _EXPORT.match(text):
+        DOCUMENT.check(len(content))
     text = text.replace("\r\n", "\n").replace("\r", "\n")
     if form in (None, FileFormat.json) and not text.strip():
         raise ValueError("the input is empty")  # more likely a failed export than a configuration

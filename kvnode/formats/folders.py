@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from kvnode.formats.items import Item
-from kvnode.limits import LINKED_DATA
+from kvnode.limits import INPUT_FILE, LINKED_DATA
 
 DATA: Final = "..data"
 """The symlink to the directory with the current files, in a ConfigMap volume and for ``kvnode sync``."""
@@ -36,12 +36,15 @@ def read_folder(folder: Path) -> list[Item]:
         if not _is_within(folder, root):
             raise ValueError(f"{root / DATA}: the link points outside the directory")
         root = folder
-    items, seen, repeated = [], set(), 0
+    items, seen = [], set()
+    repeated = total = 0
     for path in _files(folder, root):
         status = path.stat()
         if (status.st_dev, status.st_ino) in seen:
             repeated += status.st_size
             LINKED_DATA.check(repeated)
+        total += status.st_size
+        INPUT_FILE.check(total)
         seen.add((status.st_dev, status.st_ino))
         items.append(Item(path.relative_to(folder).as_posix(), path.read_bytes()))
     return items

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
+from itertools import islice
 from typing import Any, Final
 
 from kvnode.formats.trees import CapitalizedBoolean, Tree
-from kvnode.limits import YAML_ALIAS_TEXT, YAML_ALIAS_VALUES
+from kvnode.limits import YAML_ALIAS_TEXT, YAML_ALIAS_VALUES, YAML_NODES, LimitError
 
 _KEYWORDS: Final = frozenset({"y", "n", "yes", "no", "on", "off", "true", "false", "null"})
 
@@ -15,7 +16,7 @@ def load(text: str) -> list[Any]:
     """Parse the documents of a YAML file, keeping numbers, dates and booleans as their literal text.
 
     Raises:
-        ValueError: The text is not valid YAML, repeats a key, or its aliases expand beyond the limits.
+        ValueError: The text is not valid YAML, repeats a key, or exceeds a limit.
     """
     import yaml
 
@@ -27,6 +28,10 @@ def load(text: str) -> list[Any]:
     documents = []
     aliases = _AliasMeter()
     try:
+        if len(text) > YAML_NODES.maximum:  # composing a node takes far more memory than parsing it
+            nodes = (each for each in yaml.parse(text, Loader) if isinstance(each, yaml.NodeEvent))
+            if next(islice(nodes, YAML_NODES.maximum, None), None) is not None:
+                raise LimitError(f"{YAML_NODES.subject} exceeds the limit of {YAML_NODES.shown()}")
         loader = Loader(text)
         while loader.check_node():
             node = loader.get_node()

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
 
 from kvnode.cli.archives.age_keys import IdentityFiles, IdentityOption
+from kvnode.cli.cluster.clients import fetch
 from kvnode.cli.commands.kv import consistency
 from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.formatting import counted_keys
@@ -60,6 +61,8 @@ from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resol
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
 from kvnode.client.planning.sources import read_present, sees_all
+from kvnode.client.routes import kv_path
+from kvnode.errors import BadRequest, RemoteProtocolError
 from kvnode.formats import FileFormat, Item, write
 from kvnode.formats.consul import Export, dump_pieces
 from kvnode.formats.conversion import TREE_FORMATS, export_warnings
@@ -312,6 +315,7 @@ def import_(
             _check_pruning(list(keys.pairs), prefix, origin)
         plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune))
         _check_names(key for key, _, new in plan.changes if new)
+        _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
         _check_ttls(cluster, plan)
         if prune:
             _warn_of_hidden_keys(cluster, prefix)
@@ -381,6 +385,7 @@ def store(
     if prune:
         _check_pruning(names, prefix, origin)
     _check_names(prefix + name for name in names)
+    _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
     warn_of_joined_names(prefix, names)
     if prune:
         plan = cluster.call(lambda kv: kv.plan(file_source(items), prefix, prune=True))
@@ -446,6 +451,25 @@ def _check_names(keys: Iterable[str]) -> None:
                 ".. segment or a non-printable character; rename it, or change the prefix",
                 code=2,
             )
+
+
+def _check_sizes(cluster: ClusterAccess, sizes: Mapping[str, int]) -> None:
+    """Exit with 2 if the server would reject a value. Consul does not report its limit."""
+    key = max(sizes, key=sizes.__getitem__, default="")
+    try:
+        usage = key and fetch(cluster, kv_path(key, "/usage/keys/"), limit=1)
+    except (
+        BadRequest,
+        RemoteProtocolError,
+    ):  # the token may not list keys, or a proxy lacks the route
+        return
+    limit = usage.get("ValueBytesMax") if usage else None
+    if limit is not None and sizes[key] > limit:
+        fail(
+            f"nothing was written: the value of {key} has {sizes[key]} bytes; the limit is {limit} "
+            "(value_bytes_max)",
+            code=2,
+        )
 
 
 def _check_export(origin: str, names: Set[str], prefix: str, plan: Plan, *, dry_run: bool) -> None:

@@ -16,7 +16,7 @@ import re
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final
 
 from kvnode.cli.fast_start.key_api import PLAIN_KEY, KeyApi, send
 from kvnode.cli.fast_start.request import ConnectionOptions, FastRequest
@@ -34,7 +34,8 @@ from kvnode.cli.hints import collecting_hints
 from kvnode.cli.splitter import InvalidArguments, Option, split_words
 from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
-from kvnode.errors import KvnodeError
+from kvnode.errors import BadRequest, KvnodeError
+from kvnode.limits import INPUT_FILE, LimitError
 
 if TYPE_CHECKING:
     from kvnode.cli.connection import ClusterAccess
@@ -270,10 +271,17 @@ def _value(given: str) -> bytes:
         with suppress(OSError):
             if os.path.isfile(given[1:]):
                 with open(given[1:], "rb") as file:
-                    return file.read()
+                    return _within_limit(file)
         raise _Unsupported
     if given != "-":
         return given.encode(errors="surrogateescape")
     if sys.stdin is None or sys.stdin.isatty():
         raise _Unsupported
-    return sys.stdin.buffer.read()
+    return _within_limit(sys.stdin.buffer)
+
+
+def _within_limit(file: IO[bytes]) -> bytes:
+    try:
+        return INPUT_FILE.read(file)
+    except LimitError as error:
+        raise BadRequest(str(error)) from None

@@ -16,6 +16,7 @@ class KeyUsageJson(PrefixUsageJson):
 
     Children: list[PrefixUsageJson]
     Truncated: bool
+    ValueBytesMax: int
 
 
 class QuotaJson(PrefixUsageJson):

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
+import os
+import resource
+import subprocess
+import sys
 
 import pytest
 
@@ -60,3 +64,45 @@ def test_key_in_two_namespaces_is_rejected_across_files(run, tmp_path, scope, ex
     files = export("a.json", b"1", namespace="blue"), export("b.json", b"2", **scope)
     done, values = imported(run, tmp_path, *files)
     assert (done.exit_code, values) == (0 if expected else 2, expected)
+
+
+@pytest.mark.parametrize("options", [[], ["--dry-run"], ["--prune"], ["--prune", "--dry-run"]])
+@pytest.mark.parametrize(("size", "code"), [(512 << 10, 0), ((512 << 10) + 1, 2)])
+def test_dry_run_and_import_agree_on_the_size_of_a_value(run, tmp_path, options, size, code):
+    done, values = imported(run, tmp_path, *options, "a=1", ("large.env", f"b={'x' * size}"))
+    assert done.exit_code == code
+    assert bool(values) == (not code and "--dry-run" not in options)
+
+
+def _limit_memory():
+    resource.setrlimit(resource.RLIMIT_DATA, (1 << 30, 1 << 30))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "kv put k @huge.json",
+        "kv put k - < huge.json",
+        "kv import huge.json",
+        "kv import .",
+        "validate huge.json",
+        "kv import many.yaml",
+    ],
+)
+def test_input_beyond_the_memory_is_rejected_by_its_limit(cluster_of_one, tmp_path, line):
+    with (tmp_path / "huge.json").open("wb") as sparse:
+        sparse.truncate(2 << 30)
+    if "many" in line:
+        (tmp_path / "many.yaml").write_text("".join(f"k{n}: 1\n" for n in range(10**6)))
+    done = subprocess.run(
+        ["sh", "-c", f'"$0" -m kvnode {line}', sys.executable],
+        cwd=tmp_path,
+        env=os.environ | {"KVNODE_HTTP_ADDR": cluster_of_one},
+        preexec_fn=_limit_memory,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert done.returncode in (1, 2)
+    assert "the limit" in done.stderr
+    assert "Traceback" not in done.stderr

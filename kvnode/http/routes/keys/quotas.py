@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 from heapq import heappop, heappush
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Any, Final, NamedTuple
 
 from kvnode.acl.filtered_store import require_permissions
@@ -49,7 +49,7 @@ def routes(settings: HttpSettings) -> tuple[Route, ...]:
         route("GET", "/quotas", _list, _READING, needs=OPERATOR_READ),
         route("PUT", "/quotas/", partial(_put, settings), (_KEYS, _BYTES, DC), rejects=SELECTORS),
         route("DELETE", "/quotas/", _delete, (DC,), rejects=SELECTORS),
-        route("GET", "/usage/keys/", _count, grouping, consul_path="/v1/kv/"),
+        route("GET", "/usage/keys/", partial(_count, settings), grouping, consul_path="/v1/kv/"),
     )
 
 
@@ -74,14 +74,18 @@ def _delete(request: Request) -> Write:
     return Write(SetQuota(request.rest), _stored, False)
 
 
-def _count(request: Request) -> Read:
+def _count(settings: HttpSettings, request: Request) -> Read:
     """Count the keys and bytes under a prefix, by folder."""
     options, limit = request.options.validated(), _LIMIT.parse(request.options)
     separator = _SEPARATOR.raw(options) or b"/"
     query = _UsageQuery(request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX))
+    value_limit = [("ValueBytesMax", settings.value_bytes_max)]
     document = Document(
         ("usage", query),
-        lambda view: (view.meta.kv_index, Items(query.fields(view), named=True)),
+        lambda view: (
+            view.meta.kv_index,
+            Items(chain(query.fields(view), value_limit), named=True),
+        ),
     )
 
     def respond(store: ReadableStore, *_: object) -> Listing:
