@@ -275,7 +275,7 @@ def _second_cluster(nodes: list[PodJson]) -> Problem | None:
     if yielded and len(serving) == 1:
         action = (
             f"Check that the right one serves. If so, save the keys that you need from {yielded} with "
-            "kvnode kv export --stale, and restart each of those nodes with an empty data directory. "
+            "kvnode kv export --stale, then stop those nodes, move their data aside, and start them. "
             "If not, see kvnode operator reinstate --help."
         )
     elif yielded:
@@ -401,8 +401,8 @@ def _differences(reachable: list[PodJson]) -> Iterator[Problem]:
     if len({node["digest"] for node in reachable if node["digest"]}) > 1:
         yield Problem(
             "The nodes' data differs at the same index.",
-            "Save a snapshot, and compare the digests in /pods. Restart the node that differs with an "
-            "empty data directory, and keep its old one for a bug report.",
+            "Save a snapshot, and compare the digests in /pods. Stop the node that differs, move its "
+            "data directory aside for a bug report, and start it again.",
         )
     versions = sorted({node["version"] for node in reachable if node["version"]})
     if len(versions) > 1:

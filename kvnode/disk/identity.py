@@ -181,7 +181,7 @@ def _checksum(content: Any) -> int:
 def _read(fs: FileSystem, path: str) -> StoredIdentity:
     corrupt_message = (
         f"{path}: corrupt, so the node that owns this directory is unknown. Restore the volume "
-        f"from an intact copy, or empty the directory to start as a new node"
+        f"from an intact copy, or move the directory aside to start as a new node"
     )
     try:
         value = json.loads(read_bounded(fs, path, IDENTITY_BYTES_MAX))

@@ -274,7 +274,7 @@ def open_journal(
         if not fresh:
             raise CorruptLog(
                 f"{directory}: missing, but this node had a log there. Restore the volume, or "
-                f"empty the whole data directory to start as a new node"
+                f"move the whole data directory aside to start as a new node"
             )
         _create(fs, directory)
     hard_state = HardStateFile.open(fs, directory)

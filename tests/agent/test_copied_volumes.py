@@ -293,7 +293,7 @@ async def test_old_volume_without_a_running_original_is_marked_and_rebuilt(
         node.start()
         assert await node.exited() == 1
         first, second = node.events("node_must_stop", "node_cannot_start")
-        assert "--heal-corruption, or with an empty data directory" in first["error"]
+        assert "--heal-corruption, or move its data directory aside" in first["error"]
         assert "If this node is a copy" in second["advice"]
         assert (first["reason"], second["reason"]) == ("VolumeRolledBack", "CorruptLog")
         assert (node.data / "DAMAGED").exists()

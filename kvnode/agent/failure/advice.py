@@ -89,8 +89,8 @@ def advice(error: MustStop, config: Config) -> str:
             )
         case ClusterReplaced():
             return (
-                f"keep a copy of {config.data_dir}, because it may hold writes that the recovered cluster "
-                "lacks. To join that cluster, start the node with an empty data directory. If the recovery "
+                f"{config.data_dir} may hold writes that the recovered cluster lacks. To join that "
+                "cluster, move the directory aside, and start the node again. If the recovery "
                 "was a mistake, stop that cluster and run kvnode operator reinstate; see Two clusters in "
                 "docs/operations/disaster-recovery.md"
             )

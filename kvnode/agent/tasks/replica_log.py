@@ -90,7 +90,7 @@ def _outage_detail(fields: dict[str, Any]) -> str:
     if fields.get("removed"):
         return (
             f"{effect}: the cluster no longer lists it as a member, probably because it was removed long "
-            "ago; start it with an empty data directory, and see docs/operations/identity.md"
+            "ago; move its data directory aside, start it again, and see docs/operations/identity.md"
         )
     if voters - len(missing) >= needed:
         return (

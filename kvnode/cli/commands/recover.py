@@ -116,7 +116,7 @@ A recovery cannot be undone:
 - Writes up to that index take effect, even those whose clients got a timeout.
 - If this node missed a restore, --bump-index must exceed the indexes that the restore issued.
 - All sessions are destroyed, which releases their locks. The history of keys starts again.
-- The other servers can join the new cluster only with an empty data directory."""
+- The other servers can join the new cluster only after you move their data directories aside."""
 
 
 def _names(names: tuple[str, ...]) -> str:
@@ -144,7 +144,7 @@ def _check_cluster_is_down(cluster_id: str, membership: Membership) -> None:
     if running.recovered:
         print_message(
             f"\nWarning: a recovered cluster already runs on {', '.join(running.recovered)}. If the two "
-            "meet, one stops serving. To join it, start this node with an empty data directory."
+            "meet, one stops serving. To join it, move the data directory aside, and start this node."
         )
 
 
@@ -156,6 +156,6 @@ Indexes and fencing tokens continue above {result.index}.
 
 Next steps:
 1. Start {found.name} {flags if found.is_read_replica else "with its usual settings"}.
-2. Start the other servers with empty data directories. If one will not come back under its name:
+2. Move the data directories of the other servers aside, and start them. If one will not come back under its name:
    kvnode operator raft remove-peer --name NAME
 3. Agents and read replicas rejoin by themselves and keep their services."""

@@ -36,7 +36,7 @@ KNOWN_MAX: Final = 1024
 ROLLED_BACK: Final = (
     "the other members have seen newer data of this node than its volume holds: an old copy of the volume "
     "was brought back, or two processes live on copies of it. Unless this node is a copy, rebuild it while "
-    "the others have a leader: start it with --heal-corruption, or with an empty data directory. Bringing "
+    "the others have a leader: start it with --heal-corruption, or move its data directory aside. Bringing "
     "the newer volume back may not help"
 )
 
