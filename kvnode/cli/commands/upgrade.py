@@ -56,6 +56,9 @@ def status(
 
 def _summary(found: UpgradeJson) -> str:
     level, next_level = found["level"], found["next_level"]
+    versions = sorted({member["version"] for member in found["members"] if member["version"]})
+    if level == next_level and len(versions) > 1:
+        return f"the cluster's feature level is {level}; the members run {' and '.join(versions)}"
     if level == next_level:
         return f"the cluster's feature level is {level}; no upgrade is pending"
     start = f"the cluster's feature level is {level}, and {next_level} is next"

@@ -53,7 +53,15 @@ def test_members_show_the_version_of_kvnode(cluster_of_one: str) -> None:
 )
 def test_summary_describes_the_upgrade_state(found: tuple[Any, ...], expected: str) -> None:
     names = ("level", "next_level", "waiting_for", "remaining_s")
-    assert expected in _summary(dict(zip(names, found, strict=True)))
+    assert expected in _summary(
+        dict(zip(names, found, strict=True), members=[{"version": "1.0"}] * 2)
+    )
+
+
+def test_summary_names_differing_versions_of_one_level() -> None:
+    members = [{"version": "1.1"}, {"version": "1.0"}]
+    summary = _summary({"level": 8, "next_level": 8, "members": members})
+    assert summary.endswith("; the members run 1.0 and 1.1")
 
 
 class _FailingNode(BaseHTTPRequestHandler):
