@@ -24,7 +24,7 @@ def keys(run: Run) -> list[str]:
         ("mv --recurse web site --force", "also selects web-prod/; write web/"),
         ("mv --recurse web site --dry-run", "also selects web-prod/"),
         ("cp --recurse web site", "also selects web-prod/"),
-        ("delete --recurse web", "also selects web-prod/"),
+        ("delete --recurse web --force", "also selects web-prod/"),
         ("delete --recurse api --force", "also selects api-prod/"),
         ("delete --recurse db --dry-run", "also selects db2"),
         ("purge --recurse web --force", "also selects web-prod/"),

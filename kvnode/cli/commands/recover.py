@@ -156,6 +156,6 @@ Indexes and fencing tokens continue above {result.index}.
 
 Next steps:
 1. Start {found.name} {flags if found.is_read_replica else "with its usual settings"}.
-2. Move the data directories of the other servers aside, and start them. If one will not come back under its name:
+2. Move the other servers' data aside, and start them. If one will not come back under its name:
    kvnode operator raft remove-peer --name NAME
 3. Agents and read replicas rejoin by themselves and keep their services."""
