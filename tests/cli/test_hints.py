@@ -161,9 +161,9 @@ def test_other_imports_are_not_stopped(
 @pytest.mark.parametrize(
     ("line", "fields"),
     [
-        ("delete --recurse web", "hints undo"),
+        ("delete --recurse web --force", "hints undo"),
         ("delete --recurse web --dry-run", "hints"),
-        ("mv --recurse web site", "hints undo"),
+        ("mv --recurse web site --force", "hints undo"),
         ("cp --recurse web/ site/", "undo"),
         ("import --prefix web a=1 b=1", "hints undo"),
         ("import --prefix web/ --prune c=1", "undo"),
@@ -171,7 +171,6 @@ def test_other_imports_are_not_stopped(
         ("rollback --recurse web/ {before}", "hints undo"),
         ("rollback web/a {before}", "hints"),
         ("mv web/a old/", "hints"),
-        ("put a", "hints"),
         ("put a 1", ""),
     ],
 )

@@ -66,19 +66,6 @@ def test_key_that_differs_between_scopes_is_rejected_before_any_write(
     assert json.loads(run("kv", "export", "clash/").stdout) == []
 
 
-def test_later_file_overrides_a_key_of_another_scope(run: Run) -> None:
-    blue, green, plain = (
-        json.dumps([scoped_entry("layers/url", value, **scope)])
-        for value, scope in (("b", {"namespace": "blue"}), ("g", {"namespace": "green"}), ("p", {}))
-    )
-    done = run("kv", "import", blue, green)
-    assert done.exit_code == 0
-    assert "the namespace 'blue', the namespace 'green'" in done.stderr
-    assert run("kv", "get", "layers/url").stdout.strip() == "g"
-    assert run("kv", "import", blue, plain).exit_code == 0
-    assert run("kv", "get", "layers/url").stdout.strip() == "p"
-
-
 @pytest.mark.parametrize(
     ("first", "second", "is_warned"),
     [

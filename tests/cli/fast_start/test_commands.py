@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -46,7 +48,7 @@ delete same/b/
 delete --cas 1 same/b/c
 delete --cas 1 same/none
 put same/b-prod/c 1
-delete --recurse same/b -o json
+delete --recurse same/b/ -o json
 delete --recurse same/
 get same/a
 """.strip().splitlines()
@@ -285,3 +287,20 @@ def test_unresponsive_server_times_out(server: Server, by_fast_start: FastStart)
         code, _, output = by_fast_start(address(server), "get a --timeout 1")
     assert code == 1
     assert b"no response in time" in output
+
+
+def test_recursive_delete_of_a_neighbor_is_stopped(cluster_of_one: str) -> None:
+    def kv(line: str) -> subprocess.CompletedProcess[bytes]:
+        command = [
+            sys.executable,
+            "-m",
+            "kvnode",
+            "kv",
+            *line.split(),
+            f"--http-addr={cluster_of_one}",
+        ]
+        return subprocess.run(command, capture_output=True, check=False)
+
+    kv("put stopped-prod/a 1")
+    assert kv("delete --recurse stopped").returncode == 1
+    assert kv("get stopped-prod/a").stdout == b"1"
