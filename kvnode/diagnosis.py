@@ -395,6 +395,9 @@ def _node_problems(node: PodJson, is_formed: bool, *, has_quorum: bool) -> Itera
     elif node["lag"] > _LAG_MAX:
         action = "It may be catching up. If the lag does not fall, check its disk and network."
         yield Problem(f"{name} is {node['lag']} entries behind.", action)
+    elif node["membership"] == "learner":
+        action = "It gets one when it has caught up. Stop no voter until then."
+        yield Problem(f"{name} has no vote yet.", action)
 
 
 def _differences(reachable: list[PodJson]) -> Iterator[Problem]:

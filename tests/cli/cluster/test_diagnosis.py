@@ -245,3 +245,10 @@ def test_one_upgraded_node_does_not_report_an_outage_of_the_old_ones() -> None:
     text = as_text(analyze(pods(old, old, {"disconnected": ["0", "1"]})))
     assert text.startswith("DEGRADED: n0 is the leader")
     assert not re.search("recover|firewall|Finish the upgrade", text)
+
+
+@pytest.mark.parametrize(("membership", "count"), [("learner", 1), ("read-replica", 0)])
+def test_server_without_a_vote_is_a_problem(membership: str, count: int) -> None:
+    nodes = pods()
+    nodes.append(nodes[1] | {"name": "new", "node_id": "new", "membership": membership})
+    assert [each[0] for each in analyze(nodes).problems] == ["new has no vote yet."] * count
