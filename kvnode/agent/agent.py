@@ -49,6 +49,7 @@ from kvnode.agent.tasks.catalog_entry import keep_node_meta
 from kvnode.agent.tasks.change_times import ChangeTimes
 from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks, resolve_hosts
 from kvnode.agent.tasks.configured_services import ConfiguredServices
+from kvnode.agent.tasks.directory_monitor import DirectoryMonitor
 from kvnode.agent.tasks.inherited_acls import InheritedAcls
 from kvnode.agent.tasks.kubernetes_services import sync_services
 from kvnode.agent.tasks.leader_label import LeaderLabel
@@ -229,7 +230,7 @@ class Agent:
             await self._keep_running(
                 sample_activity(self._activity, replica, http.recorder), "activity"
             )
-            _start_scrubber(disk, replica)
+            await self._start_verification(disk, replica)
             await self._start_registrations(disk.data_dir, replica, monitors.checks)
             await self._start_tasks(replica, api, ownership)
             for probe in probes.values():
@@ -588,6 +589,14 @@ class Agent:
             index=replica.status().last_index,
         )
 
+    async def _start_verification(self, disk: _Disk, replica: Replica) -> None:
+        """Verify the content of the node's files, and that a start could open them."""
+        log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
+        store = EngineVerifier()
+        replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
+        directory = DirectoryMonitor(disk.data_dir.path, disk.journal.extents, replica)
+        await self._keep_running(directory.run(), "directory monitor")
+
     async def _start_dns(self, replica: Replica) -> None:
         """Start the DNS server. If its port is in use, the node reports that and runs without DNS."""
         config = self._config
@@ -738,12 +747,6 @@ def _listen_errors(flag: str, host: str, port: int) -> Iterator[None]:
         number = error.errno or 0
         why = os.strerror(number) if number > 0 else str(error)
         raise OSError(f"{flag}: cannot listen on {Address(host, port)}: {why}") from error
-
-
-def _start_scrubber(disk: _Disk, replica: Replica) -> None:
-    log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
-    store = EngineVerifier()
-    replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
 
 
 def _host_for_peers(replica: Replica) -> str:

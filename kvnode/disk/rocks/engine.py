@@ -625,14 +625,39 @@ class RocksEngine:
 
         This is one ``fdatasync`` per unsynced log file, plus an ``fsync`` of the directory for new
         files. The GIL is released meanwhile. Flushing the write buffers to SST files would be no more
-        durable, and a hundred times slower, so that is done only for writes that skipped the log.
+        durable, and a hundred times slower, so that is done only for writes that no log file holds.
         """
         with self._flushing, translating(self.failed, "synced"):
-            if self._bursts.unlogged is None:
+            is_logged = self._bursts.unlogged is None
+            if is_logged:
                 self._db.flush_wal(True)
-            else:
+            if not is_logged or self._has_lost_log():
                 self._db.flush()
             check_background(self._db)
+
+    def _has_lost_log(self) -> bool:
+        """Whether a write buffer lacks its log file, as after a cleanup of ``*.log``.
+
+        RocksDB keeps writing to a deleted file. The buffers are counted last, because a new one gets a file.
+        """
+        logs = sum(1 for _ in self.path.glob("*.log"))
+        full_buffers: int = self._db.property_int_value("rocksdb.num-immutable-mem-table") or 0
+        return logs <= full_buffers
+
+    def replace_lost_log(self) -> None:
+        """Write the buffers to tables if their log file is gone, because the Raft log may be compacted."""
+        with suppress(DbClosedError):
+            if self._has_lost_log():
+                self.flush()
+
+    def live_files(self) -> list[Path]:
+        """Return the files without which the engine could not be opened again; none if it is closed."""
+        with suppress(DbClosedError):
+            names = ["CURRENT", *[file["name"].lstrip("/") for file in self._db.live_files()]]
+            with suppress(OSError):  # the caller finds that CURRENT is unusable
+                names.append((self.path / "CURRENT").read_text(errors="replace").strip())
+            return [self.path / name for name in names]
+        return []
 
     def reclaim(self, after: bytes, free: int) -> bytes | None:
         """Run one step of a sweep (``kvnode.disk.rocks.reclaim``). May run on any thread.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import shutil
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -64,3 +65,22 @@ def test_compaction_and_closing_during_a_pass_are_not_corruption(engine: RocksEn
             fill(engine)
     for _ in verifier.scrub(engine):
         engine.close()
+
+
+@pytest.mark.parametrize("repair", [RocksEngine.flush, RocksEngine.replace_lost_log])
+def test_rows_of_a_deleted_log_survive_a_kill(
+    engine: RocksEngine, tmp_path_factory, repair
+) -> None:
+    for log in engine.path.glob("*.log"):
+        log.unlink()
+    repair(engine)
+    killed = shutil.copytree(engine.path, tmp_path_factory.mktemp("killed") / "state")
+    with closing(RocksEngine(killed, Config(), create=False)) as reopened:
+        assert reopened.get(b"recent") == bytes(100)
+
+
+def test_flush_with_an_intact_log_writes_no_table(engine: RocksEngine) -> None:
+    tables = set(engine.path.glob("*.sst"))
+    engine.flush()
+    engine.replace_lost_log()
+    assert set(engine.path.glob("*.sst")) == tables
