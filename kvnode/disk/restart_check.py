@@ -13,7 +13,7 @@ from typing import Final
 
 from kvnode.disk.identity import IDENTITY_NAME
 
-_FILES: Final = ("LOCK", IDENTITY_NAME, "raft/base", "raft/hard_state", "state/CURRENT")
+_FILES: Final = (IDENTITY_NAME, "raft/base", "raft/hard_state", "state/CURRENT")
 
 
 class RestartCheck:
@@ -46,6 +46,7 @@ class RestartCheck:
 
     def _needed(self) -> set[Path]:
         files = {self._path / name for name in _FILES}.union(self._live_files())
+        files.update(self._path.glob("LOCK"))  # a start creates a missing one
         return files | {file.parent for file in files}
 
 

@@ -118,10 +118,20 @@ _MERGE_BUFFERS_MIN: Final = 8
 Files that a long read retains count for up to half, so that a snapshot stream reaches its own limit and ends.
 """
 _SPACE_WAIT_S: Final = 0.05
+_LOG_HEADER_BYTES: Final = 7
 
 
 def _empty() -> Rows:
     yield from ()
+
+
+def _starts_with_record(log: Path) -> bool:
+    """Whether a write-ahead log has its beginning. A truncated one is empty, or begins with a hole."""
+    try:
+        with log.open("rb", buffering=0) as file:
+            return any(file.read(_LOG_HEADER_BYTES))
+    except OSError:
+        return False
 
 
 def _require_open(held: Any) -> Any:
@@ -636,16 +646,19 @@ class RocksEngine:
             check_background(self._db)
 
     def _has_lost_log(self) -> bool:
-        """Whether a write buffer lacks its log file, as after a cleanup of ``*.log``.
+        """Whether a write buffer lacks its log file, as after a cleanup or a rotation of ``*.log``.
 
-        RocksDB keeps writing to a deleted file. The buffers are counted last, because a new one gets a file.
+        RocksDB keeps writing to a deleted or truncated file. The buffers are counted last, so that a
+        concurrent write can only cause a needless flush.
         """
-        logs = sum(1 for _ in self.path.glob("*.log"))
-        full_buffers: int = self._db.property_int_value("rocksdb.num-immutable-mem-table") or 0
-        return logs <= full_buffers
+        logs = sum(map(_starts_with_record, self.path.glob("*.log")))
+        full: int = self._db.property_int_value("rocksdb.num-immutable-mem-table") or 0
+        return logs < full + bool(
+            self._db.property_int_value("rocksdb.num-entries-active-mem-table")
+        )
 
     def replace_lost_log(self) -> None:
-        """Write the buffers to tables if their log file is gone, because the Raft log may be compacted."""
+        """Write the buffers to tables if their log file is lost, because the Raft log may be compacted."""
         with suppress(DbClosedError):
             if self._has_lost_log():
                 self.flush()

@@ -68,15 +68,20 @@ def test_compaction_and_closing_during_a_pass_are_not_corruption(engine: RocksEn
 
 
 @pytest.mark.parametrize("repair", [RocksEngine.flush, RocksEngine.replace_lost_log])
-def test_rows_of_a_deleted_log_survive_a_kill(
-    engine: RocksEngine, tmp_path_factory, repair
+@pytest.mark.parametrize("cleanup", ["delete", "rotate", "truncate"])
+def test_rows_of_a_lost_log_survive_a_kill(
+    engine: RocksEngine, tmp_path_factory, repair, cleanup
 ) -> None:
-    for log in engine.path.glob("*.log"):
-        log.unlink()
+    for log in list(engine.path.glob("*.log")):
+        if cleanup != "truncate":
+            log.unlink()
+        if cleanup != "delete":
+            log.write_bytes(b"")
+    engine.write([(b"later", b"1")])
     repair(engine)
     killed = shutil.copytree(engine.path, tmp_path_factory.mktemp("killed") / "state")
     with closing(RocksEngine(killed, Config(), create=False)) as reopened:
-        assert reopened.get(b"recent") == bytes(100)
+        assert (reopened.get(b"recent"), reopened.get(b"later")) == (bytes(100), b"1")
 
 
 def test_flush_with_an_intact_log_writes_no_table(engine: RocksEngine) -> None:
