@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
 from contextlib import AsyncContextDecorator, ContextDecorator
 from functools import wraps
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, Protocol, Self, TypeVar, cast
+from typing import Any, Final, Protocol, Self, TypeVar, cast
 
 from kvnode.client.durations import Duration
 from kvnode.client.handles import Holder, LockHolder, Startable
@@ -19,6 +20,8 @@ from kvnode.client.registration import Registration
 S = TypeVar("S", bound=Session)
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+
+_ABOVE_ASYNC_DEF: Final = "put it directly above the async def"
 
 
 class _Run(Protocol):
@@ -48,41 +51,62 @@ class _Blocking(ContextDecorator):
         @wraps(function)
         async def call(*args: Any, **kwargs: Any) -> Any:
             self._run(_nothing())  # any call prepares a client that is new, closed or forked
-            return await decorated(*args, **kwargs)
+            result = await decorated(*args, **kwargs)
+            _reject_generator(result)
+            return result
 
         return call
 
     def _around_function(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Decorate a plain function. A call whose body would run only afterwards raises ``TypeError``."""
         blocking = super().__call__(function)
+        wraps_coroutine = _is_coroutine_function(inspect.unwrap(function))
 
         @wraps(function)
         def call(*args: Any, **kwargs: Any) -> Any:
+            if wraps_coroutine and _is_in_event_loop():  # waiting could block the lock's holder
+                raise _deferred(_ABOVE_ASYNC_DEF)
             result = blocking(*args, **kwargs)
-            _reject_deferred(result)
+            _reject_generator(result)
+            _reject_pending(result)
             return result
 
         return call
 
 
-def _reject_deferred(result: object) -> None:
-    """Discard a result whose code has yet to run, and raise ``TypeError``."""
-    generator = getattr(result, "gen", result)  # as in the result of ``contextlib.contextmanager``
+def _reject_generator(result: object) -> None:
+    # The result of ``contextlib.contextmanager`` has its generator in this attribute.
+    generator = inspect.getattr_static(result, "gen", result)
     if isinstance(generator, GeneratorType | AsyncGeneratorType):
-        remedy = (
+        raise _deferred(
             "use a with block inside the generator, or decorate the function that iterates over it"
         )
-    elif inspect.isawaitable(result):
-        remedy = "put it directly above the async def"
-        if isinstance(result, CoroutineType):
-            result.close()
-        elif isinstance(result, asyncio.Future):
-            result.cancel()
-    else:
-        return
-    raise TypeError(
+
+
+def _reject_pending(result: object) -> None:
+    """Cancel a coroutine or a future, and raise ``TypeError``."""
+    if isinstance(result, CoroutineType):
+        result.close()
+    elif isinstance(result, asyncio.Future | Future):
+        result.cancel()
+    if isinstance(result, Future):
+        raise _deferred("decorate the function that the executor runs")
+    if inspect.isawaitable(result):
+        raise _deferred(_ABOVE_ASYNC_DEF)
+
+
+def _deferred(remedy: str) -> TypeError:
+    return TypeError(
         f"the function's body would run only after kvnode's decorator has ended; {remedy}"
     )
+
+
+def _is_in_event_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _is_coroutine_function(function: Callable[..., Any]) -> bool:

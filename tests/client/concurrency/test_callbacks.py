@@ -8,6 +8,7 @@ import io
 import subprocess
 import sys
 import threading
+from concurrent.futures import Future
 from contextlib import suppress
 from functools import wraps
 
@@ -289,7 +290,9 @@ def test_synchronous_decorator_registers_a_service_for_each_event_loop(sync):
         sync.close()
 
 
-@pytest.mark.parametrize("kind", ["coroutine", "task", "generator", "async generator", "manager"])
+@pytest.mark.parametrize(
+    "kind", ["coroutine", "task", "future", "generator", "async generator", "manager"]
+)
 async def test_body_that_would_run_without_the_lock_is_an_error(sync, kind):
     ran = []
 
@@ -305,6 +308,7 @@ async def test_body_that_would_run_without_the_lock_is_an_error(sync, kind):
     function = {
         "coroutine": wraps(work)(lambda: work()),
         "task": lambda: asyncio.create_task(work()),
+        "future": Future,
         "generator": numbers,
         "async generator": stream,
         "manager": contextlib.contextmanager(numbers),
@@ -314,6 +318,30 @@ async def test_body_that_would_run_without_the_lock_is_an_error(sync, kind):
             sync.lock("deferred")(function)()
     await asyncio.sleep(0)
     assert (ran, sync.keys("deferred")) == ([], ())
+
+
+async def test_wrapped_coroutine_is_rejected_before_it_blocks_the_loop(sync):
+    async def work():
+        pass
+
+    with sync.lock("held"), pytest.raises(TypeError, match="above the async def"):
+        sync.lock("held", wait_s=HANG_S)(wraps(work)(lambda: work()))()
+
+
+async def test_coroutine_that_returns_a_generator_is_an_error(sync):
+    @sync.lock("lazy")
+    async def work():
+        return (number for number in range(2))
+
+    with pytest.raises(TypeError, match="inside the generator"):
+        await work()
+
+
+def test_decorator_runs_no_code_of_the_result(sync):
+    class Attributes(dict):
+        __getattr__ = dict.__getitem__
+
+    assert sync.lock("plain")(Attributes)(x=1) == {"x": 1}
 
 
 def test_wrapper_that_consumes_its_generator_holds_the_lock(sync):
