@@ -28,7 +28,7 @@ def keys(run: Run) -> list[str]:
         ("delete --recurse api --force", "also selects api-prod/"),
         ("delete --recurse db --dry-run", "also selects db2"),
         ("purge --recurse web --force", "also selects web-prod/"),
-        ("txn", "also selects web-prod/"),
+        ("txn --force", "also selects web-prod/"),
         ("rollback --recurse api {before}", "also selects api-prod/a"),
         ("import --prefix shop/config price=1", "as in shop/configprice; write shop/config/"),
         ("cp --recurse web/ site", "as in siteNAME; write site/"),
@@ -38,7 +38,7 @@ def keys(run: Run) -> list[str]:
         ("mv --recurse web/ site/", ""),
         ("mv --recurse web-prod site", ""),
         ("delete web", ""),
-        ("delete --recurse node", ""),
+        ("delete --recurse node-", ""),
         ("import --prefix shop/config/ price=1", ""),
         ("import --prefix shop/DB_ HOST=1", ""),
         ("import --prefix shop /price=1", ""),
@@ -50,7 +50,7 @@ def keys(run: Run) -> list[str]:
 def test_only_a_probable_mistake_gets_a_warning(run: Run, line: str, warning: str) -> None:
     run("kv", "put", "web/a", "0")
     before = last_write(run)
-    names = ("web/a", "web-prod/a", "api-prod/a", "db/a", "db2", "node1/a", "node2/a")
+    names = ("web/a", "web-prod/a", "api-prod/a", "db/a", "db2", "node-1/a", "node-2/a")
     run("kv", "import", *(f"{name}=1" for name in names))
     done = run("kv", *shlex.split(line.format(before=before)), stdin="delete-tree web")
     assert done.exit_code == 0, done.output
@@ -64,6 +64,8 @@ def test_only_a_probable_mistake_gets_a_warning(run: Run, line: str, warning: st
         ("kv delete --recurse web --yes", 1, "also selects web-prod/; write web/"),
         ("kv mv --recurse web site", 1, "also selects web-prod/; write web/"),
         ("kv purge --recurse web", 1, "also selects web-prod/; write web/"),
+        ("kv delete --recurse job", 1, "also selects job-2/; write job/"),
+        ("kv txn", 1, "also selects web-prod/; write web/"),
         ("quota set shop --keys 0", 1, "write shop/"),
         ("kv put web/a", 2, "pass - to read it from stdin"),
     ],
@@ -71,14 +73,20 @@ def test_only_a_probable_mistake_gets_a_warning(run: Run, line: str, warning: st
 def test_mistake_that_would_lose_data_changes_nothing(
     run: Run, line: str, code: int, remedy: str
 ) -> None:
-    run("kv", "import", "web/a=1", "web-prod/a=1")
+    run("kv", "import", "web/a=1", "web-prod/a=1", "job-2/a=1")
     before = run("kv", "export").stdout
-    done = run(*line.split(), stdin="2")
+    done = run(*line.split(), stdin="delete-tree web")
     assert (done.exit_code, remedy in done.stderr) == (code, True)
     assert (run("kv", "export").stdout, run("quota", "list", "-o", "json").stdout) == (
         before,
         "[]\n",
     )
+
+
+def test_existing_quota_without_a_slash_can_be_raised(run: Run) -> None:
+    assert run("quota", "set", "shop", "--keys", "5", "--force").exit_code == 0
+    assert run("quota", "set", "shop", "--keys", "50").exit_code == 0
+    assert run("quota", "delete", "shop").exit_code == 0
 
 
 @pytest.mark.parametrize(

@@ -63,9 +63,7 @@ def health(
             lambda kv: kv.instances(service, passing=False, consistency=consistency)
         )
         if not found:
-            fail(
-                f"no such service: {service}, or {token_lacks('service:read or node:read')} for it"
-            )
+            fail(f"no such service: {service}, or {token_lacks('node:read')} for its nodes")
         changes = cluster.call(lambda kv: read_stability(kv, service, stale=stale))
         if output is Output.json:
             emit_json([_as_json(each) | changes.of_instance(each)._asdict() for each in found])

@@ -69,6 +69,7 @@ from kvnode.formats.conversion import TREE_FORMATS, export_warnings
 from kvnode.formats.names import is_addressable
 from kvnode.formats.options import IniDialect, ReadOptions, Variables
 from kvnode.formats.trees import combine
+from kvnode.limits import text_bytes
 
 Prune = Annotated[
     bool,
@@ -288,8 +289,8 @@ def import_(
 
     Reads .env, .properties, .ini, YAML, TOML, JSON, ConfigMaps, Secrets and Consul exports. Nested
     names are joined with slashes. All input is validated first, and then written in one transaction if
-    it fits. Otherwise the command warns and writes the keys in batches, so a failure leaves a partial
-    import.
+    it fits. Otherwise the command warns and writes the keys in batches, so a failure, such as a full
+    quota, leaves a partial import.
 
     --prune and --from write only what differs, atomically up to 5,000 keys, and print the command that
     undoes it. They skip locks and keys that a session holds, and delete only keys that the input is known
@@ -454,22 +455,24 @@ def _check_names(keys: Iterable[str]) -> None:
 
 
 def _check_sizes(cluster: ClusterAccess, sizes: Mapping[str, int]) -> None:
-    """Exit with 2 if the server would reject a value. Consul does not report its limit."""
-    key = max(sizes, key=sizes.__getitem__, default="")
-    try:
-        usage = key and fetch(cluster, kv_path(key, "/usage/keys/"), limit=1)
-    except (
-        BadRequest,
-        RemoteProtocolError,
-    ):  # the token may not list keys, or a proxy lacks the route
+    """Exit with 2 if the server would reject a key or a value. Consul does not report its limits."""
+    if not sizes:
         return
-    limit = usage.get("ValueBytesMax") if usage else None
-    if limit is not None and sizes[key] > limit:
-        fail(
-            f"nothing was written: the value of {key} has {sizes[key]} bytes; the limit is {limit} "
-            "(value_bytes_max)",
-            code=2,
-        )
+    try:
+        usage = fetch(cluster, kv_path(min(sizes, key=len), "/usage/keys/"), limit=1)
+    except (BadRequest, RemoteProtocolError):
+        return  # the token may not list keys, or a proxy lacks the route
+    names = {key: text_bytes(key) for key in sizes}
+    for part, lengths in (("key", names), ("value", sizes)):
+        key = max(lengths, key=lengths.__getitem__)
+        limit = (usage or {}).get(f"{part.title()}BytesMax")
+        if limit is not None and lengths[key] > limit:
+            subject = f"the value of {key}" if part == "value" else f"the key {key[:80]}…"
+            fail(
+                f"nothing was written: {subject} has {lengths[key]} bytes; the limit is {limit} "
+                f"({part}_bytes_max)",
+                code=2,
+            )
 
 
 def _check_export(origin: str, names: Set[str], prefix: str, plan: Plan, *, dry_run: bool) -> None:

@@ -57,9 +57,8 @@ def set_(
         limits["bytes"] = parse_size(size, "--bytes")
     if not limits:
         fail("a quota needs a limit: add --keys, --bytes or both", code=2)
-    if (
-        prefix[-1:].isalnum() and not force
-    ):  # a quota also covers the folders that are created later
+    if prefix[-1:].isalnum() and not force and not cluster.call(lambda kv: _limits(kv, prefix)):
+        # A quota also covers the folders that are created later.
         problem = f"the prefix {prefix} also selects folders such as {prefix}-prod/"
         require_force(
             [f"{problem}; write {shlex.quote(prefix + '/')} for only that folder"], dry_run=False
@@ -101,9 +100,13 @@ def delete(cluster: ClusterAccess, prefix: _Prefix, output: OutputOption = Outpu
     finish_effect(output, has_changed, done, reason, prefix=prefix)
 
 
+async def _limits(kv: KvnodeClient, prefix: str) -> Limits:
+    return limits_by_prefix(await list_quotas(kv)).get(prefix.lstrip("/"), {})
+
+
 async def _change(kv: KvnodeClient, prefix: str, limits: Limits) -> bool:
     """Write or delete a quota, and return whether that changed it."""
-    before = limits_by_prefix(await list_quotas(kv)).get(prefix.lstrip("/"), {})
+    before = await _limits(kv, prefix)
     await write_quota(kv, prefix, limits)
     return before != limits
 

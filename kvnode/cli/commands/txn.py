@@ -26,7 +26,7 @@ from kvnode.cli.keys.effects import (
     undo_if_many,
     with_effect,
 )
-from kvnode.cli.keys.neighbors import check_neighbors
+from kvnode.cli.keys.neighbors import Force, check_neighbors
 from kvnode.cli.keys.plans import print_dry_run
 from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
@@ -88,6 +88,7 @@ def txn(
     file: Annotated[str, typer.Argument(help="File with the operations, or - for stdin.")] = "-",
     dry_run: DryRun = False,
     show_values: ShowValues = False,
+    force: Force = False,
     output: OutputOption = Output.text,
 ) -> None:
     """Run several operations atomically. Exits with 1 if the transaction is rolled back.
@@ -111,7 +112,8 @@ def txn(
     with suppress(ValueError):  # the server reports what is wrong with the body
         for operation in _key_operations(operations):
             if operation.get("verb") == "delete-tree":
-                check_neighbors(cluster, str(operation.get("key") or ""), stops=False)
+                prefix = str(operation.get("key") or "")
+                check_neighbors(cluster, prefix, stops=not force, dry_run=dry_run)
     if dry_run:
         before, after = cluster.call(lambda kv: _predict(kv, operations))
         print_dry_run(plan_of(before, after), output, values=show_values)

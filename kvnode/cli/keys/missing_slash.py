@@ -25,7 +25,8 @@ def describe_neighbor(prefix: str, keys: Sequence[str]) -> str:
     has_folder = any(key.startswith(folder) for key in keys)
     for key in keys:
         is_outside = key != prefix and not key.startswith(folder)
-        if is_outside and (has_folder or is_in_other_folder(prefix, key)):
+        is_in_folder = prefix[-1].isalnum() and "/" in key.removeprefix(prefix)
+        if is_outside and (has_folder or is_in_folder):
             return f"the prefix {prefix} also selects {key}; write {shlex.quote(folder)} for only that folder"
     return ""
 

@@ -16,6 +16,7 @@ class KeyUsageJson(PrefixUsageJson):
 
     Children: list[PrefixUsageJson]
     Truncated: bool
+    KeyBytesMax: int
     ValueBytesMax: int
 
 

@@ -74,6 +74,14 @@ def test_dry_run_and_import_agree_on_the_size_of_a_value(run, tmp_path, options,
     assert bool(values) == (not code and "--dry-run" not in options)
 
 
+@pytest.mark.parametrize("options", [[], ["--dry-run"]])
+@pytest.mark.parametrize(("size", "code"), [(4096, 0), (4097, 2)])
+def test_dry_run_and_import_agree_on_the_size_of_a_key(run, tmp_path, options, size, code):
+    name = "k" * (size - len("mix/"))
+    done, values = imported(run, tmp_path, *options, "a=1", f"{name}=1")
+    assert (done.exit_code, bool(values)) == (code, not (code or options))
+
+
 def _limit_memory():
     resource.setrlimit(resource.RLIMIT_DATA, (1 << 30, 1 << 30))
 

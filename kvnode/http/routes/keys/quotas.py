@@ -79,12 +79,15 @@ def _count(settings: HttpSettings, request: Request) -> Read:
     options, limit = request.options.validated(), _LIMIT.parse(request.options)
     separator = _SEPARATOR.raw(options) or b"/"
     query = _UsageQuery(request.rest, separator, 100 if limit is None else min(limit, CHILDREN_MAX))
-    value_limit = [("ValueBytesMax", settings.value_bytes_max)]
+    maximums = [
+        ("KeyBytesMax", settings.key_bytes_max),
+        ("ValueBytesMax", settings.value_bytes_max),
+    ]
     document = Document(
         ("usage", query),
         lambda view: (
             view.meta.kv_index,
-            Items(chain(query.fields(view), value_limit), named=True),
+            Items(chain(query.fields(view), maximums), named=True),
         ),
     )
 
