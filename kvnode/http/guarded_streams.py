@@ -24,6 +24,7 @@ async def while_allowed(
     idle then.
     """
     waiting: asyncio.Timeout | None = None
+    timer: asyncio.TimerHandle
 
     def denial() -> PermissionDenied | None:
         try:

@@ -10,7 +10,7 @@ import typer
 from kvnode.cli.commands.kv import Key
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.formatting import document
-from kvnode.cli.keys.neighbors import Force, check_neighbors
+from kvnode.cli.neighbors import Force, check_neighbors
 from kvnode.cli.output import (
     Output,
     OutputOption,

@@ -26,8 +26,8 @@ from kvnode.cli.keys.deletion import confirm_deletion, preview_deletion, undo_wa
 from kvnode.cli.keys.effects import DryRun, ShowValues, require_dry_run
 from kvnode.cli.keys.missing_slash import warn_of_joined_names
 from kvnode.cli.keys.moments import call_on_history, moment_option
-from kvnode.cli.keys.neighbors import Force, check_neighbors
 from kvnode.cli.keys.tree import draw
+from kvnode.cli.neighbors import Force, check_neighbors
 from kvnode.cli.output import (
     Output,
     OutputOption,

@@ -9,8 +9,8 @@ import typer
 
 from kvnode.cli.cluster.quotas import Limits, limits_by_prefix, list_quotas, parse_size, write_quota
 from kvnode.cli.connection import ClusterAccess
-from kvnode.cli.keys.neighbors import Force
 from kvnode.cli.keys.plans import require_force
+from kvnode.cli.neighbors import Force
 from kvnode.cli.output import (
     Output,
     OutputOption,

@@ -26,10 +26,10 @@ from kvnode.cli.keys.effects import (
     undo_if_many,
     with_effect,
 )
-from kvnode.cli.keys.neighbors import Force, check_neighbors
 from kvnode.cli.keys.plans import print_dry_run
 from kvnode.cli.keys.undo_hint import common_folder
 from kvnode.cli.lock_holders import with_holders
+from kvnode.cli.neighbors import Force, check_neighbors
 from kvnode.cli.output import (
     Output,
     OutputOption,

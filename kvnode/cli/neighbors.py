@@ -1,4 +1,4 @@
-"""Stops a command whose prefix also selects a neighboring folder; see ``missing_slash``."""
+"""Stops a command whose prefix also selects a neighboring folder; see ``keys.missing_slash``."""
 
 from __future__ import annotations
 
