@@ -383,14 +383,8 @@ class Agent:
         stack.callback(sweeper.close)
         stack.callback(replica.storage.disk_space.monitor.stop)
         self._replica = replica
-        started_at = time.monotonic()
         replica.member_settings.describe = lambda _request: describe_settings(
-            config,
-            self._reloaded_config,
-            self._access,
-            self._dns_addresses,
-            self._security.secrets,
-            time.monotonic() - started_at,
+            config, self._reloaded_config, self._access, self._dns_addresses, self._security.secrets
         )
         self._logs.name_nodes_with(partial(_name_of, replica))
         return replica

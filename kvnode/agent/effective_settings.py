@@ -30,7 +30,6 @@ def describe_settings(
     access: AccessControl | None,
     dns: Sequence[Address],
     secrets: PeerSecrets,
-    uptime_s: float = 0,
 ) -> str:
     """Return a JSON object without secrets, paths and URLs. Tokens appear as their accessor IDs."""
     values = {
@@ -47,7 +46,6 @@ def describe_settings(
         "tls_verify_clients": has_https and started.tls_verify_clients,
         "authenticates_peers": not secrets.none_accepted or has_peer_tls(started),
         "peer_secret_use": secrets.use,
-        "uptime_s": int(uptime_s),
     }
     if access is not None:
         values |= access.restrictions._asdict()

@@ -1,4 +1,4 @@
-"""Removes ``allow-none`` from a generated peer secret once no member needs it and no rollback is expected.
+"""Removes ``allow-none`` from a generated peer secret once the upgrade is final and no member needs it.
 
 A node that presents a secret cannot connect to one that has none. So the line first moves to the end, and
 is removed only after every member presents the secret (``docs/operations/tls.md``).
@@ -41,8 +41,10 @@ async def require_peer_secret(
     required = without_allow_none(text)
     if required == text:
         return f"Secret {name}: the peer secret is already required"
-    members = await get("/settings")
-    obstacle = _lagging(members, SecretUse.ACCEPTED) or _unfinished(await get("/upgrade"), members)
+    obstacle = _lagging(await get("/settings"), SecretUse.ACCEPTED)
+    upgrade = await get("/upgrade")
+    if not obstacle and upgrade["level"] != upgrade["next_level"]:
+        obstacle = "the upgrade is not finalized"
     if obstacle:
         return f"Secret {name}: kept {ALLOW_NONE}, because {obstacle}"
     presented = b"%b\n%b" % (required.rstrip(), ALLOW_NONE.encode())
@@ -70,20 +72,4 @@ def _lagging(members: Sequence[Any], needed: SecretUse) -> str:
             return f"{name} has no peer secret; give it a file with the secret, then {ALLOW_NONE}"
         if use not in steps[steps.index(needed) :]:
             return f"the first line of the peer secret of {name} is still {ALLOW_NONE}"
-    return ""
-
-
-def _unfinished(upgrade: Any, members: Sequence[Any]) -> str:
-    """Describe why a rollback is still expected to work, or return an empty string.
-
-    Two versions with the same feature level have nothing to finalize, so the servers' uptime counts too.
-    """
-    if upgrade["level"] != upgrade["next_level"]:
-        return "the upgrade is not finalized"
-    for member in members:
-        settings = member["Settings"]
-        if member["Server"] and not settings["finalize_after_s"]:
-            return f"finalize_after_s is 0 on {member['Name']}"
-        if member["Server"] and settings["uptime_s"] < settings["finalize_after_s"]:
-            return f"{member['Name']} has run for less than finalize_after_s"
     return ""

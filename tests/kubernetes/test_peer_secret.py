@@ -1,4 +1,4 @@
-"""The line ``allow-none`` goes only when no member needs it and no rollback is expected."""
+"""The line ``allow-none`` goes only when no member needs it and the upgrade is final."""
 
 from __future__ import annotations
 
@@ -28,8 +28,7 @@ class Release:
         folder = str(server.account("job", *rights))
         config = Config(kubernetes_api=server.url, kubernetes_credentials=folder)
         self.secrets = Secrets(ApiServer(config))
-        self.pod: dict[str, Any] = {"finalize_after_s": 3600, "uptime_s": 3600}
-        self.agent: dict[str, Any] = {"peer_secret_use": "presented", "uptime_s": 1}
+        self.agent: dict[str, Any] = {"peer_secret_use": "presented"}
         self.agent_error = ""
         self.upgrade = {"level": 7, "next_level": 7}
         self.files = [OPTIONAL]
@@ -42,7 +41,7 @@ class Release:
     async def get(self, path: str) -> Any:
         if path == "/upgrade":
             return self.upgrade
-        pod = self.pod | {"peer_secret_use": parse_secrets(self.files[-1], "pod").use}
+        pod = {"peer_secret_use": parse_secrets(self.files[-1], "pod").use}
         self.files.append(self.text)
         return [
             {"Name": "agent", "Server": False, "Settings": self.agent, "Error": self.agent_error},
@@ -80,8 +79,6 @@ async def test_line_goes_after_every_member_presents_the_secret(release: Release
         ("agent", {}, "agent runs an older version"),
         ("agent_error", "no response", "agent did not report"),
         ("upgrade", {"level": 7, "next_level": 8}, "not finalized"),
-        ("pod", {"finalize_after_s": 3600, "uptime_s": 3599}, "kv-0 has run for less"),
-        ("pod", {"finalize_after_s": 0, "uptime_s": 3600}, "finalize_after_s is 0"),
     ],
 )
 async def test_secret_is_unchanged_while_a_member_or_a_rollback_needs_the_line(

@@ -193,8 +193,8 @@ def require_peer_secret_command(
 ) -> None:
     """Remove the line allow-none from a peer secret, if that is safe.
 
-    It is safe once the upgrade is finalized, the servers have run for finalize_after_s, and every member
-    presents the secret. Otherwise the command prints what it is waiting for, and exits with 0.
+    It is safe once the upgrade is finalized and every member presents the secret. Otherwise the command
+    prints what it is waiting for, and exits with 0.
 
     Example: kvnode kubernetes require-peer-secret --peer-secret kv-kvnode-peer-secret
     """

@@ -9,7 +9,6 @@ import pytest
 
 from tests.suites.deployment.live.cluster import (
     PREVIOUS_CHART,
-    PREVIOUS_TAG,
     SET,
     UPGRADE,
     Namespace,
@@ -80,7 +79,7 @@ def argo_hook(kv: Namespace) -> str:
 def test_open_release_is_stopped_and_then_closed_by_the_manual(
     kv: Namespace, second: Namespace
 ) -> None:
-    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait --set settings.finalize_after_s=1")
+    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait")
     kv.await_members(3)
     anonymous = Writer(kv)
     before = state(kv)
@@ -100,7 +99,9 @@ def test_open_release_is_stopped_and_then_closed_by_the_manual(
     kv.sh(deny)
     kv.await_members(3)
 
-    require, allow_rollback = guide("Add the peer secret")
+    (require,) = guide("Add the peer secret")
+    assert "not finalized" in kv.sh(require)
+    kv.kvnode("operator upgrade finalize")
     start_agent(second, kv, "agent")
     until(lambda: "agent" in kv.kvnode("members"), "the agent without a secret")
     assert "agent has no peer secret" in kv.sh(require)
@@ -126,13 +127,6 @@ def test_open_release_is_stopped_and_then_closed_by_the_manual(
     assert_closed(kv, second)
     with_token.stop()
     assert (anonymous.failed, with_token.failed) == (0, 0)
-
-    kv.sh(allow_rollback)
-    until(lambda: peer_secret_uses() == {"accepted"}, "the optional secret")
-    second.sh("kubectl delete pod updated outsider")
-    kv.sh(f"helm rollback kv 1 --wait; kubectl rollout status statefulset {SET}")
-    assert PREVIOUS_TAG in kv.kvnode("version")
-    with_token.assert_present(f"{SET}-0")
 
 
 def test_reinstall_on_open_volumes_is_stopped_before_any_pod(kv: Namespace) -> None:
