@@ -20,7 +20,6 @@ from tests.support.procedures import Page
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 INSTALL = "helm install kv helm/kvnode --wait --set replicas=1"
-TOKEN_SECTION = "The token for applications"
 
 
 def put(kv: Namespace, token: str, name: str = SET) -> int:
@@ -56,10 +55,12 @@ def test_application_continues_after_a_restore_into_a_new_release(
     kv: Namespace, second: Namespace
 ) -> None:
     kv.sh(INSTALL)
-    copy, rotate = (block for block in guide(TOKEN_SECTION) if "kubectl" in block)
+    copy, rotate = (block for block in guide("The token for applications") if "kubectl" in block)
     kv.sh(copy.replace("-n shop", f"-n {second.name}"))
     second.start_pod(
-        "shop", ["sleep", "infinity"], yaml.safe_load(values_in("acls", TOKEN_SECTION))
+        "shop",
+        ["sleep", "infinity"],
+        yaml.safe_load(values_in("acls", "The token for applications")),
     )
 
     def application(command: str, name: str) -> str:
