@@ -189,7 +189,7 @@ def test_restore_reports_the_policies_that_its_values_omit(kv: Namespace) -> Non
 def test_dns_keeps_the_users_token_and_policy(kv: Namespace) -> None:
     secret = str(uuid.uuid4())
     kv.sh(f"kubectl create secret generic own --from-literal KVNODE_ACL_DNS_TOKEN={secret}")
-    values = "replicas=1,acl.enabled=true,dnsService.enabled=true"
+    values = "replicas=1,acl.enabled=true,peerSecret.generate=true,dnsService.enabled=true"
     kv.sh(f"helm install kv helm/kvnode --wait --set {values},extraEnvFrom[0].secretRef.name=own")
     rules = f'node "{SET}-0" {{ policy = "read" }}'
     by_hand = {

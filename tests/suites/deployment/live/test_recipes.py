@@ -53,7 +53,8 @@ def test_settings_names_and_pod_recipes(kv: Namespace) -> None:
 def test_own_settings_volume_wins(kv: Namespace) -> None:
     kv.sh("""kubectl create configmap own --from-literal 'settings.json={"value_bytes_max": 9}'""")
     volume = "extraVolumes[0].name=settings,extraVolumes[0].configMap.name=own"
-    kv.sh(f"{INSTALL},settings.value_bytes_max=1Mi,{volume}")
+    choices = "acl.enabled=true,peerSecret.generate=true"  # the chart cannot read that volume
+    kv.sh(f"{INSTALL},settings.value_bytes_max=1Mi,{volume},{choices}")
     assert not kv.accepts_value(10)
 
 
