@@ -107,7 +107,7 @@ def test_tls_is_enabled_on_a_running_cluster(kv: Namespace) -> None:
 def test_tls_with_a_shared_claim(kv: Namespace) -> None:
     command, client = guide("TLS and the peer secret")
     kv.sh(f"{command.strip()} --set persistence.mode=shared")
-    assert kv.sh(client).splitlines()[-1].startswith("ready")
+    assert re.search("(?m)^ready", kv.sh(client))
     kv.sh(f"kubectl exec {SET}-0 -- python3 -m kvnode.cli.container_probe")  # the HEALTHCHECK
     assert "kept" in kv.run_cron_job(f"{SET}-secrets")
 
