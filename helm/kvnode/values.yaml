@@ -131,7 +131,7 @@ peerSecret:
   # effect on a release that has the secret, or whose ACLs need it.
   generate: null
   # -- Schedule of the CronJob that removes `allow-none` from a secret that a running release got, once that is safe.
-  # Empty omits the CronJob, as does a new release with default ACLs.
+  # Empty omits the CronJob.
   requireSchedule: 41 * * * *
   # -- Existing Secret to use instead of a generated one.
   existingSecret: ""

@@ -1,4 +1,4 @@
-# Removes allow-none from the peer secret, once an acl-* component activates it.
+# Removes allow-none from the peer secret, once that is safe.
 # Generated from the chart: pytest -m integration tests/suites/deployment/test_manifests.py --rewrite-golden
 apiVersion: batch/v1
 kind: CronJob
@@ -87,7 +87,6 @@ spec:
                   - path: namespace
                     fieldRef:
                       fieldPath: metadata.namespace
-  suspend: true
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -32,8 +32,7 @@ async def admit_acls(secrets: Secrets, name: str, past: Past, policy: str, error
     stored = await secrets.read(name)
     if stored is None and policy == OFF:
         return True
-    # A Secret of 0.9.0 has no record, but only a release with ACLs has one.
-    recorded = "" if stored is None else stored.get(POLICY_KEY, b"deny").decode()
+    recorded = (stored or {}).get(POLICY_KEY, b"").decode()
     weaker = [
         previous
         for previous in _previous_policies(past, recorded)

@@ -72,6 +72,11 @@ class ApiServer:
         """Read the StatefulSet, or return None if it does not exist."""
         return await self.call("GET", self._statefulset(), may_be=HTTPStatus.NOT_FOUND)
 
+    async def find_first_pod(self) -> Any:
+        """Read the pod with the ordinal 0, or return None if it does not exist."""
+        path = f"/api/v1/namespaces/{self.namespace()}/pods/{self._config.kubernetes_statefulset}-0"
+        return await self.call("GET", path, may_be=HTTPStatus.NOT_FOUND)
+
     async def find_scale(self) -> Scale | None:
         """Read the StatefulSet's scale, or return None if it does not exist."""
         found = await self.find_statefulset()

@@ -29,7 +29,7 @@ class Past(NamedTuple):
     """What the API server knows about a release. The defaults describe a new one."""
 
     current: tuple[PodSpec, ...] = ()
-    """The StatefulSet's template, and that of its last complete rollout."""
+    """The StatefulSet's template and that of its last complete rollout, or else a pod that it left behind."""
     earlier: tuple[PodSpec, ...] = ()
     """The templates of all revisions, if there are several."""
     has_ready_pods: bool = False
@@ -41,10 +41,15 @@ class Past(NamedTuple):
         """Whether nothing suggests that a pod has ever run."""
         return not (self.earlier or self.has_ready_pods or self.has_retained_claim)
 
+    def runs_without(self, secret: str) -> bool:
+        """Whether the present pods lack a Secret."""
+        return any(secret not in spec.secrets for spec in self.current)
+
     def has_run_without(self, secret: str) -> bool:
-        """Whether pods have run without a Secret that does not exist yet, as every ready pod must."""
-        specs = (*self.current, *self.earlier)
-        return self.has_ready_pods or any(secret not in spec.secrets for spec in specs)
+        """Whether pods may have run without a Secret that does not exist yet."""
+        if self.has_ready_pods and len(self.current) < 2:  # their revision is unknown
+            return True
+        return any(secret not in spec.secrets for spec in (*self.current, *self.earlier))
 
 
 async def read_past(api: ApiServer, claim: str = "") -> Past:
@@ -56,7 +61,8 @@ async def read_past(api: ApiServer, claim: str = "") -> Past:
     statefulset = await api.find_statefulset()
     is_retained = bool(claim) and await _is_retained(api, claim, statefulset)
     if statefulset is None:
-        return Past(has_retained_claim=is_retained)
+        orphans = await _read_orphans(api) if is_retained else ()
+        return Past(orphans, has_retained_claim=is_retained)
     status = statefulset.get("status", {})
     revisions = await _read_revisions(api, statefulset)
     current = [_parse_template(statefulset)]
@@ -72,6 +78,14 @@ async def _is_retained(api: ApiServer, name: str, statefulset: Any) -> bool:
     if claim is None or not claim.get("spec", {}).get("volumeName"):
         return False
     return statefulset is None or _created(claim) + _ONE_APPLY < _created(statefulset)
+
+
+async def _read_orphans(api: ApiServer) -> tuple[PodSpec, ...]:
+    """Return the first pod if it keeps running without its StatefulSet, as while volumes are grown."""
+    pod = await api.find_first_pod()
+    if pod is None or "deletionTimestamp" in pod["metadata"]:
+        return ()
+    return (_parse_pod(pod["spec"]),)
 
 
 async def _read_revisions(api: ApiServer, statefulset: Any) -> dict[str, PodSpec]:
@@ -91,7 +105,10 @@ def _created(resource: Any) -> datetime:
 
 
 def _parse_template(owner: Any) -> PodSpec:
-    pod = owner["spec"].get("template", {}).get("spec", {})
+    return _parse_pod(owner["spec"].get("template", {}).get("spec", {}))
+
+
+def _parse_pod(pod: Any) -> PodSpec:
     arguments = [
         argument
         for container in pod.get("containers", ())

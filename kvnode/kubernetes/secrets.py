@@ -14,10 +14,12 @@ from typing import NamedTuple
 
 from kvnode.errors import ApiServerFailed
 from kvnode.kubernetes.api import ApiServer
+from kvnode.kubernetes.past import Past
 from kvnode.tls import authority
 from kvnode.transport.secret import ALLOW_NONE
 
 _TRIES = 3
+_NEW = Past()
 _LABELS = {"app.kubernetes.io/managed-by": "kvnode"}
 """Helm does not manage these Secrets, so neither an upgrade nor ``helm uninstall`` changes them."""
 
@@ -44,17 +46,17 @@ class Secrets:
         self._api = api
 
     async def ensure_peer_secret(
-        self, name: str, key: str, *, is_optional: bool = False, is_new: bool = False
+        self, name: str, key: str, past: Past = _NEW, *, may_update: bool = False
     ) -> str:
         """Create the secret that peers share, if it does not exist.
 
-        With ``is_optional``, a new secret starts with the line ``allow-none``. Pods that use it still connect
-        to pods without a secret, which a rolling restart requires. With ``is_new``, that line is removed,
-        because it was left by an earlier release of the same name.
+        If pods run without it, the secret starts with the line ``allow-none``, so that a rolling restart
+        works. With ``may_update``, a Secret that an earlier release has left gains or loses that line.
 
         Raises:
             ApiServerFailed: A request failed, or the Secret exists without this key and so has another use.
         """
+        is_optional = past.has_run_without(name)
         lines = (f"{ALLOW_NONE}\n" if is_optional else "") + authority.make_secret()
         found = await self._ensure(name, "Opaque", {key: lines.encode()})
         if not found and is_optional:
@@ -63,7 +65,11 @@ class Secrets:
             return f"Secret {name}: made"
         if not found.get(key):
             raise ApiServerFailed(f"Secret {name} exists but has no {key}: choose another name")
-        if is_new and (required := without_allow_none(found[key])) != found[key]:
+        required = without_allow_none(found[key])
+        if may_update and required == found[key] and past.runs_without(name):
+            await self.replace(name, key, required, f"{ALLOW_NONE}\n".encode() + required)
+            return f"Secret {name}: kept, with allow-none, because pods run without a secret"
+        if may_update and required != found[key] and past.is_new and not is_optional:
             await self.replace(name, key, found[key], required)
             return f"Secret {name}: kept, without allow-none"
         return f"Secret {name}: kept"

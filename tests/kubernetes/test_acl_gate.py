@@ -24,6 +24,7 @@ from tests.support.waiting import HANG_S
 RIGHTS = [
     *((verb, "secrets", "") for verb in ("create", "get", "patch")),
     ("get", "statefulsets", "kv"), ("list", "controllerrevisions", ""), ("get", "persistentvolumeclaims", ""),
+    ("get", "pods", "kv-0"),
 ]  # fmt: skip
 NOW, JUST_BEFORE, LAST_YEAR = "2026-01-01T12:00:00Z", "2026-01-01T11:59:58Z", "2025-01-01T12:00:00Z"
 
@@ -39,6 +40,8 @@ class Release(NamedTuple):
     """The creation time of the first pod's claim."""
     record: str | None = None
     """The policy of an earlier Job. It is empty for a Secret of 0.9.0."""
+    orphan: str = ""
+    """The policy of a pod that runs without a StatefulSet."""
 
 
 STOPPED = {
@@ -51,6 +54,9 @@ STOPPED = {
     "kubectl over an open release without pods": Release(("off", "deny"), current=1),
     "a hook before retained volumes": Release(claim=LAST_YEAR),
     "kubectl over retained volumes": Release(("deny",), claim=LAST_YEAR),
+    "retained volumes beside a Secret of 0.9.0": Release(claim=LAST_YEAR, record=""),
+    "kubectl over the only open pod, beside that Secret": Release(("off", "deny"), record=""),
+    "open pods without their StatefulSet": Release(claim=LAST_YEAR, record="deny", orphan="off"),
     "retained volumes whose ACLs were disabled": Release(claim=LAST_YEAR, record="off"),
 }
 ADMITTED = {
@@ -62,7 +68,6 @@ ADMITTED = {
     "a rollback to ACLs": Release(("off", "deny"), 1, 3, record="off"),
     "stopped pods that were open long ago": Release(("off", "deny"), 1, record="deny"),
     "retained volumes with ACLs": Release(claim=LAST_YEAR, record="deny"),
-    "retained volumes of 0.9.0 with ACLs": Release(claim=LAST_YEAR, record=""),
     "the Secret of an open release whose volumes are gone": Release(record="off"),
 }
 
@@ -97,6 +102,8 @@ async def arrange(server: api_server.ApiServer, release: Release) -> ApiServer:
         server.objects["persistentvolumeclaims", "data"] = {
             "metadata": {"creationTimestamp": release.claim}, "spec": {"volumeName": "volume"},
         }  # fmt: skip
+    if release.orphan:
+        server.objects["pods", "kv-0"] = {"metadata": {}, **template(release.orphan)}
     folder = str(server.account("job", *RIGHTS))
     api = ApiServer(
         Config(
@@ -198,3 +205,25 @@ async def test_only_a_new_release_drops_a_leftover_allow_none(
     await Secrets(api).store("kv-peers", {"secret": b"allow-none\n0123456789abcdef"})
     assert (await run_job(server)).returncode == 0
     assert server.secret("kv-peers")["secret"] == expected
+
+
+@pytest.mark.parametrize(
+    ("release", "is_left_over", "is_optional"),
+    [
+        (Release(("off",), ready=3), True, True),
+        (Release(claim=LAST_YEAR, orphan="off"), False, True),
+        (Release(claim=LAST_YEAR, orphan="deny"), True, False),
+        (Release(claim=LAST_YEAR), False, False),
+        (Release(("deny",), ready=3), False, False),  # the Secret was deleted to rotate it
+        (Release(("off", "deny"), 1, 3), True, False),
+    ],
+)
+async def test_peer_secret_is_optional_only_for_pods_without_it(
+    server: api_server.ApiServer, release: Release, is_left_over: bool, is_optional: bool
+) -> None:
+    api = await arrange(server, release)
+    if is_left_over:
+        await Secrets(api).ensure_peer_secret("kv-peers", "secret")
+    past = await read_past(api, "data")
+    await Secrets(api).ensure_peer_secret("kv-peers", "secret", past, may_update=True)
+    assert server.secret("kv-peers")["secret"].startswith(b"allow-none") is is_optional

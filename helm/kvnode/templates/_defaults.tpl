@@ -15,7 +15,7 @@ that tells whether the chart manages ACLs, and so does kvnode.acl.
 {{/* Non-empty if `settings` or the extras turn ACLs on or off. */}}
 {{- define "kvnode.setsOwnAcl" -}}
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
-{{- $inline := `(?is)\bacl.(enabled|datacenter)\b|\bacl"?\s*[=:]?\s*\{.*\benabled\b` -}}
+{{- $inline := `(?is)\bacl.(enabled|datacenter)\b|\bacl"?\s*[=:]?\s*\{([^{}]|\{[^{}]*\})*\benabled\b` -}}
 {{- if or (hasKey $given "acl_enabled") (regexMatch $inline $given.hcl) -}}true{{- end -}}
 {{- end -}}
 
@@ -55,6 +55,15 @@ chart 0.9.0, as after `--reuse-values`, so that `false` is not a choice.
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
 {{- $isGiven := or (hasKey $given "acl_default_policy") (regexMatch "default.policy" $given.hcl) -}}
 {{- if and .Values.acl.automatic $isGiven -}}true{{- end -}}
+{{- end -}}
+
+{{/* The default policy that the nodes get from the chart or from `settings`, or nothing if the extras set it. */}}
+{{- define "kvnode.knownPolicy" -}}
+{{- if include "kvnode.yieldsPolicy" . -}}
+{{- .Values.settings.acl_default_policy | default "" -}}
+{{- else -}}
+{{- include "kvnode.nextPolicy" . -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The default policy in the chart's flags for this revision, or `off` without ACLs. */}}
@@ -111,7 +120,7 @@ also an annotation of the StatefulSet, because Helm does not print a subchart's 
 {{- define "kvnode.unmetGlobals" -}}
 {{- $global := .Values.global -}}
 {{- $unmet := list -}}
-{{- if and (kindIs "map" $global.acls) $global.acls.manageSystemACLs (ne (include "kvnode.nextPolicy" .) "deny") -}}
+{{- if and (kindIs "map" $global.acls) $global.acls.manageSystemACLs (ne (include "kvnode.knownPolicy" .) "deny") -}}
 {{- $unmet = append $unmet "global.acls.manageSystemACLs (set acl.enabled=true and acl.defaultPolicy=deny)" -}}
 {{- end -}}
 {{- if include "kvnode.lacksGlobalTls" . -}}
@@ -122,11 +131,6 @@ also an annotation of the StatefulSet, because Helm does not print a subchart's 
 {{- $unmet = append $unmet "global.gossipEncryption (a peer secret does not encrypt; set tls.enabled=true)" -}}
 {{- end -}}
 {{- with $unmet }}this release lacks the protection of {{ join ", " . }}{{ end -}}
-{{- end -}}
-
-{{/* Non-empty if the generated peer secret may start with `allow-none`. Default ACLs prove that the release is new. */}}
-{{- define "kvnode.mayAllowNone" -}}
-{{- with .Values.peerSecret.origin }}{{ if or (eq . "added") (not $.Values.acl.automatic) }}true{{ end }}{{ end -}}
 {{- end -}}
 
 {{/* For the notes: the protections that the release lacks. Each line starts with a line break. */}}

@@ -158,9 +158,8 @@ Non-empty if the nodes wait for the restore Job. `helm upgrade` does not run tha
 {{- end -}}
 
 {{/*
-Keep a generated peer secret, because pods with and without it would reject each other, and set `peerSecret.origin`. It
-is `added` if the release has run without the secret, and otherwise `automatic`. The bootstrap ConfigMap records it;
-unlike the StatefulSet, it is not deleted to grow volumes.
+Keep a generated peer secret, because pods with and without it would reject each other, and set `peerSecret.origin`. The
+bootstrap ConfigMap records it; unlike the StatefulSet, it is not deleted to grow volumes.
 */}}
 {{- define "kvnode.settlePeerSecret" -}}
 {{- $secret := .Values.peerSecret -}}
@@ -169,7 +168,7 @@ unlike the StatefulSet, it is not deleted to grow volumes.
 {{- $recorded := dig "metadata" "annotations" "kvnode/peer-secret" "" $present -}}
 {{- if or $recorded (include "kvnode.wantsPeerSecret" .) -}}
 {{- $_ := set $secret "generate" true -}}
-{{- $_ := set $secret "origin" ($recorded | default (empty $present | ternary "automatic" "added")) -}}
+{{- $_ := set $secret "origin" "automatic" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

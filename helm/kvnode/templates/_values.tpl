@@ -46,7 +46,7 @@ These come last, because they evaluate the templates in `extraArgs` and `extraEn
 {{- $given := include "kvnode.givenSettings" . | fromJson -}}
 {{- $hasOwn := or
   (pick $given "peer_secret" "peer_secret_file" "encrypt")
-  (regexMatch "(?i)peer.secret|encrypt" $given.hcl) -}}
+  (regexMatch `(?i)peer.secret|\bencrypt"?\s*[=:]` $given.hcl) -}}
 {{- if $hasOwn -}}true{{- end -}}
 {{- end -}}
 

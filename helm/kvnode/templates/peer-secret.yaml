@@ -1,9 +1,9 @@
 {{- include "kvnode.values" . -}}
 {{- /*
 A running release gets its peer secret with the line `allow-none`. This CronJob removes the line once that is safe. The
-chart cannot read the Secret, so the CronJob remains, and then only reads it.
+chart cannot read the Secret, so every release has the CronJob, which otherwise only reads it.
 */ -}}
-{{- if and (include "kvnode.mayAllowNone" .) .Values.peerSecret.requireSchedule }}
+{{- if and (include "kvnode.generatesPeerSecret" .) .Values.peerSecret.requireSchedule }}
 {{- $name := include "kvnode.named" (list . "peer-secret" "CronJob") }}
 {{- $update := dict
   "apiGroups" (list "")

@@ -42,7 +42,7 @@ containers:
       - name: ALLOW_SKIPPED
         value: "true"
       {{- end }}
-      {{- if and .Values.acl.automatic (eq .Values.acl.defaultPolicy "deny") }}
+      {{- if and .Values.acl.automatic (eq (include "kvnode.knownPolicy" .) "deny") }}
       - name: REQUIRE_TOKENS
         value: "true"
       {{- end }}

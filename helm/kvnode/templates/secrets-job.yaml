@@ -37,6 +37,7 @@ The Job also stops an upgrade or a reinstall whose default ACLs would lock clien
 {{- $rules = concat $rules (list
   (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list (include "kvnode.fullname" .)) "verbs" (list "get"))
   (dict "apiGroups" (list "apps") "resources" (list "controllerrevisions") "verbs" (list "list"))
+  (dict "apiGroups" (list "") "resources" (list "pods") "resourceNames" (list (printf "%s-0" (include "kvnode.fullname" .))) "verbs" (list "get"))
   (dict "apiGroups" (list "") "resources" (list "persistentvolumeclaims") "verbs" (list "get"))) }}
 {{ include "kvnode.jobAccount" (dict "root" .
   "name" $name

@@ -19,6 +19,3 @@ patches:
       # The argument --lockout-error follows this one.
       - {op: test, path: /spec/template/spec/containers/0/args/4, value: --peer-secret-key=secret}
       - {op: remove, path: /spec/template/spec/containers/0/args/5}
-  - target: {kind: CronJob, name: kvnode-peer-secret}
-    patch: |
-      - {op: replace, path: /spec/suspend, value: false}

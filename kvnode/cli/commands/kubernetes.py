@@ -159,11 +159,9 @@ def ensure_secrets(
             is_admitted = runner.run(admit_acls(secrets, name, past, policy, lockout_error))
         # After a rejection, a pod that kubectl has replaced needs its Secrets to print the error.
         if peer_secret:
+            # Without the claim, a release on retained volumes would look new.
             step = secrets.ensure_peer_secret(
-                peer_secret,
-                peer_secret_key,
-                is_optional=past.has_run_without(peer_secret),
-                is_new=bool(claim) and past.is_new and not past.has_run_without(peer_secret),
+                peer_secret, peer_secret_key, past, may_update=bool(claim)
             )
             report(runner.run(step))
         if token_secret:

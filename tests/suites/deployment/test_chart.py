@@ -677,7 +677,9 @@ def test_backups_to_s3_need_no_claim() -> None:
     }
     objects = render("helm-4", values)
     assert not [o for o in objects if o["kind"] == "PersistentVolumeClaim"]
-    backup = the(objects, "CronJob")["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    backup = the(objects, "CronJob", "kvnode-backup")["spec"]["jobTemplate"]["spec"]["template"][
+        "spec"
+    ]
     restore = the(objects, "Job", "kvnode-restore")["spec"]["template"]["spec"]
     for pod in (backup, restore):
         assert [volume["name"] for volume in pod["volumes"]] == ["kvnode-tmp"]
@@ -686,14 +688,18 @@ def test_backups_to_s3_need_no_claim() -> None:
         assert "AWS_ENDPOINT_URL" not in env
     assert {"name": "SNAPSHOT", "value": "s3://b/kv/"} in restore["containers"][0]["env"]
     values["backup"]["s3"] = {"url": "s3://b/kv/", "serviceAccountName": "saver"}
-    pod = the(render("helm-4", values), "CronJob")["spec"]["jobTemplate"]["spec"]["template"]
+    pod = the(render("helm-4", values), "CronJob", "kvnode-backup")["spec"]["jobTemplate"]["spec"][
+        "template"
+    ]
     assert pod["spec"]["serviceAccountName"] == "saver"
 
 
 def test_cleared_backup_resources_are_not_inherited_from_jobs() -> None:
     """``null`` removes a default, and ``jobs.resources`` must not restore it."""
     values = "backup: {enabled: true, resources: {requests: {memory: 1Gi}, limits: {memory: null}}}"
-    job = the(render("helm-4", values), "CronJob")["spec"]["jobTemplate"]["spec"]["template"]
+    job = the(render("helm-4", values), "CronJob", "kvnode-backup")["spec"]["jobTemplate"]["spec"][
+        "template"
+    ]
     assert job["spec"]["containers"][0]["resources"]["limits"] == {}
 
 

@@ -28,6 +28,7 @@ OWN_ACLS: list[Values] = [
     {"extraEnv": [{"name": "KVNODE_ACL_ENABLED", "value": "true"}]},
     {"extraEnv": [{"name": "CONSUL_LOCAL_CONFIG", "value": '{"acl": {"enabled": true}}'}]},
     {"extraArgs": ["--hcl=acl { enabled = true }"]},
+    {"extraArgs": ["--hcl=acl { tokens { } enabled = true }"]},
 ]
 
 
@@ -49,6 +50,8 @@ def test_new_release_is_closed(name: str, crds: Any) -> None:
         (OPEN | EPHEMERAL, [SECRET, "--acl-enabled=false"]),
         (OPEN | {"peerSecret": {"generate": False}}, []),
         ({"peerSecret": {"generate": False}}, CLOSED),
+        ({"extraArgs": ["--hcl=acl { tokens { } } ui_config { enabled = true }"]}, CLOSED),
+        (OPEN | {"extraArgs": ["--hcl=encrypt_verify_incoming = false"]}, [SECRET]),
         ({"acl": {"protectSessions": False}}, [*CLOSED[:3], "--acl-protect-sessions=false"]),
         ({"settings": {"acl_protect_sessions": False}}, CLOSED[:3]),
         ({"settings": {"acl_default_policy": "warn"}}, [*CLOSED[:2], CLOSED[3]]),
@@ -82,7 +85,7 @@ def test_only_default_acls_are_gated_and_only_kubectl_gates_the_pods(
     assert ("--lockout-error" in hooked) is ("--lockout-error" in offline) is is_gated
     assert ("KVNODE_STARTUP_ERROR" in offline) is is_gated
     assert "KVNODE_STARTUP_ERROR" not in hooked
-    assert ("require-peer-secret" in hooked) is not is_gated
+    assert "require-peer-secret" in hooked
 
 
 def test_reused_values_stay_open_and_gain_the_peer_secret(tmp_path: Path) -> None:
@@ -93,6 +96,20 @@ def test_reused_values_stay_open_and_gain_the_peer_secret(tmp_path: Path) -> Non
     assert SECRET in output
     assert "--acl-enabled" not in output
     assert "this release is open" in output.partition("\nNOTES:\n")[2]
+
+
+@pytest.mark.parametrize(
+    ("values", "verdict"),
+    [
+        ({}, "denied"),
+        ({"settings": {"acl_default_policy": "deny"}}, "denied"),
+        ({"settings": {"acl_default_policy": "allow"}}, "allowed"),
+        ({"extraArgs": ["--acl-default-policy=allow"]}, "subject to your own"),
+    ],
+)
+def test_notes_name_the_policy_that_the_nodes_get(values: Values, verdict: str) -> None:
+    output = helm("helm-4", ["install", "kv", "--dry-run=client"], values, ()).stdout
+    assert f"requests without a token are {verdict}" in output
 
 
 GLOBALS: Values = {

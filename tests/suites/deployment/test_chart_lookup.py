@@ -184,7 +184,7 @@ def test_upgrade_keeps_the_replica_count_and_storage_class(name: str, api: str) 
     [
         ("new", {}, "automatic"),
         ("new", {"extraEnv": [{"name": "KVNODE_PEER_SECRET", "value": "x" * 16}]}, None),
-        ("old", {}, "added"),
+        ("old", {}, "automatic"),
         ("acl", {}, "automatic"),
         ("acl", {"acl": {"enabled": False}} | NO_SECRET, "automatic"),
     ],
@@ -197,8 +197,7 @@ def test_release_gains_a_peer_secret_and_keeps_it(
     assert ("peer-secret" in [volume["name"] for volume in pod["volumes"]]) is bool(origin)
     recorded = the(objects, "ConfigMap", f"{release}-kvnode-bootstrap")["metadata"]
     assert recorded.get("annotations", {}).get("kvnode/peer-secret") == origin
-    if "acl" not in values:
-        assert ("require-peer-secret" in json.dumps(objects)) is (origin == "added")
+    assert ("require-peer-secret" in json.dumps(objects)) is bool(origin)
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ HELM_LABELS = {"helm.sh/chart", "app.kubernetes.io/managed-by", "app.kubernetes.
 GENERATED = {
     "acl": "Registers the generated tokens and their policies in the cluster.",
     "secrets": "Generates the tokens and the peer secret, and stops ACLs that would lock clients out.",
-    "peer-secret": "Removes allow-none from the peer secret, once an acl-* component activates it.",
+    "peer-secret": "Removes allow-none from the peer secret, once that is safe.",
 }
 """The files of the base that are generated, and their purposes."""
 CHOICES = {
@@ -93,13 +93,6 @@ def by_name(objects: list[Object]) -> dict[str, Object]:
     return {f"{o['kind']}/{o['metadata']['name']}": o for o in objects}
 
 
-def chart_with_suspended_cron_job() -> dict[str, Object]:
-    """Return the objects of the base. It has the CronJob so that overlays need not add it."""
-    chosen = chart({"acl": {"enabled": True}})
-    chosen["CronJob/kvnode-peer-secret"]["spec"]["suspend"] = True
-    return chosen | chart({})
-
-
 class BlockDumper(yaml.SafeDumper):
     """Writes strings of several lines as blocks."""
 
@@ -111,7 +104,7 @@ class BlockDumper(yaml.SafeDumper):
 def test_jobs_of_the_base_are_generated_from_the_chart(
     name: str, request: pytest.FixtureRequest
 ) -> None:
-    objects = chart_with_suspended_cron_job()
+    objects = chart({})
     own = [o for key, o in objects.items() if key.endswith(f"/kvnode-{name}")]
     text = yaml.dump_all(own, Dumper=BlockDumper, width=120, sort_keys=False)
     text = text.replace(f"image: kvnode:{__version__}", "image: kvnode")
@@ -128,7 +121,7 @@ def test_jobs_of_the_base_are_generated_from_the_chart(
 
 @pytest.mark.parametrize("kubectl", KUBECTLS)
 def test_base_matches_the_chart_defaults(kubectl: str) -> None:
-    assert by_name(objects_in("base", kubectl)) == chart_with_suspended_cron_job()
+    assert by_name(objects_in("base", kubectl)) == chart({})
 
 
 def with_component(place: str, component: str, kubectl: str, directory: Path) -> list[Object]:
@@ -145,7 +138,6 @@ def with_component(place: str, component: str, kubectl: str, directory: Path) ->
 def test_acl_component_matches_its_values(component: str, kubectl: str, tmp_path: Path) -> None:
     built = by_name(with_component("base", component, kubectl, tmp_path))
     expected = chart({"acl": CHOICES[component]})
-    assert built["CronJob/kvnode-peer-secret"]["spec"].pop("suspend") is False
     # The Role also names the Secret of the applications' token if that is not generated.
     del built["Role/kvnode-secrets"], expected["Role/kvnode-secrets"]
     assert built == expected

@@ -57,6 +57,105 @@ metadata:
   namespace: default
 ---
 apiVersion: batch/v1
+kind: CronJob
+metadata:
+  annotations:
+    contact: platform@example.org
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    team: platform
+  name: store-peer-secret
+  namespace: default
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 900
+      backoffLimit: 1
+      template:
+        metadata:
+          annotations:
+            contact: platform@example.org
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: secrets
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+            sidecar.istio.io/inject: 'false'
+            team: platform
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - kubernetes
+            - require-peer-secret
+            - --peer-secret=store-peer-secret
+            - --peer-secret-key=secret
+            env:
+            - name: CONSUL_HTTP_ADDR
+              value: http://store:8500
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: management
+                  name: store-acl
+            image: registry.example:5000/kv/kvnode@sha256:0000000000000000000000000000000000000000000000000000000000000000
+            imagePullPolicy: Always
+            name: peer-secret
+            resources:
+              limits:
+                memory: 512Mi
+              requests:
+                cpu: 50m
+                memory: 128Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            volumeMounts:
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: api-access
+              readOnly: true
+          enableServiceLinks: false
+          imagePullSecrets:
+          - name: registry
+          restartPolicy: Never
+          securityContext:
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: store-peer-secret
+          volumes:
+          - name: api-access
+            projected:
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3600
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      fieldPath: metadata.namespace
+                    path: namespace
+  schedule: 41 * * * *
+  successfulJobsHistoryLimit: 1
+---
+apiVersion: batch/v1
 kind: Job
 metadata:
   annotations:
@@ -817,6 +916,32 @@ kind: Role
 metadata:
   annotations:
     contact: platform@example.org
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    team: platform
+  name: store-peer-secret
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - store-peer-secret
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    contact: platform@example.org
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-weight: '-20'
@@ -864,6 +989,14 @@ rules:
   - list
 - apiGroups:
   - ''
+  resourceNames:
+  - store-0
+  resources:
+  - pods
+  verbs:
+  - get
+- apiGroups:
+  - ''
   resources:
   - persistentvolumeclaims
   verbs:
@@ -891,6 +1024,30 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: store-account
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    contact: platform@example.org
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    team: platform
+  name: store-peer-secret
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: store-peer-secret
+subjects:
+- kind: ServiceAccount
+  name: store-peer-secret
   namespace: default
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -993,6 +1150,23 @@ metadata:
     helm.sh/chart: kvnode-0.1.0
     team: platform
   name: store-account
+  namespace: default
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  annotations:
+    contact: platform@example.org
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+    team: platform
+  name: store-peer-secret
   namespace: default
 ---
 apiVersion: v1

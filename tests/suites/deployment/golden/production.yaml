@@ -1917,6 +1917,14 @@ rules:
   - list
 - apiGroups:
   - ''
+  resourceNames:
+  - kvnode-0
+  resources:
+  - pods
+  verbs:
+  - get
+- apiGroups:
+  - ''
   resources:
   - persistentvolumeclaims
   verbs:

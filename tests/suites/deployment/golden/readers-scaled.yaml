@@ -61,6 +61,109 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 900
+      backoffLimit: 1
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: secrets
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - kubernetes
+            - require-peer-secret
+            - --peer-secret=kvnode-peer-secret
+            - --peer-secret-key=secret
+            env:
+            - name: CONSUL_HTTP_ADDR
+              value: https://kvnode:8500
+            - name: CONSUL_CACERT
+              value: /etc/kvnode/tls/ca.crt
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: management
+                  name: kvnode-acl
+            image: kvnode:0.1.0
+            imagePullPolicy: IfNotPresent
+            name: peer-secret
+            resources:
+              limits:
+                memory: 512Mi
+              requests:
+                cpu: 50m
+                memory: 128Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            volumeMounts:
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: api-access
+              readOnly: true
+            - mountPath: /etc/kvnode/tls
+              name: tls
+              readOnly: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: kvnode-peer-secret
+          volumes:
+          - name: api-access
+            projected:
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3600
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      fieldPath: metadata.namespace
+                    path: namespace
+          - name: tls
+            secret:
+              items:
+              - key: ca.crt
+                path: ca.crt
+              secretName: kvnode-tls
+  schedule: 41 * * * *
+  successfulJobsHistoryLimit: 1
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
   name: kvnode-secrets
   namespace: default
 spec:
@@ -1017,6 +1120,29 @@ metadata:
     app.kubernetes.io/name: kvnode
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-peer-secret
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
   name: kvnode-renewal
   namespace: default
 rules:
@@ -1084,6 +1210,14 @@ rules:
   - list
 - apiGroups:
   - ''
+  resourceNames:
+  - kvnode-0
+  resources:
+  - pods
+  verbs:
+  - get
+- apiGroups:
+  - ''
   resources:
   - persistentvolumeclaims
   verbs:
@@ -1108,6 +1242,27 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-peer-secret
+subjects:
+- kind: ServiceAccount
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -1270,6 +1425,20 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
   name: kvnode
+  namespace: default
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: v1

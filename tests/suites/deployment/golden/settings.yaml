@@ -942,6 +942,14 @@ rules:
   - list
 - apiGroups:
   - ''
+  resourceNames:
+  - kvnode-0
+  resources:
+  - pods
+  verbs:
+  - get
+- apiGroups:
+  - ''
   resources:
   - persistentvolumeclaims
   verbs:

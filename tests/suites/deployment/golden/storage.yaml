@@ -52,6 +52,98 @@ metadata:
   namespace: default
 ---
 apiVersion: batch/v1
+kind: CronJob
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+spec:
+  concurrencyPolicy: Forbid
+  failedJobsHistoryLimit: 1
+  jobTemplate:
+    spec:
+      activeDeadlineSeconds: 900
+      backoffLimit: 1
+      template:
+        metadata:
+          annotations:
+            linkerd.io/inject: disabled
+          labels:
+            app.kubernetes.io/component: secrets
+            app.kubernetes.io/instance: kvnode
+            app.kubernetes.io/name: kvnode
+            sidecar.istio.io/inject: 'false'
+        spec:
+          automountServiceAccountToken: false
+          containers:
+          - args:
+            - kubernetes
+            - require-peer-secret
+            - --peer-secret=kvnode-peer-secret
+            - --peer-secret-key=secret
+            env:
+            - name: CONSUL_HTTP_ADDR
+              value: http://kvnode:8500
+            - name: CONSUL_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef:
+                  key: management
+                  name: kvnode-acl
+            image: kvnode:0.1.0
+            imagePullPolicy: IfNotPresent
+            name: peer-secret
+            resources:
+              limits:
+                memory: 512Mi
+              requests:
+                cpu: 50m
+                memory: 128Mi
+            securityContext:
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              readOnlyRootFilesystem: true
+            volumeMounts:
+            - mountPath: /var/run/secrets/kubernetes.io/serviceaccount
+              name: api-access
+              readOnly: true
+          enableServiceLinks: false
+          restartPolicy: Never
+          securityContext:
+            runAsGroup: 10001
+            runAsNonRoot: true
+            runAsUser: 10001
+            seccompProfile:
+              type: RuntimeDefault
+          serviceAccountName: kvnode-peer-secret
+          volumes:
+          - name: api-access
+            projected:
+              sources:
+              - serviceAccountToken:
+                  expirationSeconds: 3600
+                  path: token
+              - configMap:
+                  items:
+                  - key: ca.crt
+                    path: ca.crt
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                  - fieldRef:
+                      fieldPath: metadata.namespace
+                    path: namespace
+  schedule: 41 * * * *
+  successfulJobsHistoryLimit: 1
+---
+apiVersion: batch/v1
 kind: Job
 metadata:
   annotations:
@@ -768,6 +860,29 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+rules:
+- apiGroups:
+  - ''
+  resourceNames:
+  - kvnode-peer-secret
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
   annotations:
     helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -815,6 +930,14 @@ rules:
   - list
 - apiGroups:
   - ''
+  resourceNames:
+  - kvnode-0
+  resources:
+  - pods
+  verbs:
+  - get
+- apiGroups:
+  - ''
   resources:
   - persistentvolumeclaims
   verbs:
@@ -839,6 +962,27 @@ roleRef:
 subjects:
 - kind: ServiceAccount
   name: kvnode
+  namespace: default
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
+  namespace: default
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: kvnode-peer-secret
+subjects:
+- kind: ServiceAccount
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -928,6 +1072,20 @@ metadata:
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: kvnode-0.1.0
   name: kvnode
+  namespace: default
+---
+apiVersion: v1
+automountServiceAccountToken: false
+kind: ServiceAccount
+metadata:
+  labels:
+    app.kubernetes.io/component: secrets
+    app.kubernetes.io/instance: kvnode
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: kvnode
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: kvnode-0.1.0
+  name: kvnode-peer-secret
   namespace: default
 ---
 apiVersion: v1
