@@ -126,9 +126,7 @@ def report(error: KvnodeError, *, offer_stale: bool = False) -> int:
     elif error.reason == Reason.ACLS_DISABLED:
         hint = "; start every node with --acl-enabled"
     elif isinstance(error, PermissionDenied | TransactionFailed) and error.permission:
-        hint = (
-            f"; {token_lacks(error.permission)}; set KVNODE_HTTP_TOKEN or --token-file to another"
-        )
+        hint = f"; {token_lacks(error.permission)}; set KVNODE_HTTP_TOKEN or --token-file to one that has it"
     elif isinstance(error, PermissionDenied):
         hint = _permission_hint(error.reason)
     elif error.reason in LEADERLESS:

@@ -54,6 +54,8 @@ async def test_usage_counts_only_readable_keys(start) -> None:
             {"Prefix": "a/z/", "Keys": 1, "Bytes": 10},
         ],
         "Truncated": True,
+        "KeyBytesMax": 4096,
+        "ValueBytesMax": 524288,
     }
     for method, path in (("GET", ""), ("PUT", "/a/?keys=1"), ("DELETE", "/a/")):
         assert (await client.request(method, f"/quotas{path}", b"", secret)).status == 403

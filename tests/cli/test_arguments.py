@@ -111,7 +111,7 @@ def test_value_that_looks_like_an_option_is_a_usage_error(run: Run, value: str) 
     "words",
     [
         ["k", "v", "--flags", "3"], ["k", "--flags", "3", "v"], ["--flags=3", "k", "v"],
-        ["-flags=3", "k", "v"], ["k", "v", "-flags", "3"], ["k", "--flags", "3"], ["k", "--flags=3", ""],
+        ["-flags=3", "k", "v"], ["k", "v", "-flags", "3"], ["k", "--flags", "3", ""], ["k", "--flags=3", ""],
     ],
 )  # fmt: skip
 def test_options_may_appear_in_any_position(run: Run, words: list[str]) -> None:
@@ -121,10 +121,9 @@ def test_options_may_appear_in_any_position(run: Run, words: list[str]) -> None:
     assert '"flags": 3' in run("kv", "get", "-o", "json", "words/k").stdout
 
 
-def test_empty_value_may_be_omitted(run: Run) -> None:
-    run("kv", "delete", "words/lock")
-    assert run("kv", "put", "words/lock", "--cas=0").exit_code == 0
-    assert run("kv", "put", "words/lock", "--cas=0").exit_code == 1
+def test_value_may_be_omitted_only_for_a_folder_or_a_counter(run: Run) -> None:
+    assert run("kv", "put", "words/lock", "--cas=0").exit_code == 2
+    assert run("kv", "put", "words/folder/").exit_code == 0
     assert run("kv", "put", "words/n", "--add=2").stdout == "2\n"
 
 

@@ -35,7 +35,6 @@ from kvnode.cli.splitter import InvalidArguments, Option, split_words
 from kvnode.cli.streams import is_interactive, print_failure, report, write
 from kvnode.client.environment import Environment
 from kvnode.errors import BadRequest, KvnodeError
-from kvnode.limits import INPUT_FILE, LimitError
 
 if TYPE_CHECKING:
     from kvnode.cli.connection import ClusterAccess
@@ -281,6 +280,8 @@ def _value(given: str) -> bytes:
 
 
 def _within_limit(file: IO[bytes]) -> bytes:
+    from kvnode.limits import INPUT_FILE, LimitError
+
     try:
         return INPUT_FILE.read(file)
     except LimitError as error:

@@ -161,7 +161,7 @@ def test_rollback_excludes_a_subfolder(run: Run, name: str) -> None:
 @pytest.mark.parametrize(
     "line",
     [
-        "delete --recurse app",
+        "delete --recurse app --force",
         "delete --recurse 'é x/' -o json",
         "cp --recurse app/ copy/",
         "mv --recurse app/ moved/",
