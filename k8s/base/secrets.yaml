@@ -51,10 +51,11 @@ spec:
         - --peer-secret=kvnode-peer-secret
         - --peer-secret-key=secret
         - |-
-          --lockout-error=This release has pods or volumes that served clients without a token, and its new default would deny them. Choose one:
-            enable ACLs step by step: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize: components/acl-warn)
-            keep the store open:      --set acl.enabled=false (kustomize: components/acl-disabled)
-          If no client needs time to get a token, set only acl.enabled=true (kustomize: components/acl-deny).
+          --lockout-error=This release has pods or volumes whose clients may have no token, and its new default would deny them. Choose one:
+            deny them now, or keep the ACLs that the data has: --set acl.enabled=true (kustomize: components/acl-deny)
+            allow them until they have a token: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize: components/acl-warn)
+            keep the store open: --set acl.enabled=false (kustomize: components/acl-disabled)
+          After a failed helm install, run helm uninstall first.
           See "Upgrade a release without ACLs" in docs/operations/kubernetes/acls.md.
         - --token-secret=kvnode-acl
         - --token-key=management

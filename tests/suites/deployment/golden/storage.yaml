@@ -362,11 +362,11 @@ spec:
         - --statefulset=kvnode
         - --peer-secret=kvnode-peer-secret
         - --peer-secret-key=secret
-        - "--lockout-error=This release has pods or volumes that served clients without a token, and its new default would
-          deny them. Choose one:\n  enable ACLs step by step: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize:
-          components/acl-warn)\n  keep the store open:      --set acl.enabled=false (kustomize: components/acl-disabled)\nIf
-          no client needs time to get a token, set only acl.enabled=true (kustomize: components/acl-deny).\nSee \"Upgrade
-          a release without ACLs\" in docs/operations/kubernetes/acls.md."
+        - "--lockout-error=This release has pods or volumes whose clients may have no token, and its new default would deny
+          them. Choose one:\n  deny them now, or keep the ACLs that the data has: --set acl.enabled=true (kustomize: components/acl-deny)\n
+          \ allow them until they have a token: --set acl.enabled=true --set acl.defaultPolicy=warn (kustomize: components/acl-warn)\n
+          \ keep the store open: --set acl.enabled=false (kustomize: components/acl-disabled)\nAfter a failed helm install,
+          run helm uninstall first.\nSee \"Upgrade a release without ACLs\" in docs/operations/kubernetes/acls.md."
         - --token-secret=kvnode-acl
         - --token-key=management
         - --token-key=jobs
