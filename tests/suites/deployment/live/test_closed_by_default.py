@@ -140,6 +140,13 @@ def test_reinstall_on_open_volumes_is_stopped_before_any_pod(kv: Namespace) -> N
     assert kv.kvnode("kv get kept") == "yes"
 
 
+def test_pods_without_their_statefulset_gain_an_optional_secret(kv: Namespace) -> None:
+    kv.sh(f"helm install kv {PREVIOUS_CHART} --wait --set replicas=1")
+    kv.sh(f"kubectl delete statefulset {SET} --cascade=orphan")
+    kv.sh(f"{UPGRADE} --set acl.enabled=false")
+    assert kv.secret(f"{SET}-peer-secret", "secret").startswith("allow-none")
+
+
 def test_kubectl_apply_stops_at_the_first_pod(kv: Namespace) -> None:
     old = PREVIOUS_CHART.parents[1]
     kv.sh(f"helm template kvnode {old}/helm/kvnode -n kv --no-hooks | kubectl apply -f -")
