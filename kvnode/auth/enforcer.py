@@ -488,29 +488,28 @@ class AccessControl:
 
     def denials(self, query: DenialsQuery) -> NodeDenials:
         """Report the clients that lack a permission, except for those that their token has gained."""
-        engine = self._replica.store.engine
-
-        @cache
-        def rules_under_deny(accessor: str) -> Authorizer:
-            token = self.by_accessor(engine, accessor)
-            try:
-                rules = () if token is None else rules_of(engine, token, self._datacenter)
-                merged = with_cluster_node(rules, self._front_nodes, default_allow=False)
-            except PermissionDenied:  # one of its templates is missing
-                merged = ()
-            return Authorizer(merged, default_allow=False)
+        rules_under_deny = cache(self._rules_under_deny)
 
         def has_rule(accessor: str, permission: Permission) -> bool:
             rules = rules_under_deny(accessor)
             if permission.any_name:
                 return rules.grants(permission)
-            granted = rules.rule_for(
-                permission
-            )  # a list may omit the keys that a longer rule denies
+            # A list may omit the keys that a longer rule denies.
+            granted = rules.rule_for(permission)
             return granted is not None and granted >= permission.access
 
         report = self._denials.report(query.since_s, query.limit, has_rule)
         return report._replace(policy=self._policy)
+
+    def _rules_under_deny(self, accessor: str) -> Authorizer:
+        engine = self._replica.store.engine
+        token = self.by_accessor(engine, accessor)
+        try:
+            rules = () if token is None else rules_of(engine, token, self._datacenter)
+            merged = with_cluster_node(rules, self._front_nodes, default_allow=False)
+        except PermissionDenied:  # one of its templates is missing
+            merged = ()
+        return Authorizer(merged, default_allow=False)
 
 
 def enforced(access: AccessControl | None) -> AccessControl | None:
