@@ -16,9 +16,8 @@ from tests.ui.sites import Site
 
 @pytest_asyncio.fixture(loop_scope="session", scope="session")
 async def nodes(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
-    async with running_cluster(
-        tmp_path_factory.mktemp("nodes"), 1, flags=["--key-ttl-min-s=0.1", "--dns-port=-1"]
-    ) as cluster:
+    flags = ["--key-ttl-min-s=0.1", "--dns-port=-1", "--http-allowed-hosts=page.test"]
+    async with running_cluster(tmp_path_factory.mktemp("nodes"), 1, flags=flags) as cluster:
         await cluster.ready()
         yield cluster
 

@@ -63,7 +63,7 @@ def chart_values() -> str:
         "listClaimMappings": method["Config"]["ListClaimMappings"],
         "bindingRules": recipe["BindingRules"],
     }
-    values["acl"] |= {"templates": recipe["Templates"], "roles": recipe["Roles"], "oidc": oidc}
+    values["acl"] = {"templates": recipe["Templates"], "roles": recipe["Roles"], "oidc": oidc}
     return yaml.dump(values)
 
 

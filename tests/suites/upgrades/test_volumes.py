@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvnode.disk.identity import FORMAT_RECOVERING
-from kvnode.feature_levels import LEVEL_FLOOR
+from kvnode.feature_levels import LEVEL, LEVEL_FLOOR
 from tests.suites.upgrades.compare import differences, with_cluster_address
 from tests.support import released
 from tests.support.chaos.guarantees import digests_equal
@@ -56,14 +56,14 @@ async def cluster_address_index(cluster: Cluster) -> int:
     return await cluster.until(index, "_cluster has an address")
 
 
-async def check_level(cluster: Cluster) -> None:
-    """Check that the cluster is at the floor, and that each running node has marked its directory."""
+async def check_level(cluster: Cluster, level: int = LEVEL_FLOOR) -> None:
+    """Check that the cluster is at a level, and that each running node has marked its directory."""
     nodes = [node for node in cluster.nodes if node.is_running]
-    assert (await nodes[0].request_json("GET", "/upgrade"))["level"] == LEVEL_FLOOR
+    assert (await nodes[0].request_json("GET", "/upgrade"))["level"] == level
 
     def are_marked() -> bool:
         files = [json.loads((node.data / "identity.json").read_text()) for node in nodes]
-        return all(file["identity"].get("level") == LEVEL_FLOOR for file in files)
+        return all(file["identity"].get("level") == level for file in files)
 
     await cluster.until(are_marked, "every data directory has the level")
 
@@ -203,4 +203,4 @@ async def test_snapshot_of_a_released_version_is_restored_completely(
         async with cluster.session.put(f"{leader.url}/v1/snapshot", data=archive) as response:
             assert response.status == 200, await response.text()
         await check_responses(cluster, record)
-        await check_level(cluster)
+        await check_level(cluster, LEVEL)  # that of a new cluster
