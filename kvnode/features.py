@@ -89,3 +89,5 @@ class Feature(Enum):
     """A check records that a caller on another host has registered it."""
     DENIALS = 8
     """A member reports the clients that lack a permission."""
+    KEY_DEADLINES = 8
+    """A key's TTL has a countdown, so that it outlasts the leader."""

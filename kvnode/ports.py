@@ -209,6 +209,12 @@ class IdentityStore(Protocol):
     """Durable storage for the identity record."""
 
     record: IdentityRecord
+    running_time: bytes
+    """What the previous process last passed to ``save_running_time``, or empty."""
+
+    def save_running_time(self, data: bytes) -> None:
+        """Store a lone node's running time. A failure only delays deadlines, and is ignored."""
+        ...
 
     def save(
         self, cluster_id: str, pledge: str, done: Callable[[KvnodeError | None], None]

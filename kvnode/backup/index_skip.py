@@ -7,7 +7,6 @@ older than its history, and a feed that resumes from one gets ``Compacted``.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection
 from typing import Final
 
@@ -34,6 +33,5 @@ def indexes_to_skip(meta: ArchiveMeta, members: Collection[str], index: int, now
     """
     if meta.index <= index and any(node_id in members for node_id, _, _ in meta.servers):
         return 0
-    saved_ms = re.search(r"-([0-9]{13})$", meta.snapshot_id)
-    age_s = max(0.0, now - int(saved_ms[1]) / 1000) if saved_ms else 0.0
+    age_s = max(0.0, now - meta.saved_at) if meta.saved_at else 0.0
     return min(SKIP_MIN + int(age_s * SKIP_PER_S), SKIP_MAX)

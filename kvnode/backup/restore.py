@@ -6,6 +6,7 @@ import heapq
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from functools import partial
+from itertools import chain
 from typing import Final, NamedTuple
 
 import structlog
@@ -15,6 +16,7 @@ from kvnode.acl.models import BOOTSTRAP, KINDS, Token
 from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.acls import AclRecord, record_key
 from kvnode.backup.archive.container import ArchiveMeta
+from kvnode.backup.archive.deadlines import deadline_rows
 from kvnode.backup.archive.omissions import Omissions
 from kvnode.backup.archive.scratch import Table
 from kvnode.backup.catalog_selection import SelectedCatalog, report_ended_sessions, select_catalog
@@ -25,6 +27,7 @@ from kvnode.backup.staging import Staging
 from kvnode.catalog.prepared_queries import rows_to_write
 from kvnode.errors import BadRequest, Overloaded
 from kvnode.feature_levels import LEVEL, level_of
+from kvnode.features import Feature
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import (
     RULES_CHANGED,
@@ -82,7 +85,9 @@ async def restore(
                 meta, members, replica.store.data_index, replica.wall_clock.time()
             )
             options = options._replace(bump_index=skipped)
-        report = await _stage_and_finish(staging, loaded, options)
+        report = await _stage_and_finish(
+            staging, loaded, options, _deadlines(replica, meta, loaded)
+        )
     if report.acls in ("restored", "replaced"):
         report = report._replace(
             skipped=report.skipped + loaded.acls.omissions,
@@ -94,6 +99,17 @@ async def restore(
     return report
 
 
+def _deadlines(replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive) -> Iterable[Row]:
+    """Return the rows of the keys' deadlines. Without them, each TTL starts again."""
+    if replica.store.level() < Feature.KEY_DEADLINES.level:
+        return ()
+    clock, age_s = replica.wall_clock, 0.0
+    members = [member.node_id for member in replica.status().members]
+    if meta.saved_at and len(members) == 1 and members == [server[0] for server in meta.servers]:
+        age_s = clock.known().since(meta.saved_at)  # a lone node can date its own archives
+    return deadline_rows(loaded.deadlines, clock.countdown_start_us(), age_s)
+
+
 class _Plan(NamedTuple):
     """The rows to stage besides sessions and keys."""
 
@@ -103,12 +119,12 @@ class _Plan(NamedTuple):
 
 
 async def _stage_and_finish(
-    staging: Staging, loaded: LoadedArchive, options: RestoreOptions
+    staging: Staging, loaded: LoadedArchive, options: RestoreOptions, deadlines: Iterable[Row]
 ) -> RestoreReport:
     omissions = Omissions(loaded.omissions)
     plan = await staging.read(partial(_plan, loaded, options, omissions))
     highest = loaded.highest_index + options.bump_index
-    rows = _rows(highest, plan, loaded)
+    rows = chain(_rows(highest, plan, loaded), deadlines)
     await staging.stage(loaded.pieces(highest, *options.marker, before=rows))
     await staging.await_staged()
     await staging.read(partial(report_ended_sessions, loaded, plan.catalog, omissions))

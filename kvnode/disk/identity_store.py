@@ -3,15 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any
+from zlib import crc32
 
+from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
-from kvnode.disk.identity import StoredIdentity, read_identity, write_identity
+from kvnode.disk.identity import IDENTITY_BYTES_MAX, StoredIdentity, read_identity, write_identity
 from kvnode.disk.quarantine import write_corruption_marker
 from kvnode.errors import DirectoryInUse, KvnodeError
 from kvnode.ports import PeerBoot, Worker
 
 _Written = Callable[[KvnodeError | None], None]
+RUNNING_TIME_NAME = "running-time"
+_CHECKSUM_BYTES = 4
+
+
+def _with_checksum(data: bytes) -> bytes:
+    return data + crc32(data).to_bytes(_CHECKSUM_BYTES, "little")
 
 
 class IdentityFile:
@@ -27,6 +37,18 @@ class IdentityFile:
         self._newest = identity
         self.record = identity.record
         """The most recent durable identity."""
+        self.running_time = b""
+        path = f"{directory}/{RUNNING_TIME_NAME}"
+        with suppress(KvnodeError):
+            stored = read_bounded(fs, path, IDENTITY_BYTES_MAX) if fs.exists(path) else b""
+            if stored == _with_checksum(stored[:-_CHECKSUM_BYTES]):
+                self.running_time = stored[:-_CHECKSUM_BYTES]
+
+    def save_running_time(self, data: bytes) -> None:
+        """Replace the file with the node's running time, if that is possible."""
+        stored = _with_checksum(data)
+        write = partial(write_atomically, self._fs, self._directory, RUNNING_TIME_NAME, stored)
+        self._worker.submit(write, lambda _none, _error: None)
 
     def save(self, cluster_id: str, pledge: str, done: _Written) -> None:
         """Durably store the cluster ID and the bootstrap pledge, then call ``done``."""

@@ -6,7 +6,7 @@ nodes can decode the entry. An unknown type number stops the node (RC-29). New c
 used only once their feature level is in effect (``kvnode.feature_levels``).
 
 From feature level 2 on, the leader prefixes each command in the log with its wall-clock time. The history
-shows that time, and nothing else depends on it.
+shows that time, and the countdown of a key's TTL starts at it.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from kvnode.store.commands.purge import PurgeHistory
 from kvnode.store.commands.table import KINDS
 from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.records import KVPair, named
+from kvnode.store.encoding.ttls import stamp_time
 from kvnode.store.encoding.validation import checker, constructor, is_session_id
 from kvnode.store.results import Refused, Result, TxnError, TxnOutcome, TxnRecord
 
@@ -79,9 +80,9 @@ def _parts(command: Any) -> tuple[Any, ...]:
     return (_NUMBERS[kind], *(as_written(command) if kind in MAY_BE_NEW else command))
 
 
-def stamp_prefix(now: float) -> bytes:
-    """Return the prefix for entries that are proposed at this Unix time."""
-    return bytes((_STAMPED,)) + STAMP_TIME.pack(max(0, int(now * 1e6)))
+def stamp_prefix(now: float, *, is_confirmed: bool = False) -> bytes:
+    """Return the prefix for entries that are proposed at this Unix time; see ``stamp_time``."""
+    return bytes((_STAMPED,)) + STAMP_TIME.pack(stamp_time(now, is_confirmed=is_confirmed))
 
 
 def stamp_of(data: bytes) -> bytes:

@@ -18,6 +18,7 @@ from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.application_log import ApplicationLog
 from kvnode.replica.change_signal import ChangeSignal
+from kvnode.replica.clocks.known_time import KnownTime
 from kvnode.replica.isolation import Isolation
 from kvnode.replica.locks.turns import LockTurns
 from kvnode.replica.long_reads import LongReads
@@ -267,6 +268,14 @@ class TimeOfDay(Protocol):
 
     def has_passed(self, deadline: float, lifetime_s: float) -> bool:
         """Whether data that expires at a Unix time may be deleted, even if any one clock is wrong."""
+        ...
+
+    def known(self) -> KnownTime:
+        """Return the time that has passed even if any one clock is wrong."""
+        ...
+
+    def countdown_start_us(self) -> int:
+        """Return the time at which a key's countdown may start now."""
         ...
 
 

@@ -118,6 +118,7 @@ class Replica:
         node = self.node = NodeContext(settings, environment, recovery, peers)
         watchers = self.watchers = Watchers(node)
         foundation = Foundation(node, watchers, book, engines, wall_clock or scheduler.time)
+        self.wall_clock = foundation.wall_clock
         requests = self.requests = Requests(node, foundation, lease_clock or scheduler.time)
         members = self.members = Members(
             node, foundation, requests, discover=discover, tried=tried, scale=scale
@@ -142,14 +143,20 @@ class Replica:
             node, foundation, requests, members, storage, sessions.delays
         )
         timers = self.timers = Timers(
-            node, watchers, requests, members, clock, sessions, dispatch.dispatcher.propose_now
+            node,
+            watchers,
+            requests,
+            members,
+            clock,
+            self.wall_clock,
+            sessions,
+            dispatch.dispatcher.propose_now,
         )
         self.application_log = ApplicationLog(node, sessions.expiring.get)
         self.member_settings = MemberQuery(node, SETTINGS, "{}")
         self.member_denials = MemberQuery(node, DENIALS, NodeDenials())
         self.member_usage = MemberQuery(node, USAGE, NodeUsage())
         self.consensus = Consensus(node, watchers, requests, members, storage, timers, dispatch)
-        self.wall_clock = foundation.wall_clock
         self.long_reads = foundation.long_reads
         self.removals = RecentRemovals(node.transport.hello.name, scheduler.time)
         self.check_changes = CheckChanges(node.store.data_index)

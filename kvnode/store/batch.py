@@ -34,7 +34,6 @@ from kvnode.store.encoding.records import (
     DELAY_ORDER,
     DELAYS,
     DIGEST_MASK,
-    KEY_TTL,
     KV,
     MARK_BYTES,
     META_KEY,
@@ -59,6 +58,7 @@ from kvnode.store.encoding.records import (
     order_key,
 )
 from kvnode.store.encoding.retention import common_prefix, unrecorded_rows
+from kvnode.store.encoding.ttls import KeyTtl
 from kvnode.store.engine import Rows, RowSource, Scratch, StagedBatch, Write
 from kvnode.store.quotas import (
     Quota,
@@ -681,15 +681,15 @@ class Batch:
         self.remove(raw, old)
         self.overlay[order_key(decode_delay(raw, old)[0], raw, DELAY_ORDER)] = None
 
-    def begin_ttl(self, key: bytes, index: int, ttl_ns: int) -> None:
+    def begin_ttl(self, key: bytes, ttl: KeyTtl) -> None:
         """Add a key to the TTL table. The caller writes the same TTL to the key's record."""
-        self.overlay[TTLS + key] = KEY_TTL.pack(index, ttl_ns)
-        self.changes.append(TtlChange(key, index, ttl_ns))
+        self.overlay[TTLS + key] = ttl.encode()
+        self.changes.append(TtlChange(key, ttl))
 
     def end_ttl(self, key: bytes) -> None:
         """Remove a key from the TTL table."""
         self.overlay[TTLS + key] = None
-        self.changes.append(TtlChange(key, 0, 0))
+        self.changes.append(TtlChange(key, None))
 
     def scan_in_order(self, start: bytes, stop: bytes) -> Rows:
         """Like ``scan``, but entirely in byte order."""

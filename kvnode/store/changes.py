@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from kvnode.store.encoding.catalog import Check, Service
 from kvnode.store.encoding.records import Session
+from kvnode.store.encoding.ttls import KeyTtl
 
 
 class KeyChange(NamedTuple):
@@ -25,9 +26,8 @@ class TtlChange(NamedTuple):
 
     key: bytes
     """Empty if the whole state was replaced."""
-    since: int
-    """The index at which the TTL started, or 0 if it was removed."""
-    ttl_ns: int
+    ttl: KeyTtl | None
+    """None if the TTL was removed."""
 
 
 class SessionChange(NamedTuple):

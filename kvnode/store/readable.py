@@ -27,11 +27,11 @@ from kvnode.store.encoding.records import (
     decode_delay,
     decode_key,
     decode_session,
-    decode_ttl,
     find,
     key_range,
     named,
 )
+from kvnode.store.encoding.ttls import KeyTtl, decode_ttl
 from kvnode.store.engine import ReadableEngine, Track, untracked
 from kvnode.store.past import Past, Revisions
 from kvnode.store.results import TxnOutcome
@@ -155,13 +155,12 @@ class ReadableStore:
 
     def ttl(self, key: bytes) -> tuple[int, int] | None:
         """Return the start index and nanoseconds of a key's TTL, or None if it is missing or has no TTL."""
-        return find(self.engine.get, TTLS + key, decode_ttl)
+        ttl = find(self.engine.get, TTLS + key, decode_ttl)
+        return None if ttl is None else (ttl.since, ttl.ttl_ns)
 
-    def ttls(self, *, after: bytes = b"", limit: int | None = None) -> list[tuple[bytes, int, int]]:
-        """Return the key, start index and nanoseconds of each TTL above the key ``after``, in byte
-        order.
-        """
-        return [(raw[1:], *decode_ttl(raw, row)) for raw, row in self._rows(TTLS, after, limit)]
+    def ttls(self, *, after: bytes = b"", limit: int | None = None) -> list[tuple[bytes, KeyTtl]]:
+        """Return the keys above ``after`` that have a TTL, in byte order."""
+        return [(raw[1:], decode_ttl(raw, row)) for raw, row in self._rows(TTLS, after, limit)]
 
     def session(self, session_id: str) -> Session | None:
         """Return a session, or None. The ID may be any string."""

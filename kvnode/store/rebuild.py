@@ -15,6 +15,7 @@ from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.features import Feature
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.restore import (
+    COUNTDOWN,
     DONE_KEY,
     HEADER,
     HEADER_KEY,
@@ -46,7 +47,6 @@ from kvnode.store.encoding.records import (
     IDEMPOTENCY_ORDER,
     INDEXES,
     KEY_HEAD,
-    KEY_TTL,
     KEY_VERSION,
     KV,
     MARK_BYTES,
@@ -75,6 +75,7 @@ from kvnode.store.encoding.records import (
     ttl_of,
 )
 from kvnode.store.encoding.retention import STATE_KEY, first_state
+from kvnode.store.encoding.ttls import Countdown, KeyTtl
 from kvnode.store.engine import Engine, EngineSnapshot, Row
 from kvnode.store.quotas import (
     Quota,
@@ -86,7 +87,7 @@ from kvnode.store.snapshot import BatchedWriter, check_empty, read_chunk
 
 _MERGED: Final = (ACL, NODES, SERVICES, CHECKS)
 """The tables that only a complete restore may stage."""
-_NEED_HEADER: Final = (RESTORE, QUOTAS, CLIENT_LIMITS, *_MERGED)
+_NEED_HEADER: Final = (RESTORE, QUOTAS, CLIENT_LIMITS, *_MERGED, TTLS)
 ORDER: Final = (*_NEED_HEADER, SESSIONS, DELAYS, KV)
 """The tables that pieces may hold, in the required order."""
 _RANKS: Final = {table: rank for rank, table in enumerate(ORDER)}
@@ -140,6 +141,7 @@ class Rebuild:
         self._sessions: set[str] = set()
         self._ended: dict[str, int] = {}
         """The behavior of each session that is left out because a check would invalidate it immediately."""
+        self._countdowns: dict[bytes, Countdown] = {}
         self._highest: int | None = None
         """The index in the header; None if the restore has no header."""
         self._catalog: CatalogMerge | None = None
@@ -320,6 +322,8 @@ class Rebuild:
                     self._put(raw, record)
             elif table == DELAYS:
                 self._put(raw, self._delay(raw, record))
+            elif table == TTLS:
+                self._countdowns[raw[1:]] = Countdown(*COUNTDOWN.decode(raw, record))
             elif table == CLIENT_LIMITS:
                 self._put(raw, record)
             elif table in _MERGED:
@@ -361,9 +365,9 @@ class Rebuild:
         create = min(self._clamp_index(pair.create_index), modify)
         ttl = ttl_of(record)
         if ttl is not None:
-            # As with lock-delays, the TTL starts again, so the key never expires early.
             ttl = (self._index, ttl[1])
-            self._batches.put(TTLS + pair.key, KEY_TTL.pack(*ttl))
+            countdown = self._countdowns.pop(pair.key, None)
+            self._batches.put(TTLS + pair.key, KeyTtl(*ttl, countdown).encode())
         elif (create, modify, holder) == (pair.create_index, pair.modify_index, pair.session):
             return record
         return encode_key(

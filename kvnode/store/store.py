@@ -403,7 +403,7 @@ class Store(ReadableStore):
         self._open(engine)
         index = self.meta.data_index
         changes: list[Change] = [KeyChange(index, b"", True), SessionChange(index, "", None)]
-        changes += [EventFired(index), TtlChange(b"", 0, 0)]
+        changes += [EventFired(index), TtlChange(b"", None)]
         changes += [IndexChange(index, b""), CheckChange(None)]
         finish(notify_listeners(self.listeners, changes))
         return old

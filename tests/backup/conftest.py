@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.feature_levels import LEVEL
 from tests.backup.sites import NewSite, Site
 from tests.support.http.endpoint import MANAGEMENT
 from tests.support.replicas import ME, ObservedReplica
@@ -16,9 +17,11 @@ __all__ = ["short_linger", "start"]
 
 @pytest.fixture
 def new_site(start: Start) -> NewSite:
-    async def new(*, member_id: str = ME, **settings: Any) -> Site:
+    async def new(
+        *, member_id: str = ME, nodes: int = 1, level: int = LEVEL, **settings: Any
+    ) -> Site:
         chosen = {"acl_default_policy": "deny", "acl_initial_management": MANAGEMENT} | settings
-        replica = ObservedReplica(node_id=member_id)
+        replica = ObservedReplica(nodes, level=level, node_id=member_id)
         return Site(await start(replica=replica, acl_enabled=True, **chosen))
 
     return new

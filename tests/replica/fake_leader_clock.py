@@ -14,7 +14,7 @@ class FakeLeaderClock(LeaderClock):
 
     def __init__(self, time: Callable[[], float]) -> None:
         log = SimpleNamespace(commit_index=0, last_index=0)
-        self.raft = SimpleNamespace(term=1, has_term_commit=True, log=log)
+        self.raft = SimpleNamespace(term=1, leader_id=None, has_term_commit=True, log=log)
         self.node = SimpleNamespace(
             is_leader=True,
             is_volume_full=False,

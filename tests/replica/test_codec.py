@@ -32,7 +32,7 @@ from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet, ReapTombston
 from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
-from kvnode.store.commands.kv_expiry import KvExpire
+from kvnode.store.commands.kv_expiry import KvCountdowns, KvExpire
 from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.probe_report import ReportProbe
 from kvnode.store.commands.purge import PurgeHistory
@@ -101,6 +101,7 @@ COMMANDS: list[Command] = [
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
     KvExpire(((b"k", 7), (b"l", 8))),
+    KvCountdowns(10**15, ((b"k", 7, 10**9),)),
     KvBatch((KeyWrite(b"k", 0, b"v", 2**64 - 1, 10**9), KeyWrite(b"l", 7, None))),
     KvCopy(b"a/", b"b/", True, True, False, None, 10, 2**20, 4096),
     *[
@@ -182,6 +183,7 @@ def test_command_numbers_are_never_reused() -> None:
         34: "Idempotent",
         35: "ReapIdempotencyKeys",
         36: "KvBatch",
+        37: "KvCountdowns",
         11: "Register",
         12: "Deregister",
         13: "UpdateCheck",
@@ -356,5 +358,5 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
         *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
-        *(SetProbers, ReportProbe, HandOver),
+        *(SetProbers, ReportProbe, HandOver, KvCountdowns),
     }, "only nodes propose these"

@@ -11,6 +11,7 @@ import gzip
 import hashlib
 import io
 import json
+import re
 import tarfile
 import zlib
 from collections.abc import Callable, Generator, Iterable
@@ -61,6 +62,12 @@ class ArchiveMeta(NamedTuple):
     size: int
     """The size of ``state.bin`` in bytes, as stated in ``meta.json``. It is not verified."""
     version: int = 1
+
+    @property
+    def saved_at(self) -> float | None:
+        """The Unix time in the ID, or None if it has none."""
+        found = re.search(r"-([0-9]{13})$", self.snapshot_id)
+        return int(found[1]) / 1000 if found else None
 
 
 class Container(NamedTuple):

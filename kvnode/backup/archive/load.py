@@ -24,6 +24,7 @@ from kvnode.backup.archive import acls as access
 from kvnode.backup.archive import state as records
 from kvnode.backup.archive.catalog import ArchivedCatalog, CatalogRecordReader
 from kvnode.backup.archive.client_limits import archived_client_limits
+from kvnode.backup.archive.deadlines import ArchivedDeadline, archived_deadline
 from kvnode.backup.archive.omissions import Omission, Omissions
 from kvnode.backup.archive.queries import QueryReader
 from kvnode.backup.archive.quotas import archived_quotas
@@ -105,6 +106,7 @@ class LoadedArchive(NamedTuple):
     acls: access.ArchivedAcls
     catalog: ArchivedCatalog
     queries: Table[PreparedQuery]
+    deadlines: Table[ArchivedDeadline]
     quotas: tuple[Quota, ...] = ()
     client_limits: tuple[ClientLimit, ...] = ()
     namespaces: str = ""
@@ -153,6 +155,7 @@ def _load(state: IO[bytes], index: int, scratch: ScratchRows) -> LoadedArchive:
         acls,
         catalog,
         queries,
+        first_pass.deadlines,
         archived_quotas(reader.header, KEY_BYTES_MAX),
         archived_client_limits(reader.header),
         first_pass.namespaces(),
@@ -176,6 +179,7 @@ class _FirstPass:
         self.sessions: Table[Session] = Table(scratch)
         self.session_count = 0
         self.delays: dict[bytes, int] = {}
+        self.deadlines: Table[ArchivedDeadline] = Table(scratch)
         self.skipped: Counter[int] = Counter()
         self.omissions = Omissions()
         self.acls = access.AclReader(scratch)
@@ -257,6 +261,10 @@ class _FirstPass:
             raise BadArchive(
                 f"the keys are not in order, and there are more than {UNSORTED_KEYS_MAX}"
             )
+        if records.EXTRA in fields and (
+            deadline := archived_deadline(key[1:], records.extra(fields))
+        ):
+            self.deadlines[key] = deadline
         self._last = key
         self.keys += 1
 

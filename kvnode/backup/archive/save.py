@@ -8,6 +8,7 @@ from typing import Final
 from kvnode.backup.archive.acls import acl_records
 from kvnode.backup.archive.catalog import catalog_records
 from kvnode.backup.archive.client_limits import client_limit_fields
+from kvnode.backup.archive.deadlines import ttl_fields
 from kvnode.backup.archive.quotas import quota_fields
 from kvnode.backup.archive.state import (
     EXTRA,
@@ -21,26 +22,32 @@ from kvnode.backup.archive.state import (
     write_record,
 )
 from kvnode.catalog.prepared_queries import find_all, is_alive
+from kvnode.replica.clocks.known_time import KnownTime
 from kvnode.store.encoding.records import (
     DELAYS,
     DELETE,
     SESSIONS,
     TOMBSTONES,
     TREE_TOMBSTONES,
+    TTLS,
     KVPair,
     decode_delay,
     decode_key,
     decode_session,
     decode_tombstone,
+    find,
     ttl_of,
 )
 from kvnode.store.encoding.records import KV as KEYS
+from kvnode.store.encoding.ttls import KeyTtl, decode_ttl
 from kvnode.store.view import View
 
 CHUNK_BYTES: Final = 256 << 10
 
 
-def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, None]:
+def state_chunks(
+    view: View, datacenter: str = "dc1", known: KnownTime | None = None
+) -> Generator[bytes, None, None]:
     """Yield ``state.bin`` in chunks of about ``CHUNK_BYTES``; a large record makes its chunk larger.
 
     The same view always yields the same bytes, so a caller can measure the size in one pass and send the
@@ -49,10 +56,11 @@ def state_chunks(view: View, datacenter: str = "dc1") -> Generator[bytes, None, 
     Args:
         view: The content. The caller closes it.
         datacenter: The name of the datacenter, which Consul stores with every node.
+        known: Tells how much is left of each key's TTL. By default, no time has passed.
     """
     parts = [pack({b"LastIndex": view.meta.data_index, **_header(view)})]
     size = len(parts[0])
-    for record in _records(view, datacenter):
+    for record in _records(view, datacenter, known or KnownTime()):
         parts.append(record)
         size += len(record)
         if size >= CHUNK_BYTES:
@@ -70,13 +78,17 @@ def _header(view: View) -> Fields:
     return {EXTRA: fields} if fields else {}
 
 
-def _records(view: View, datacenter: str) -> Iterator[bytes]:
+def _records(view: View, datacenter: str, known: KnownTime) -> Iterator[bytes]:
     """Yield the records in Consul's order."""
     yield from catalog_records(view, datacenter)
     for raw, record in view.rows(SESSIONS):
         yield write_record(SESSION, _session(raw, record))
     for raw, record in view.rows(KEYS):
-        yield write_record(KV, _key(raw, record))
+        fields = _fields(decode_key(raw, record))
+        if ttl := ttl_of(record):
+            row = find(view.get, TTLS + raw[1:], decode_ttl)
+            fields[EXTRA] = ttl_fields(row or KeyTtl(*ttl), known)
+        yield write_record(KV, fields)
     trees = {raw[1:]: decode_tombstone(raw, record) for raw, record in view.rows(TREE_TOMBSTONES)}
     for raw, record in view.rows(TOMBSTONES):
         index = max(decode_tombstone(raw, record), trees.pop(raw[1:], 0))
@@ -99,14 +111,6 @@ def _records(view: View, datacenter: str) -> Iterator[bytes]:
     ):
         if index:
             yield write_record(TABLE_INDEX, {b"Key": name, b"Value": index})
-
-
-def _key(raw: bytes, record: bytes) -> Fields:
-    fields = _fields(decode_key(raw, record))
-    ttl = ttl_of(record)
-    if ttl is not None:
-        fields[EXTRA] = {b"TTL": ttl[1]}
-    return fields
 
 
 def _fields(pair: KVPair) -> Fields:

@@ -48,6 +48,10 @@ class Deadlines(Generic[Key]):
         """A lower bound on the deadlines, or infinity if no key can become due."""
         return min((heap[0][0] for heap in (self._heap, self._old) if heap), default=math.inf)
 
+    def get(self, key: Key) -> float:
+        """Return the deadline of a key, or infinity if it has none or is taken."""
+        return self._at.get(key, math.inf)
+
     def is_taken(self, key: Key) -> bool:
         """Whether ``take_due`` has returned the key and it has had no new deadline since."""
         return self._at.get(key) == math.inf

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -16,6 +17,9 @@ STEP_MAX_S: Final = 1.0
 """The most that the clock advances in one step; a longer one means that the process was paused. The
 clock also stops once the store has made no progress for this long.
 """
+
+OUTAGE_MIN_S: Final = 5.0
+"""A longer time in which clients cannot renew is an outage. An election takes less."""
 
 Propose = Callable[[Command, Done[Result]], None]
 """Proposes a command if this node is the leader, and fails otherwise. An expiry must never be forwarded
@@ -49,6 +53,7 @@ class LeaderClock:
         term: The term in which this node is the leader, or None if it is not the leader.
         inherited_index: The end of the log when that term began. The store may not have applied it yet.
         now: The seconds counted up to the last ``advance``.
+        outage_ended: The value of ``now`` when this node last ended an outage.
     """
 
     def __init__(self, node: NodeContext) -> None:
@@ -58,6 +63,9 @@ class LeaderClock:
         self.term: Term | None = None
         self.inherited_index = 0
         self.now = 0.0
+        self.outage_ended = -math.inf
+        self._served_at = -math.inf
+        """The last time at which this node knew a leader, and as the leader could serve renewals."""
         self._advanced_at = 0.0
         self._applied = 0
         """The store's applied index at the previous tick."""
@@ -88,12 +96,18 @@ class LeaderClock:
     def tick(self) -> None:
         """Advance the clock and run the timers if this node is the leader."""
         self.follow()
-        if self.term is None or not self._node.raft.has_term_commit:
+        node, time = self._node, self._node.scheduler.time()
+        if self.term is None and node.raft.leader_id is not None:
+            self._served_at = time
+        if self.term is None or not node.raft.has_term_commit:
             return
         self._is_stopped = self._is_blocked()
         self.advance()
         if self._is_stopped:
             return
+        if time - self._served_at > OUTAGE_MIN_S:
+            self.outage_ended = self.now
+        self._served_at = time
         for timers in self._timers:
             timers.run()
 

@@ -2,7 +2,8 @@
 
 Every node regularly reads the voters' clocks. With three or more clocks, including its own, a node can
 tell that its own is wrong, and then uses the median. With two, it can only report that they differ.
-In both cases, a deadline permits a deletion only after at least two clocks have passed it.
+In both cases, a deadline permits a deletion only after at least two clocks have passed it. A lone node
+counts its running time instead (``known_time``).
 """
 
 from __future__ import annotations
@@ -16,14 +17,18 @@ from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
+from kvnode.replica.clocks.known_time import ERROR_MAX_S, KnownTime, RunningTime, Span
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+from kvnode.store.encoding.ttls import stamp_time
 
 INTERVAL_S: Final = 10.0
 ROUND_TRIP_MAX_S: Final = 1.0
 """A slower response is discarded, because its delay would look like skew."""
 SKEW_MAX_S: Final = 5.0
 """A larger difference between clocks is reported and corrected."""
+SAVE_INTERVAL_S: Final = 60.0
+"""A lone node loses at most this much of its running time when its host stops."""
 _READINGS_AGE_MAX_S: Final = 3 * INTERVAL_S
 _TIME_MAX: Final = 1e11
 """Limits a peer's time to the range of ``datetime``."""
@@ -45,6 +50,7 @@ class WallClock:
 
     Attributes:
         local: Returns the Unix time of this machine's clock.
+        read_at: The monotonic time at which the last round of readings began.
     """
 
     def __init__(
@@ -56,11 +62,11 @@ class WallClock:
         self._node = node
         self._readings: list[float] = []
         """The times that other members reported in the last round, in ascending order."""
-        self._read_at = -math.inf
+        self.read_at = -math.inf
         self._next_at = -math.inf
-        self._steady_since = node.scheduler.time()
-        """The monotonic time at which the process started or the local clock last jumped."""
-        self._offset = local() - self._steady_since
+        self._running = RunningTime(node.identity.running_time)
+        self._running.observe(local(), node.scheduler.time())
+        self._saved_at = -math.inf
         self._was_skewed = False
         node.serve(TIME, self.serve_time)
         node.conditions.watch(_CLOCK_SKEWED, lambda: self.problem)
@@ -75,22 +81,49 @@ class WallClock:
         """Return ``time`` as a ``datetime`` in UTC."""
         return datetime.fromtimestamp(self.time(), UTC)
 
+    def known(self) -> KnownTime:
+        """Return the time that has passed even if any one clock is wrong. It may lag behind."""
+        if self._is_alone():
+            self._running.observe(self.time(), self._node.scheduler.time())
+            return KnownTime(tuple(self._running.spans))
+        if not self._has_readings():
+            return KnownTime()
+        # The readings are not extrapolated, because that would rely on this machine's clock again.
+        times = sorted([self.local(), *self._readings])
+        return KnownTime((Span(0.0, times[(len(times) - 1) // 2]),), is_confirmed=True)
+
     def has_passed(self, deadline: float, lifetime_s: float) -> bool:
         """Whether a Unix time has passed even if any one clock is wrong. This may become true late.
 
         Args:
             deadline: The time at which the data expires.
-            lifetime_s: How long before ``deadline`` the data was created. The only member of a cluster
-                has no second clock, so it requires that its own has run for this long without a jump.
+            lifetime_s: How long before ``deadline`` the data was created. A lone node must have run for
+                this long since then.
         """
-        node = self._node
-        if len(node.raft.membership.members) == 1:
-            return self.local() >= deadline and self._steady_s() >= lifetime_s
-        if not self._readings or node.scheduler.time() - self._read_at > _READINGS_AGE_MAX_S:
-            return False
-        # The readings are not extrapolated, because that would rely on this machine's clock again.
-        times = sorted([self.local(), *self._readings])
-        return times[(len(times) - 1) // 2] >= deadline
+        return self.known().before(lifetime_s) >= deadline - lifetime_s
+
+    def confirms(self, time: float) -> bool:
+        """Whether a stamp with this Unix time is not too early, even if any one clock is wrong."""
+        return self._has_readings() and time >= self._latest() - ERROR_MAX_S
+
+    def countdown_start_us(self) -> int:
+        """Return the ``stamp_time`` at which a countdown may start now."""
+        if self._has_readings():
+            return stamp_time(self._latest(), is_confirmed=True)
+        return stamp_time(self.time(), is_confirmed=False)
+
+    def _is_alone(self) -> bool:
+        return len(self._node.raft.membership.members) == 1
+
+    def _has_readings(self) -> bool:
+        age_s = self._node.scheduler.time() - self.read_at
+        return bool(self._readings) and age_s <= _READINGS_AGE_MAX_S and not self._is_alone()
+
+    def _latest(self) -> float:
+        """Return the latest time that it can be."""
+        age_s = self._node.scheduler.time() - self.read_at
+        times = sorted([self.local(), *[reading + age_s for reading in self._readings]])
+        return times[len(times) // 2]
 
     @property
     def skew_s(self) -> float:
@@ -107,24 +140,24 @@ class WallClock:
         return f"its clock is {abs(skew):.0f} s {direction} the other members; check NTP"
 
     def _skew_of(self, local: float) -> float:
-        readings, age_s = self._readings, self._node.scheduler.time() - self._read_at
+        readings, age_s = self._readings, self._node.scheduler.time() - self.read_at
         if not readings or age_s > _READINGS_AGE_MAX_S:
             return 0.0
         # Between these two readings, the local clock is itself a median of all clocks.
         low = max(0, len(readings) // 2 - 1)
         return local - min(max(local, readings[low] + age_s), readings[-1 - low] + age_s)
 
-    def _steady_s(self) -> float:
-        """Return how long the local clock has kept pace with the monotonic one."""
-        now = self._node.scheduler.time()
-        before, self._offset = self._offset, self.local() - now
-        if abs(self._offset - before) > SKEW_MAX_S:
-            self._steady_since = now
-        return now - self._steady_since
+    def read_now(self) -> None:
+        """Read the other clocks without waiting for the next round."""
+        self._next_at = -math.inf
+        self.run(self._node.scheduler.time())
 
     def run(self, now: float) -> None:
-        """Read the other clocks if a round is due. Called about once a second."""
-        self._steady_s()
+        """Record the running time, and read the other clocks if a round is due. Called every second."""
+        self._running.observe(self.time(), self._node.scheduler.time())
+        if self._is_alone() and now >= self._saved_at + SAVE_INTERVAL_S:
+            self._saved_at = now
+            self._node.identity.save_running_time(self._running.encode())
         if now < self._next_at or not (peers := self._peers()):
             return
         self._next_at = now + INTERVAL_S
@@ -137,8 +170,8 @@ class WallClock:
             is_prompt = node.scheduler.time() - now <= ROUND_TRIP_MAX_S
             if is_prompt and value is not None and 0 <= value < _TIME_MAX:
                 readings.append(value)
-            if not pending and readings:
-                self._readings, self._read_at = sorted(readings), now
+            if not pending and readings and now >= self.read_at:
+                self._readings, self.read_at = sorted(readings), now
                 self._log_change()
 
         for peer in peers:

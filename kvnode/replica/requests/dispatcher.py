@@ -13,6 +13,7 @@ from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index, NodeId
+from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.codec import MAY_BE_NEW, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
@@ -60,7 +61,7 @@ class Dispatcher:
         check_lock: Callable[[Command], Result | Command],
         is_overloaded: Callable[[], bool],
         has_lease: Callable[[], bool],
-        wall_clock: Callable[[], float],
+        wall_clock: WallClock,
         may_forward_to: Callable[[NodeId], bool],
     ) -> None:
         """Create a dispatcher.
@@ -76,7 +77,7 @@ class Dispatcher:
             check_lock: Applies lock-delays to a command. Returns the command to propose, or its result.
             is_overloaded: Whether the apply backlog is too large for further proposals.
             has_lease: Whether this leader currently holds a read lease.
-            wall_clock: Returns the Unix time with which entries are stamped.
+            wall_clock: Supplies the time with which entries are stamped.
             may_forward_to: Whether a leader is known to continue this node's history (RC-77).
         """
         self._node = node
@@ -239,7 +240,8 @@ class Dispatcher:
 
     def _stamped(self, commands: list[bytes]) -> list[bytes]:
         """Prefix encoded commands with the current time."""
-        prefix = stamp_prefix(self._wall_clock())
+        time = self._wall_clock.time()
+        prefix = stamp_prefix(time, is_confirmed=self._wall_clock.confirms(time))
         return [prefix + data for data in commands]
 
     def _check(self, batch: list[WriteRequest]) -> tuple[list[WriteRequest], list[bytes]]:

@@ -9,6 +9,7 @@ from typing import Final
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
+from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
@@ -52,12 +53,10 @@ class DiskSpace:
         *,
         on_measured: Callable[[], None],
         is_borrowing: Callable[[], bool],
-        wall_clock: Callable[[], float],
-        has_passed: Callable[[float, float], bool],
+        wall_clock: WallClock,
     ) -> None:
-        """``has_passed`` is ``WallClock.has_passed``, which must confirm the local ``wall_clock``.
+        """``on_measured`` is called once the node has published a new measurement.
 
-        ``on_measured`` is called once the node has published a new measurement.
         ``is_borrowing`` returns whether a purge or a long read uses space that it will give back.
         """
         self._node = node
@@ -73,7 +72,6 @@ class DiskSpace:
         """Whether this node has no space for more data, or is still loading a snapshot because of that."""
         self._is_paused = False
         self._wall_clock = wall_clock
-        self._has_passed = has_passed
         self._confirmed: CommittedEntry | None = None
         """An entry that the leader has reported as committed before this node caught up."""
         self._is_querying = False
@@ -205,7 +203,7 @@ class DiskSpace:
 
     def _expired_until(self) -> float:
         """Return the time up to which old copies have expired. The local clock may be ahead (RC-83)."""
-        keep_s, now = self._node.settings.old_data_keep_s, self._wall_clock() - _CLOCK_MARGIN_S
+        keep_s, clock = self._node.settings.old_data_keep_s, self._wall_clock
         if not keep_s:
             return math.inf
-        return now - keep_s if self._has_passed(now, keep_s) else -math.inf
+        return min(clock.local() - keep_s, clock.known().before(keep_s)) - _CLOCK_MARGIN_S

@@ -60,7 +60,7 @@ class Dispatch:
             check_level=level_error,
             check_lock=lock_delays.check,
             is_overloaded=storage.housekeeper.is_overloaded,
-            wall_clock=foundation.wall_clock.time,
+            wall_clock=foundation.wall_clock,
             has_lease=requests.lease.holds,
             may_forward_to=storage.forks.is_verified,
         )

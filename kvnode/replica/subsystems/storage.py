@@ -70,8 +70,7 @@ class Storage:
             self.history,
             on_measured=members.unfit_leader.note_space,
             is_borrowing=self._is_borrowing_space,
-            wall_clock=wall_clock.local,
-            has_passed=wall_clock.has_passed,
+            wall_clock=wall_clock,
         )
         # Measure before ``start``, because peers may send entries as soon as the transport listens.
         self.disk_space.monitor.start()

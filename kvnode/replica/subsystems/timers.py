@@ -17,6 +17,7 @@ from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
+from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.node import NodeContext
 from kvnode.replica.probing import Probing
 from kvnode.replica.subsystems.membership import Members
@@ -36,6 +37,7 @@ class Timers:
         requests: Requests,
         members: Members,
         clock: LeaderClock,
+        wall_clock: WallClock,
         sessions: SessionManager,
         propose_now: Callable[[Command, Done[Result]], None],
     ) -> None:
@@ -43,7 +45,7 @@ class Timers:
         self.leader_clock = clock
         propose_here = partial(requests.intake.write, local_only=True)
         self.sessions = sessions
-        self.key_timers = KeyTimers(node.store, clock, propose_here)
+        self.key_timers = KeyTimers(node.store, clock, wall_clock, propose_here)
         self.renewals = Renewals(
             node,
             clock,

@@ -1,22 +1,25 @@
-"""Deletes keys whose TTL has passed.
+"""Deletes keys whose TTL has passed, and records when the others expire.
 
-The handler never reads a clock (RC-28). A TTL is stored with its key, and the leader runs the timer.
+The handlers never read a clock (RC-28). A TTL is stored with its key, and the leader runs the timer.
 """
 
 from __future__ import annotations
 
 from typing import Annotated, Final, NamedTuple
 
+from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import INTERNAL, applies
 from kvnode.store.commands.kv import drop_key
-from kvnode.store.encoding.records import KV, Cause, ttl_of
-from kvnode.store.encoding.validation import at_most
+from kvnode.store.encoding.records import KV, TTLS, Cause, find, ttl_of
+from kvnode.store.encoding.ttls import Countdown, decode_ttl
+from kvnode.store.encoding.validation import Int63, at_most
 from kvnode.store.results import Result
 
 EXPIRE_KEYS_MAX: Final = 1024
-"""Maximum number of keys in one ``KvExpire``. The leader proposes far fewer."""
+"""Maximum number of keys in one of these commands. The leader proposes far fewer."""
 
 
 class KvExpire(NamedTuple):
@@ -33,11 +36,31 @@ class KvExpire(NamedTuple):
 def expire_keys(batch: Batch, index: int, command: KvExpire) -> Steps[Result]:
     """Delete each listed key if its TTL still has the given start index."""
     deleted = 0
-    for key, since in command.keys:
+    for key, start in command.keys:
         old = batch.get(KV + key)
         ttl = None if old is None else ttl_of(old)
-        if old is not None and ttl is not None and ttl[0] == since:
+        if old is not None and ttl is not None and ttl[0] == start:
             drop_key(batch, index, key, old, Cause.EXPIRE)
             deleted += 1
         yield
     return Result(deleted, index)
+
+
+@since(Feature.KEY_DEADLINES)
+class KvCountdowns(NamedTuple):
+    """Store what remains of the leader's timers, for keys that lack a usable countdown. Result: True."""
+
+    at_us: Int63
+    keys: Annotated[tuple[tuple[bytes, int, Int63], ...], at_most(EXPIRE_KEYS_MAX)]
+    """Each key with the index at which its TTL started, and the nanoseconds that remained at ``at_us``."""
+
+
+@applies(KvCountdowns, 37, INTERNAL)
+def set_countdowns(batch: Batch, index: int, command: KvCountdowns) -> Result:
+    """Replace the countdown of each listed key if its TTL still has the given start index."""
+    for key, start, left_ns in command.keys:
+        ttl = find(batch.get, TTLS + key, decode_ttl)
+        if ttl is not None and ttl.since == start:
+            countdown = Countdown(command.at_us, left_ns)
+            batch.overlay[TTLS + key] = ttl._replace(countdown=countdown).encode()
+    return Result(True, index)

@@ -6,7 +6,10 @@ from enum import IntEnum
 from typing import Final
 
 from kvnode.errors import CorruptLog
+from kvnode.features import Feature
 from kvnode.store.batch import Batch
+from kvnode.store.commands.cluster import read_level
+from kvnode.store.encoding.history import STAMP_TIME
 from kvnode.store.encoding.records import (
     DELAYS,
     DIGEST_MASK,
@@ -26,6 +29,7 @@ from kvnode.store.encoding.records import (
     named,
     ttl_of,
 )
+from kvnode.store.encoding.ttls import Countdown, KeyTtl
 from kvnode.store.results import Result
 
 _unpack: Final = KEY_HEAD.unpack_from
@@ -207,9 +211,18 @@ def put_pair(
     if ttl is None and before is not None:
         batch.end_ttl(key)
     elif ttl is not None and ttl != before:
-        batch.begin_ttl(key, *ttl)
+        batch.begin_ttl(key, KeyTtl(ttl[0], ttl[1], _countdown(batch, cause, ttl[1])))
     if index != pair.modify_index:
         return index
     batch.count += old is None
     batch.changed(index, key, old, cause)
     return index
+
+
+def _countdown(batch: Batch, cause: int, ttl_ns: int) -> Countdown | None:
+    """Start a countdown at the entry's time. A copy gets none, because it may be precomputed without that."""
+    if cause in (Cause.COPY, Cause.MOVE) or not batch.stamp:
+        return None
+    if read_level(batch.get) < Feature.KEY_DEADLINES.level:
+        return None
+    return Countdown(STAMP_TIME.unpack_from(batch.stamp)[0], ttl_ns)

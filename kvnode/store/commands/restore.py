@@ -44,8 +44,10 @@ from kvnode.store.commands.check_names import ANY_CHECK
 from kvnode.store.commands.restore_catalog import AclMode
 from kvnode.store.encoding.records import (
     RESTORE,
+    TTLS,
     NumbersRecord,
 )
+from kvnode.store.encoding.ttls import Countdown
 from kvnode.store.encoding.validation import SessionId, one_of
 from kvnode.store.engine import Row
 from kvnode.store.results import RefusalReason, Refused, Result
@@ -72,11 +74,18 @@ MOVE_KEY: Final = RESTORE + b"\4"
 """Marks a new engine that still lacks deferred keys. It counts the moved pieces and all pieces."""
 _MOVE_VERSION: Final = 1
 MOVE: Final = NumbersRecord("QQ", _MOVE_VERSION, "the progress of a restore")
+_COUNTDOWN_VERSION: Final = 1
+COUNTDOWN: Final = NumbersRecord("QQ", _COUNTDOWN_VERSION, "the staged deadline")
 
 
 def piece_key(number: int) -> bytes:
     """Return the raw key of a staged piece."""
     return PIECES + _NUMBER.pack(number)
+
+
+def countdown_row(key: bytes, countdown: Countdown) -> Row:
+    """Return the row that stages the deadline of a key. It requires ``Feature.KEY_DEADLINES``."""
+    return TTLS + key, COUNTDOWN.encode(TTLS + key, *countdown)
 
 
 def header_row(highest_index: int) -> Row:

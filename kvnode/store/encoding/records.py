@@ -69,8 +69,8 @@ RETAINED: Final = b"y"
 RETENTION: Final = b"z"
 """The counters, gaps and time samples of the history beyond the window."""
 TTLS: Final = b"x"
-"""Keys with a TTL: ``x`` + key -> start index and nanoseconds. It is derived from the key records, so
-that a new leader need not read all keys to start the timers.
+"""Keys with a TTL: ``x`` + key -> the TTL of the key record, and its deadline (see ``encoding.ttls``). A new
+leader starts the timers from it.
 """
 IDEMPOTENCY_KEYS: Final = b"i"
 """Idempotency keys: ``i`` + key -> stored result (see ``commands.idempotency``)."""
@@ -415,18 +415,6 @@ def ttl_of(record: bytes) -> tuple[int, int] | None:
     if record[KEY_VERSION_AT] != KEY_TIMED:
         return None
     since, ttl_ns = KEY_TTL.unpack_from(record, KEY_HEAD.size + record[KEY_SESSION_SIZE_AT])
-    return since, ttl_ns
-
-
-def decode_ttl(raw: bytes, record: bytes) -> tuple[int, int]:
-    """Return the start index and nanoseconds from a row of ``TTLS``.
-
-    Raises:
-        CorruptLog: The row has the wrong length.
-    """
-    if len(record) != KEY_TTL.size:
-        raise CorruptLog(f"the TTL of key {raw[1:]!r} has an unknown format")
-    since, ttl_ns = KEY_TTL.unpack(record)
     return since, ttl_ns
 
 

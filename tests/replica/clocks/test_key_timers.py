@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 
 import pytest
 
 from kvnode.errors import NoLeader
 from kvnode.ports import Done
 from kvnode.replica.clocks.key_timers import EXPIRY_BATCH_MAX, SCAN_BATCH_MAX, KeyTimers
+from kvnode.replica.clocks.known_time import KnownTime
 from kvnode.store.changes import TtlChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvSet
@@ -23,6 +25,10 @@ from tests.support.store.checks import check
 
 SECOND = 10**9
 TICK_S = 0.05
+NO_CLOCKS = SimpleNamespace(
+    read_at=0.0, read_now=lambda: None, known=KnownTime, countdown_start_us=lambda: 0
+)
+"""A wall clock that knows nothing. ``test_key_deadlines.py`` uses real ones."""
 
 
 def put(key: bytes, ttl_s: float, value: bytes = b"v") -> KvPut:
@@ -39,7 +45,7 @@ class Leader:
         self.refuse = False
         self.entries = 0
         self.clock = FakeLeaderClock(lambda: self.now)
-        self.timers = KeyTimers(self.store, self.clock, self.expire)
+        self.timers = KeyTimers(self.store, self.clock, NO_CLOCKS, self.expire)
         self.store.listeners[TtlChange] = self.timers.changed
         self.clock.lead(self.timers)
 
@@ -132,7 +138,7 @@ def test_failed_expiry_is_not_retried_for_a_rewritten_key(leader: Leader) -> Non
     assert leader.gone == []
 
 
-def test_new_leader_restarts_every_ttl(leader: Leader) -> None:
+def test_new_leader_restarts_the_ttls_that_have_no_countdown(leader: Leader) -> None:
     leader.apply(*[put(b"%d" % number, 10) for number in range(3 * SCAN_BATCH_MAX)])
     leader.run(9)
     began = leader.now
@@ -213,13 +219,3 @@ def test_key_written_through_any_node_expires_on_all_nodes(cluster: SimulatedClu
     assert all(m.replica.store.get(b"a") is not None for m in cluster.machines)
     cluster.run(0.5)
     assert all(m.replica.store.get(b"a") is None for m in cluster.machines)
-
-
-def test_leader_change_restarts_the_ttl(cluster: SimulatedCluster) -> None:
-    cluster.submit(cluster.machines[0], put(b"a", 5))
-    cluster.run(4)
-    successor = cluster.transfer_leadership_to(1)
-    cluster.run(4.5)
-    assert successor.replica.store.get(b"a") is not None
-    cluster.run(1)
-    assert successor.replica.store.get(b"a") is None

@@ -25,13 +25,13 @@ def test_wrong_clock_is_reported_and_outvoted(count: int, wrong: int, error_s: i
             number == wrong or count == 2
         )
         if count > 2:
-            assert clock.has_passed(now - 2, 3600)
+            assert clock.has_passed(EPOCH, 3600)
             assert clock.time() == pytest.approx(now, abs=0.1)
     cluster.machines[wrong].clock_error_s = 0
     assert not cluster.machines[wrong].replica.status().reason
 
 
-@fails_with(WallClock._steady_s, "self._steady_since = now", "pass")
+@fails_with(WallClock.known, "tuple(self._running.spans)", "(Span(0.0, self.time()),)")
 def test_single_node_measures_the_lifetime_again_after_a_jump() -> None:
     cluster = SimulatedCluster(1).found()
     machine = cluster.led_by(0)

@@ -17,6 +17,7 @@ from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.sessions import KvLock, KvPut, PutMode, SessionCreate, SessionDestroy
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import RELEASE, KVPair
+from kvnode.store.encoding.ttls import KeyTtl
 from kvnode.store.engine import Engine
 from kvnode.store.results import RefusalReason, Refused, Result
 from kvnode.store.snapshot import load
@@ -63,7 +64,7 @@ def test_key_with_a_ttl_is_listed_until_it_expires(store: Store) -> None:
     assert apply(store, put(b"a", b"1", 30)) == Result(True, 1, 1)
     assert store.get(b"a") == KVPair(b"a", b"1", 0, 1, 1, 0, "")
     assert store.ttl(b"a") == (1, 30 * SECOND)
-    assert store.ttls() == [(b"a", 1, 30 * SECOND)]
+    assert store.ttls() == [(b"a", KeyTtl(1, 30 * SECOND))]
     assert apply(store, KvExpire(((b"a", 1), (b"missing", 1)))) == Result(1, 2)
     assert store.get(b"a") is None
     assert store.ttls() == []
@@ -157,11 +158,11 @@ def test_listener_is_notified_when_a_ttl_starts_or_is_removed(store: Store) -> N
     apply(store, put(b"b", b"1", 10))
     apply(store, KvDelete(b"b"))
     assert received == [
-        (b"a", 1, 30 * SECOND),
-        (b"a", 2, 30 * SECOND),
-        (b"a", 0, 0),
-        (b"b", 4, 10 * SECOND),
-        (b"b", 0, 0),
+        (b"a", KeyTtl(1, 30 * SECOND)),
+        (b"a", KeyTtl(2, 30 * SECOND)),
+        (b"a", None),
+        (b"b", KeyTtl(4, 10 * SECOND)),
+        (b"b", None),
     ]
 
 

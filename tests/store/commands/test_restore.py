@@ -162,7 +162,7 @@ def test_key_ttl_starts_again(used: Store, new_engine: NewEngine) -> None:
     reported: list[tuple[bytes, int, int]] = []
     used.listeners[TtlChange] = lambda *what: reported.append(what)
     apply(used, pieces(ROWS), new_engine)
-    assert reported == [(b"", 0, 0)], "any TTL may have changed"
+    assert reported == [(b"", None)], "any TTL may have changed"
     assert check(used) == []
     pair = used.get(b"c/d")
     assert pair is not None

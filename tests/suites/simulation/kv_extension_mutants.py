@@ -6,6 +6,7 @@ from typing import Any
 from unittest import mock
 
 from kvnode.replica.clocks.key_timers import KeyTimers
+from kvnode.replica.clocks.known_time import KnownTime, Span
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands import kv_copy, kv_expiry
@@ -14,13 +15,9 @@ from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_expiry import KvExpire
 from kvnode.store.commands.table import HANDLERS
 from kvnode.store.encoding.records import KV, Cause
+from kvnode.store.encoding.ttls import KeyTtl
 from kvnode.store.results import Result
 from tests.suites.simulation.mutant import plant, replaces
-
-
-def _goes_on(self: KeyTimers) -> None:
-    """Let a new leader keep the deadlines from its previous term."""
-    self._walked = b""
 
 
 @replaces(
@@ -30,21 +27,26 @@ def _goes_on(self: KeyTimers) -> None:
     "RC-61",
     workloads=("beyond consul",),
 )
-def _begins_at_the_last_tick(
-    real: Any, self: KeyTimers, key: bytes, since: int, ttl_ns: int
-) -> None:
-    if since and self._clock.term is not None:
-        self._set(key, since, ttl_ns)
+def _begins_at_the_last_tick(real: Any, self: KeyTimers, key: bytes, ttl: KeyTtl | None) -> None:
+    if ttl is not None and self._clock.term is not None:
+        self._set(key, ttl.since, ttl.ttl_ns / 1e9)
     else:
-        real(self, key, since, ttl_ns)
+        real(self, key, ttl)
+
+
+_walk = KeyTimers._walk
+
+
+def _walks_by_own_clock(self: KeyTimers, after: bytes, _known: KnownTime, grace_s: float) -> None:
+    _walk(self, after, KnownTime((Span(0.0, self._wall_clock.local()),)), grace_s)
 
 
 @replaces(KeyTimers, "_set", "a renewed key still expires", "RC-61", workloads=("beyond consul",))
-def _forgets_the_renewal(real: Any, self: KeyTimers, key: bytes, since: int, ttl_ns: int) -> None:
+def _forgets_the_renewal(real: Any, self: KeyTimers, key: bytes, since: int, left_s: float) -> None:
     """Keep a key's first deadline even after the key is renewed."""
     self._since[key] = since
     if key not in self._deadlines or self._deadlines.is_taken(key):
-        real(self, key, since, ttl_ns)
+        real(self, key, since, left_s)
 
 
 @replaces(
@@ -74,9 +76,9 @@ def _leaves_the_source(batch: Batch, index: int, command: KvCopy) -> Steps[Resul
 
 
 plant(
-    "a new leader keeps old key timers",
-    "RC-61",
-    lambda: mock.patch.multiple(KeyTimers, begin=_goes_on, stop=lambda _self: None),
-    faults=("transfer", "cut_isolate"),
+    "a new leader dates keys by its own clock",
+    "RC-83",
+    lambda: mock.patch.object(KeyTimers, "_walk", _walks_by_own_clock),
+    faults=("wrong_time", "transfer"),
     workloads=("beyond consul",),
 )

@@ -26,7 +26,7 @@ plant(
 plant(
     "the fastest clock decides an expiry",
     "RC-83",
-    rewriting(WallClock.has_passed, "(len(times) - 1) // 2", "-1"),
+    rewriting(WallClock.known, "(len(times) - 1) // 2", "-1"),
     faults=("wrong_time",),
     workloads=("keys",),
 )

@@ -87,6 +87,7 @@ from kvnode.store.encoding.retention import (
     decode_retained_key,
     decode_summary,
 )
+from kvnode.store.encoding.ttls import decode_ttl
 from kvnode.store.quotas import read_quotas
 from kvnode.store.store import Store, read_meta
 from tests.support.store.catalog_checks import CatalogAudit
@@ -207,7 +208,7 @@ class _Audit:
             if raw == STATE_KEY:
                 self._retention(Retention(*summary))
         elif table == TTLS:
-            self._ttls[raw[1:]] = record
+            self._ttls[raw[1:]] = KEY_TTL.pack(*decode_ttl(raw, record)[:2])
         elif table == IDEMPOTENCY_KEYS:
             self._once[raw] = decode_stored_result(raw, record).index
         elif table == IDEMPOTENCY_COUNT:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import AsyncGenerator, Callable, Iterator
+from collections.abc import AsyncGenerator, Callable, Generator, Iterator
 from contextlib import closing
 from functools import partial
 from typing import IO, Final, TypeVar, cast
@@ -186,12 +186,14 @@ class SnapshotRoutes:
         try:
             read_view, view, engine = await self._open_view(request, options.consistency)
             with closing(view):
-                size, retained = await self._measure(view, engine)
+                known = self._replica.wall_clock.known()
+                encode = partial(state_chunks, view, self._settings.datacenter, known)
+                size, retained = await self._measure(encode(), engine)
                 meta = self._meta(view.meta.data_index, size)
                 if retained:
                     view.close()
                 yield _TYPE + read_head(meta.index, read_view, options)
-                with closing(state_chunks(view, self._settings.datacenter)) as state:
+                with closing(encode()) as state:
                     archive = write_container(meta, retained or state)
                     try:
                         while (chunk := await self._next_chunk(archive, engine)) is not None:
@@ -204,10 +206,12 @@ class SnapshotRoutes:
         finally:
             self._saving -= 1
 
-    async def _measure(self, view: View, engine: Engine) -> tuple[int, list[bytes]]:
+    async def _measure(
+        self, state: Generator[bytes, None, None], engine: Engine
+    ) -> tuple[int, list[bytes]]:
         """Return the size of ``state.bin``, and its chunks if it has at most ``RETAINED_BYTES_MAX``."""
         size, retained = 0, []
-        with closing(state_chunks(view, self._settings.datacenter)) as state:
+        with closing(state):
             while (chunk := await self._next_chunk(state, engine)) is not None:
                 size += len(chunk)
                 retained.append(chunk)

@@ -2,8 +2,8 @@
 
 An independent model checks these invariants against the log order and true time:
 
-- A key expires only after its full TTL has passed on the proposing leader's clock, counted from
-  the commit or from that leader's election. A rewritten key does not expire at its old deadline.
+- A key expires only after its full TTL has passed since its client sent it, under any leader and with
+  one wrong wall clock. A rewritten key does not expire at its old deadline.
   After faults stop, every key with a TTL eventually expires.
 - A retried write with an idempotency key is applied once. Each counter value is returned for one
   idempotency key only, and the counter equals the number of those keys.
@@ -16,7 +16,6 @@ from dataclasses import dataclass
 
 from kvnode.errors import KvnodeError
 from kvnode.features import Feature
-from kvnode.raft.types import NodeId
 from kvnode.replica.clocks.key_timers import Timed
 from kvnode.replica.clocks.leader_clock import STEP_MAX_S
 from kvnode.replica.facade import Consistency
@@ -26,7 +25,7 @@ from kvnode.store.commands.kv import KvDelete, KvSet
 from kvnode.store.commands.kv_batch import KeyWrite, KvBatch
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.kv_counter import KvAdd
-from kvnode.store.commands.kv_expiry import KvExpire
+from kvnode.store.commands.kv_expiry import KvCountdowns, KvExpire
 from kvnode.store.commands.sessions import KvPut
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.results import Result, Value
@@ -52,7 +51,7 @@ class _Time:
     index: int
     """Index of the entry that started the TTL."""
     began: float
-    """True time of that commit."""
+    """True time at which the client sent it."""
     ttl_s: float
 
 
@@ -60,13 +59,23 @@ class KvExtensions(Workload):
     """Checks key expiry, idempotent writes and the atomicity of moves."""
 
     name = "beyond consul"
-    commands = (KvPut, KvAdd, KvBatch, KvCopy, KvExpire, Idempotent, ReapIdempotencyKeys)
+    commands = (
+        KvPut,
+        KvAdd,
+        KvBatch,
+        KvCopy,
+        KvExpire,
+        KvCountdowns,
+        Idempotent,
+        ReapIdempotencyKeys,
+    )
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
         self._numbers = 0
         self._times: dict[bytes, _Time] = {}
-        self._leader_since: dict[tuple[NodeId, int], float] = {}
+        self._sent: dict[int, float] = {}
+        """When each write with a TTL was sent, by its unique nanoseconds."""
         self._open: dict[bytes, Idempotent] = {}
         """Increments that the client is still retrying, whether or not they were applied."""
         self._done: dict[bytes, int] = {}
@@ -114,7 +123,10 @@ class KvExtensions(Workload):
     def _write_timed(self, client: Client, node: SimNode) -> None:
         rng = client.rng
         key = b"x/%d" % rng.randrange(TIMED_KEYS)
-        ttl_ns = int(rng.choice((0.3, 1.0, 2.0, 4.0)) * 1e9)
+        ttl_ns = int(rng.choice((0.3, 1.0, 2.0, 4.0, 8.0)) * 1e9) + len(self._sent)
+        self._sent[ttl_ns] = self.bench.now
+        if ttl_ns > 8e9:  # few writes reach this key, so that it outlives leaders
+            key += b"/%d" % rng.randrange(TIMED_KEYS)
         value = rng.choice((b"same", b"other"))
         commands: tuple[Command, ...] = (
             KvPut(key, value, ttl_ns=ttl_ns),
@@ -165,28 +177,17 @@ class KvExtensions(Workload):
 
         timers._expire = watched
 
-    def event(self, node: SimNode, what: str, fields: dict[str, object]) -> None:
-        if what == "became_leader":
-            assert node.replica is not None
-            leader = (node.replica.raft.id, node.replica.raft.term)
-            self._leader_since.setdefault(leader, self.bench.now)
-
     def _check_time(self, node: SimNode, key: bytes, since: int) -> None:
         """Check that the TTL can have elapsed on some clock when a leader proposes an expiry."""
         time = self._times.get(key)
-        assert node.replica is not None
         if time is None or time.index != since:
             return  # The key was rewritten, so the entry will not delete it.
-        raft, bench = node.replica.raft, self.bench
-        elected = self._leader_since.get((raft.id, raft.term), 0.0)
-        began = max(time.began, elected)
+        bench, began = self.bench, time.began
         most = (bench.now - began) * bench.clock_rate_max
         most += bench.steps_since(began) * STEP_MAX_S
         bench.note("key expired")
         if most < time.ttl_s - 1e-6:
-            raise Violation(
-                f"{node.name}, leader since {elected}, deletes {key!r} of {time} at {bench.now}"
-            )
+            raise Violation(f"{node.name} deletes {key!r} of {time} at {bench.now}")
 
     # -- the log ------------------------------------------------------------------------------
 
@@ -198,7 +199,7 @@ class KvExtensions(Workload):
                 assert isinstance(value, int)
                 self._forgotten += value
             case KvPut(key=key, ttl_ns=ttl_ns):
-                self._times[key] = _Time(index, self.bench.now, ttl_ns / 1e9)
+                self._times[key] = _Time(index, self._sent[ttl_ns], ttl_ns / 1e9)
             case KvSet(key=key) | KvDelete(key=key):
                 self._times.pop(key, None)
             case KvExpire(keys):
