@@ -36,6 +36,7 @@ from kvnode.agent.settings import (
 )
 from kvnode.agent.startup.bootstrap import BootstrapDecision, decide_bootstrap
 from kvnode.agent.startup.copy_check import CopyCheck
+from kvnode.agent.startup.copy_marker import check_copy_marker
 from kvnode.agent.startup.file_limit import FileBounds, file_bounds, raise_file_limit
 from kvnode.agent.startup.heal_corruption import heal
 from kvnode.agent.startup.private_node import settle_bind
@@ -197,7 +198,7 @@ class Agent:
             disk, recovered = await self._open_disk(progress)
             copy_check = CopyCheck(
                 self._config,
-                self._process,
+                self._process.fail,
                 self._security,
                 disk.data_dir,
                 recovered,
@@ -267,6 +268,7 @@ class Agent:
         """Open the data directory, and adapt the settings to its node name, volume and members."""
         config, loop, stack = self._config, self._loop, self._stack
         progress(f"opening {config.data_dir}")
+        check_copy_marker(config.data_dir, config.clear_copy_marker)  # first: a copy must not heal
         self._data_dir = data_dir = DataDir.open(config.data_dir, config.node_name)
         stack.callback(data_dir.close)
         config = replace(config, node_name=data_dir.record.name)

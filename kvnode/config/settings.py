@@ -935,6 +935,11 @@ class Config:
         "leader's data. This happens at most once per directory, and stops a running node only if "
         "both copies fit on its volume. If off, such a node does not start.",
     )
+    clear_copy_marker: str = _storage(
+        "",
+        "Delete the file COPY at startup if it has this ID, which the node logs when it exits. Use it only "
+        "after the other process with this node's identity is gone for good. Each rejection has a new ID.",
+    )
     scrub_interval_s: float = _storage(
         60.0,
         "Minimum pause between two background verifications of this node's files; 0 disables them. "

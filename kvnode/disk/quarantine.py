@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
-from kvnode.disk.identity import IDENTITY_NAME, move_data, read_identity
-from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
+from kvnode.disk.identity import IDENTITY_NAME, move_data
+from kvnode.errors import CorruptLog, DiskFailed
 
 MARK_NAME = "DAMAGED"
 MARK_BYTES_MAX = 64 << 10
@@ -95,12 +95,3 @@ def intact_copies(fs: FileSystem, directory: str) -> tuple[str, ...]:
     paths = [f"{directory}/{name}" for name in names if name != TARGET_NAME]
     copies = [path for path in paths if fs.exists(f"{path}/{IDENTITY_NAME}")]
     return tuple(sorted(copies, key=fs.modified_at, reverse=True))
-
-
-def known_cluster(fs: FileSystem, directory: str) -> str:
-    """Return the ID of the directory's cluster, or an empty string if it is unknown or unreadable."""
-    try:
-        identity = read_identity(fs, directory)
-    except KvnodeError:
-        return ""
-    return identity.record.cluster_id if identity is not None else ""

@@ -9,13 +9,14 @@ from unittest import mock
 from kvnode.agent.startup import copy_check
 from kvnode.agent.tasks import takeover
 from kvnode.cli.main import main
+from kvnode.disk.lock import DirectoryLock
 
 _NEVER_S = 3600
 
 PATCHES = {
     "host_local_locks": mock.patch.object(fcntl, "flock", return_value=None),
     "no_periodic_search": mock.patch.object(copy_check, "RETRY_S", _NEVER_S),
-    "endless_takeover_wait": mock.patch.object(copy_check, "TAKEOVER_WAIT_S", _NEVER_S),
+    "no_epoch_check": mock.patch.object(DirectoryLock, "check"),
     "no_epoch_watch": mock.patch.object(takeover, "WATCH_S", _NEVER_S),
 }
 

@@ -6,17 +6,23 @@ Peer secrets stand in for network rules: a node reaches only those that accept i
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import signal
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import pytest
+import yaml
 
-from kvnode.agent.startup.copy_marker import CopyMarker
+from kvnode.agent.startup import copy_marker
+from kvnode.agent.startup.original_search import Original
+from kvnode.errors import CopiedDirectory, DiskFull
 from kvnode.replica.membership.joining.rollback import LATEST_PROCESS
 from tests.support import released
+from tests.support.chaos.machines import ROOT
 from tests.support.mistakes import established
 from tests.support.ports import free_ports
 from tests.support.processes import (
@@ -120,6 +126,10 @@ async def rejection(copy: Node) -> str:
     return event["error"]
 
 
+def marker_id(error: object) -> str:
+    return re.findall(r"in the file COPY, whose ID is (\w+)", str(error))[0]
+
+
 async def check_unharmed(cluster: Cluster, originals: list[Node]) -> None:
     for node in originals:
         await cluster.write(node, "unharmed", node.name)
@@ -170,12 +180,13 @@ async def test_copy_finds_an_original_that_has_moved_and_does_not_replace_it_lat
         assert f"is running at 127.0.0.1:{original.peer_port}" in await rejection(copy)
 
         original.kill()
-        assert "in the file COPY" in await rejection(copy)
+        assert "an earlier start found" in await rejection(copy)
         original.start()
         await check_unharmed(cluster, originals)
 
         original.kill()
         sync_volume(original, copy)
+        (copy.data / "COPY").unlink()
         copy.start()
         await cluster.write(copy, "k", "a current copy replaces its stopped original")
 
@@ -258,7 +269,7 @@ async def test_copy_that_a_member_rejects_as_rolled_back_is_called_a_copy_and_do
         assert not (copy.data / "DAMAGED").exists()
 
         original.kill()
-        assert "in the file COPY" in await rejection(copy)
+        assert "an earlier start found" in await rejection(copy)
         await restart(cluster, original)
         assert original.node_id == copy.node_id
 
@@ -307,57 +318,6 @@ async def test_old_volume_without_a_running_original_is_marked_and_rebuilt(
         await check_rebuilt(cluster, node, old_id)
 
 
-async def test_successor_in_a_shared_directory_serves_although_locks_are_local(
-    tmp_path: Path,
-) -> None:
-    async with running(cluster_nodes(tmp_path, 2)) as cluster:
-        await cluster.ready()
-        member, old = cluster.nodes
-        await cluster.write(member, "k", "v")
-        assert await cluster.get(old, "k")
-        successor = share_volume(cluster, old)
-        successor.start()
-        (event,) = await cluster.until(
-            lambda: successor.events("node_started", "node_cannot_start"), "the check ends"
-        )
-        assert event["event"] == "node_started", event
-        assert await old.exited() == 1
-        assert old.events("node_must_stop")[0]["reason"] == "DirectoryInUse"
-        assert await cluster.get(successor, "k") == "v"
-        await check_unharmed(cluster, [member, successor])
-        assert not (successor.data / "COPY").exists()
-
-
-@pytest.mark.integration
-async def test_successor_that_finds_its_predecessor_only_after_its_start_serves(
-    tmp_path: Path,
-) -> None:
-    """The predecessor has not noticed the takeover yet, as after a pause."""
-    member, old = nodes = cluster_nodes(tmp_path, 2)
-    for node in nodes:
-        set_secrets(node, "a")
-    patch(old, "no_epoch_watch")
-    async with running(nodes) as cluster:
-        await cluster.ready()
-        await cluster.write(member, "k", "v")
-        assert await cluster.get(old, "k")
-        successor = share_volume(cluster, old)
-        set_secrets(successor, "b")
-        successor.start()
-        await cluster.until(lambda: successor.events("node_started"), "silence lets it start")
-        set_secrets(successor, "a")
-        successor.signal(signal.SIGHUP)
-        await cluster.until(
-            lambda: (
-                successor.events("copy_check_restarted", "node_must_stop") or not old.is_running
-            ),
-            "the successor finds its predecessor, unless a write has stopped that",
-        )
-        old.kill()
-        await cluster.write(successor, "after", "1")
-        assert await cluster.get(successor, "k") == "v"
-
-
 @pytest.mark.integration
 async def test_process_that_has_lost_its_directory_does_not_mark_it_as_a_copy(
     tmp_path: Path,
@@ -382,40 +342,6 @@ async def test_process_that_has_lost_its_directory_does_not_mark_it_as_a_copy(
         assert not (node.data / "COPY").exists()
 
 
-async def test_copy_waits_for_its_original_to_stop_only_once_and_only_if_it_is_current(
-    tmp_path: Path,
-) -> None:
-    """Otherwise a restart of the original during the wait would give the copy its seat."""
-    originals = cluster_nodes(tmp_path, 2)
-    async with running(list(originals)) as cluster:
-        await cluster.ready()
-        original = originals[1]
-        (outdated,) = copy_nodes(cluster, original)
-        await cluster.write(original, "k", "v")
-        assert await cluster.get(original, "k")
-        (current,) = copy_nodes(cluster, original)
-        await rejection(current)
-        for copy in (outdated, current):
-            patch(copy, "endless_takeover_wait")
-            assert "is running at" in await rejection(copy)
-        await check_unharmed(cluster, originals)
-
-
-@pytest.mark.integration
-async def test_copy_does_not_wait_for_an_original_that_has_restarted_since(tmp_path: Path) -> None:
-    """The copy has all entries, but the original's process has not started on its directory."""
-    async with running(cluster_nodes(tmp_path)) as cluster:
-        await cluster.ready()
-        original = cluster.others(await cluster.leader())[0]
-        original.kill()
-        identity = (original.data / "identity.json").read_text()
-        await restart(cluster, original)
-        (copy,) = copy_nodes(cluster, original)
-        (copy.data / "identity.json").write_text(identity)
-        patch(copy, "endless_takeover_wait")
-        assert "is running at" in await rejection(copy)
-
-
 @pytest.mark.integration
 async def test_original_returns_after_a_copy_has_taken_its_seat(tmp_path: Path) -> None:
     async with running(cluster_nodes(tmp_path)) as cluster:
@@ -433,7 +359,7 @@ async def test_original_returns_after_a_copy_has_taken_its_seat(tmp_path: Path) 
 
         copy.kill()
         original.flags.append("--heal-corruption")
-        assert "in the file COPY" in await rejection(original), "a clone has the same flags"
+        assert "an earlier start found" in await rejection(original), "a clone has the same flags"
         (original.data / "COPY").unlink()
         original.start()
         await check_rebuilt(cluster, original, copy.node_id)
@@ -463,72 +389,6 @@ async def test_rejected_volume_starts_once_its_marker_is_deleted_or_as_a_new_nod
         assert await cluster.get(clone, "k") == "v"
         assert moved.node_id == old.node_id != clone.node_id
         await check_unharmed(cluster, [member, moved])
-
-
-@pytest.mark.parametrize("takes_addresses", [False, True])
-async def test_rejected_copies_run_once_they_are_isolated(
-    tmp_path: Path, takes_addresses: bool
-) -> None:
-    """The same happens when a whole cluster moves, or is restored from snapshots at its own addresses."""
-    originals = cluster_nodes(tmp_path, 2)
-    async with running(list(originals)) as cluster:
-        await cluster.ready()
-        await cluster.write(originals[0], "k", "copied")
-        copies = copy_nodes(cluster, *originals)
-        await cluster.write(originals[0], "k", "later")
-        assert await cluster.get(originals[1], "k") == "later"
-        await rejection(copies[1])
-        marker = copies[1].data / "COPY"
-        assert marker.exists()
-        for original in originals:
-            original.kill()
-        for copy, original in zip(copies, originals, strict=True):
-            if takes_addresses:
-                copy.peer_port = original.peer_port
-            copy.start()
-            await cluster.until(partial(copy.events, "node_started"), "the copy starts")
-        await cluster.ready()
-        assert await cluster.get(copies[1], "k") == "copied"
-        await cluster.until(lambda: not marker.exists(), "the marker is deleted")
-
-
-async def test_copy_of_a_quiet_cluster_stays_out_until_it_has_the_address_of_its_original(
-    tmp_path: Path,
-) -> None:
-    """At that address, it is like the successor of a force-deleted pod."""
-    async with running(cluster_nodes(tmp_path, 2)) as cluster:
-        await cluster.ready()
-        member, old = cluster.nodes
-        await cluster.write(member, "k", "v")
-        assert await cluster.get(old, "k")
-        (successor,) = copy_nodes(cluster, old)
-        await rejection(successor)
-        assert await cluster.get(member, "k")
-        old.kill()
-        assert "in the file COPY" in await rejection(successor)
-        sync_volume(old, successor)
-        successor.peer_port = old.peer_port
-        successor.start()
-        await cluster.write(successor, "k", "w")
-
-
-@pytest.mark.parametrize(
-    ("original_index", "last_index", "own_address", "member_index", "is_blocked"),
-    [
-        (9, 9, "copy:1", 9, True),
-        (9, 9, "original:1", 9, False),
-        (12, 9, "original:1", 12, True),
-        (12, 9, "copy:1", 10, False),
-        (12, 12, "copy:1", 12, False),
-    ],
-    ids=["quiet", "successor", "same host name", "restored cluster", "synced again"],
-)
-def test_marker_blocks_only_a_copy(
-    original_index: int, last_index: int, own_address: str, member_index: int, is_blocked: bool
-) -> None:
-    marker = CopyMarker(9, "original:1", original_index, ["member:1"])
-    responses = {"member:1": member_index, "sibling:1": 99}
-    assert marker.blocking_address(last_index, own_address, responses) == "member:1" * is_blocked
 
 
 async def test_older_process_does_not_keep_an_admitted_successor_from_restarting(
@@ -562,3 +422,187 @@ async def test_older_process_does_not_keep_an_admitted_successor_from_restarting
         await reload_secrets(old, "b")
         assert await old.exited() == 1
         await check_unharmed(cluster, [successor])
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["stops", "pauses"])
+async def test_copy_that_has_seen_its_original_stays_out_when_that_fails(
+    tmp_path: Path, fault: signal.Signals
+) -> None:
+    """Only the leader and the original have the last write, so the copy and the third node would lose it."""
+    originals = leader, lagging, original = cluster_nodes(tmp_path)
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        await cluster.make_leader(leader)
+        await cluster.write(leader, "k", "copied")
+        assert await cluster.get(original, "k")
+        (copy,) = copy_nodes(cluster, original)
+        copy.start()
+        await cluster.until(lambda: cluster.events("copy_seen"), "the copy sees its original")
+        lagging.kill()
+        await cluster.write(leader, "k", "acknowledged")
+        original.signal(fault)
+        leader.kill()
+        lagging.start()
+        (event,) = await cluster.until(
+            lambda: copy.events("node_started", "node_cannot_start"), "the check ends"
+        )
+        assert event.get("reason") == "CopiedDirectory"
+        original.kill()
+        original.start()
+        await cluster.until(partial(cluster.is_ready, lagging), "the servers have a leader")
+        assert await cluster.get(lagging, "k") == "acknowledged"
+
+
+@pytest.mark.parametrize("takes_address", [False, True])
+async def test_rejected_copy_that_is_restarted_during_an_outage_stays_out(
+    tmp_path: Path, takes_address: bool
+) -> None:
+    originals = leader, lagging, original = cluster_nodes(tmp_path)
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        await cluster.make_leader(leader)
+        await cluster.write(leader, "k", "copied")
+        assert await cluster.get(original, "k")
+        (copy,) = copy_nodes(cluster, original)
+        await rejection(copy)
+        lagging.kill()
+        await cluster.write(leader, "k", "acknowledged")
+        leader.kill()
+        original.kill()
+        if takes_address:
+            copy.peer_port = original.peer_port
+        since = copy.log_end
+        copy.start()
+        (event,) = await cluster.until(
+            lambda: copy.events("node_started", "node_cannot_start", since=since), "the check ends"
+        )
+        assert event.get("reason") == "CopiedDirectory"
+        lagging.start()
+        original.start()
+        await cluster.until(partial(cluster.is_ready, lagging), "the servers have a leader")
+        assert await cluster.get(lagging, "k") == "acknowledged"
+
+
+def delete_marker(node: Node, _marker_id: str) -> None:
+    (node.data / "COPY").unlink()
+
+
+def annotate_pod(node: Node, marker_id: str) -> None:
+    """Set the variable that the chart's pods take from the annotation of the manual's command."""
+    manual = (ROOT / "docs/operations/identity.md").read_text()
+    (annotation,) = re.findall(r"annotate pod \S+ --overwrite (\S+)=ID", manual)
+    manifest = yaml.safe_load((ROOT / "k8s/base/statefulset.yaml").read_text())
+    source = {"fieldRef": {"fieldPath": f"metadata.annotations['{annotation}']"}}
+    variables = manifest["spec"]["template"]["spec"]["containers"][0]["env"]
+    (name,) = [each["name"] for each in variables if each.get("valueFrom") == source]
+    node.environment = node.environment | {name: marker_id}
+
+
+def set_variable(node: Node, marker_id: str) -> None:
+    """Set the variable of the manual's command for Consul's manifest."""
+    manual = (ROOT / "docs/operations/identity.md").read_text()
+    (name,) = re.findall(r"set env statefulset consul (\S+)=ID", manual)
+    node.environment = node.environment | {name: marker_id}
+
+
+@pytest.mark.parametrize("step", [delete_marker, annotate_pod, set_variable])
+async def test_successor_whose_predecessor_still_ran_starts_after_the_step_of_the_operator(
+    tmp_path: Path, step
+) -> None:
+    """The step stays in place afterwards, and must not admit a real copy."""
+    async with running(cluster_nodes(tmp_path, 2)) as cluster:
+        await cluster.ready()
+        member, old = cluster.nodes
+        await cluster.write(member, "k", "v")
+        assert await cluster.get(old, "k")
+        (successor,) = copy_nodes(cluster, old)
+        step(successor, marker_id(await rejection(successor)))
+        error = await rejection(successor)
+        assert "is running at" in error, "the step does not skip the search"
+        old.kill()
+        sync_volume(old, successor)
+        assert marker_id(await rejection(successor)) == marker_id(error)
+        step(successor, marker_id(error))
+        await restart(cluster, successor)
+        assert await cluster.get(successor, "k") == "v"
+        assert successor.node_id == old.node_id
+
+        (copy,) = copy_nodes(cluster, successor)
+        copy.environment = successor.environment
+        assert "is running at" in await rejection(copy)
+        successor.kill()
+        assert "an earlier start found" in await rejection(copy)
+        await restart(cluster, successor)
+        await check_unharmed(cluster, [member, successor])
+
+
+async def test_successor_in_a_shared_directory_is_marked_while_its_predecessor_runs(
+    tmp_path: Path,
+) -> None:
+    """The locks are local to each host, and the predecessor has not noticed the takeover yet."""
+    member, old = nodes = cluster_nodes(tmp_path, 2)
+    patch(old, "no_epoch_watch", "no_epoch_check")
+    async with running(nodes) as cluster:
+        await cluster.ready()
+        await cluster.write(member, "k", "v")
+        assert await cluster.get(old, "k")
+        successor = share_volume(cluster, old)
+        successor.start()
+        assert await successor.exited() == 1
+        (event,) = successor.events("node_cannot_start")
+        old.kill()
+        successor.flags.append(f"--clear-copy-marker={marker_id(event['error'])}")
+        await restart(cluster, successor)
+        assert await cluster.get(successor, "k") == "v"
+        assert successor.events("copy_marker_cleared")
+
+
+@pytest.mark.parametrize("corrupt", ["raft/base", "identity.json"])
+@pytest.mark.parametrize("reaches_original", [True, False])
+async def test_corrupt_copy_does_not_heal_but_its_corrupt_original_does(
+    tmp_path: Path, corrupt: str, reaches_original: bool
+) -> None:
+    *members, original = originals = cluster_nodes(tmp_path, flags=["--heal-corruption"])
+    for member in members:
+        set_secrets(member, "a", "b")
+    set_secrets(original, "a")
+    async with running(list(originals)) as cluster:
+        await cluster.ready()
+        await cluster.make_leader(members[0])
+        await cluster.write(original, "restarted", original.name)
+        (copy,) = copy_nodes(cluster, original)
+        copy.flags = original.flags
+        set_secrets(copy, "a" if reaches_original else "b")
+        (copy.data / corrupt).write_text("corrupt")
+        copy.start()
+        (event, *_) = await cluster.until(
+            lambda: copy.events("damaged_data_set_aside", "node_cannot_start"), "the copy decides"
+        )
+        assert f"is running at 127.0.0.1:{original.peer_port}" in event["error"]
+        assert await copy.exited() == 1
+
+        old_id = original.node_id
+        original.kill()
+        assert "an earlier start found" in await rejection(copy)
+        assert not list(copy.data.glob("set-aside-*"))
+        (original.data / corrupt).write_text("corrupt")
+        original.start()
+        await check_rebuilt(cluster, original, old_id)
+
+
+@pytest.mark.parametrize("content", [b"", b"[", b"\xff"])
+def test_marker_blocks_whatever_it_contains(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "COPY").write_bytes(content)
+    with pytest.raises(CopiedDirectory) as rejected:
+        copy_marker.check_copy_marker(str(tmp_path), "")
+    copy_marker.check_copy_marker(str(tmp_path), marker_id(rejected.value))
+    assert not (tmp_path / "COPY").exists()
+
+
+def test_full_volume_gets_an_empty_marker(tmp_path: Path) -> None:
+    with (
+        mock.patch.object(copy_marker, "write_atomically", side_effect=DiskFull("full")),
+        pytest.raises(CopiedDirectory, match="whose ID is"),
+    ):
+        copy_marker.reject_copy(str(tmp_path), "n", 1, [Original("a:1", 1, 1, "a:1")])
+    assert copy_marker.has_copy_marker(str(tmp_path))

@@ -289,3 +289,10 @@ def test_unusable_directories_are_rejected(tmp_path: Path) -> None:
     if os.geteuid() == 0:
         os.chown(tmp_path / "data" / "identity.json", 12345, -1)
         assert "run this command as that user" in error()
+
+
+def test_recovery_clears_the_marker_of_a_rejected_copy(tmp_path: Path) -> None:
+    data = volume("0.2.0-three", tmp_path)
+    (data / "COPY").write_text("{}")
+    recover(data)
+    assert not (data / "COPY").exists()

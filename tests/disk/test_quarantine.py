@@ -13,7 +13,6 @@ from kvnode.disk.quarantine import (
     TARGET_NAME,
     check_corruption_marker,
     delete_corruption_marker,
-    known_cluster,
     quarantine_corrupt_data,
     write_corruption_marker,
 )
@@ -92,15 +91,6 @@ def test_second_corruption_is_not_quarantined() -> None:
     with pytest.raises(DiskFailed, match="corrupted twice"):
         quarantine_corrupt_data(disk, "/d", "twice")
     assert disk.exists("/d/identity.json")
-
-
-def test_cluster_id_is_unknown_without_a_readable_identity() -> None:
-    disk = filled()
-    assert known_cluster(disk, "/d") == ""
-    disk.overwrite("/d/identity.json", b"{")
-    assert known_cluster(disk, "/d") == ""
-    disk.unlink("/d/identity.json")
-    assert known_cluster(disk, "/d") == ""
 
 
 def test_node_with_quarantined_data_may_not_bootstrap(tmp_path: Path) -> None:

@@ -241,6 +241,11 @@ Environment, mounts and volumes of a node. `extraEnv`, `extraVolumeMounts` and `
   valueFrom:
     fieldRef:
       fieldPath: metadata.namespace
+{{- /* An annotation reaches one crashing pod at its next restart, without a rollout, and is deleted with that pod. */}}
+- name: KVNODE_CLEAR_COPY_MARKER
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.annotations['kvnode/clear-copy-marker']
 {{- if include "kvnode.awaitsRestore" . }}
 - name: KVNODE_AWAIT_RESTORE
   value: "true"

@@ -73,9 +73,10 @@ def advice(error: MustStop, config: Config) -> str:
         case CopiedDirectory():
             return (
                 "if this node is the copy, stop it for good, and see Make a staging copy in "
-                "docs/operations/backup.md. If it is the original, a copy has taken its seat: stop the "
-                f"copy for good, delete the file COPY in {config.data_dir}, and start this node with "
-                f"--heal-corruption. For a node that has moved, see {_IDENTITY_PAGE}"
+                "docs/operations/backup.md. If it is meant to replace the other process, stop that one for "
+                f"good, and delete the file COPY in {config.data_dir}, or pass the file's ID to "
+                "--clear-copy-marker. If it is the original and a copy has taken its seat, do the same, and "
+                f"add --heal-corruption. For these steps, also on Kubernetes, see {_IDENTITY_PAGE}"
             )
         case DirectoryTooNew() | VersionTooOld():
             return (

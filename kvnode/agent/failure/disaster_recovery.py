@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvnode.agent.settings import fit_to_volume
+from kvnode.agent.startup.copy_marker import delete_copy_marker
 from kvnode.config import Config
 from kvnode.disk.files import FileSystem, OsFileSystem
 from kvnode.disk.identity import IDENTITY_NAME, StoredIdentity, read_identity, write_identity
@@ -228,6 +229,9 @@ class Survivor:
             level=max(record.level, store.level()),
             tentative_index=0 if is_forced else store.data_index,
         )
+        delete_copy_marker(
+            self._fs, self._path
+        )  # the new cluster has no other process of this node
         write_identity(self._fs, self._path, StoredIdentity(record, log_made=True, set_aside=False))
         return RecoveredCluster(record.cluster_id, store.data_index, store.count())
 

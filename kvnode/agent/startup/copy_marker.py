@@ -1,83 +1,115 @@
-"""The file ``COPY``, which keeps a rejected copy out of its cluster while the original is down.
+"""The file ``COPY``, which keeps a rejected copy out of its cluster while the original is down (RC-52).
 
-It must not block a volume that rightly replaces the original. These are let through:
-
-- A volume that has changed since, because it was synced again.
-- A volume that lacks none of the original's entries, and starts at the original's address. That is the
-  successor of a force-deleted pod, which was rejected while the old process was still running.
-- A volume that finds only nodes below the original's index. Those are copies too, as after all servers were
-  restored from snapshots. Once they have passed that index, the operator has to delete the file.
+No node starts while the file exists, whatever it contains. A volume cannot show whether it is a copy or the
+rightful successor of the process that it found, so an operator decides, by deleting the file or by passing
+its ID to ``--clear-copy-marker``. Every rejection writes a file with a new ID, so a setting that is left in
+place clears no later marker.
 """
 
 from __future__ import annotations
 
+import hashlib
 import json
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from typing import Final, NamedTuple
+import secrets
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from typing import Final, NamedTuple, NoReturn
 
-from kvnode.disk.atomic_file import read_bounded, write_atomically
-from kvnode.disk.files import OsFileSystem
-from kvnode.errors import KvnodeError
+import structlog
+
+from kvnode.agent.startup.original_search import Original
+from kvnode.disk.atomic_file import write_atomically
+from kvnode.disk.files import FileSystem, OsFileSystem
+from kvnode.errors import CopiedDirectory, DiskFailed
+
+_LOG = structlog.get_logger("kvnode.agent")
 
 MARKER_NAME: Final = "COPY"
 _BYTES_MAX: Final = 1 << 16
+_ID_DIGITS: Final = 12
 
 
-class CopyMarker(NamedTuple):
-    """The state of a volume and of its original when the volume was rejected. The default blocks nothing."""
+class _Marker(NamedTuple):
+    marker_id: str
+    original_address: str
 
-    last_index: int = 0
-    original_address: str = ""
-    original_index: int = 0
-    """The original's applied index."""
-    addresses: Sequence[str] = ()
-    """The addresses of the nodes that reported the original."""
 
-    def applies_to(self, last_index: int) -> bool:
-        """Whether the volume was rejected, and has not been synced since."""
-        return bool(self.addresses) and last_index == self.last_index
+def reject_copy(
+    directory: str, name: str, last_index: int, originals: Sequence[Original]
+) -> NoReturn:
+    """Write the marker, and raise ``CopiedDirectory``. ``last_index`` is 0 if the log is unreadable.
 
-    def blocking_address(
-        self, last_index: int, own_address: str, applied_indexes: Mapping[str, int]
-    ) -> str:
-        """Return an address at which the original's cluster runs, or an empty string if the node may start.
+    The message does not call this volume the copy, because a copy may have displaced its original.
+    """
+    evidence = {
+        "last_index": last_index,
+        "original_address": originals[0].address,
+        "original_index": max(each.applied_index for each in originals),
+        "addresses": sorted({each.reported_at for each in originals}),
+        "nonce": secrets.token_hex(_ID_DIGITS),
+    }
+    files, recorded = OsFileSystem(), "That could not be recorded, so do not restart this node"
+    with suppress(DiskFailed):
+        _write(files, directory, json.dumps(evidence).encode())
+        recorded = _recorded_in(_read(files, directory))
+    raise CopiedDirectory(
+        f"{directory} belongs to the node named {name!r}, which is running at {originals[0].address}. One "
+        f"of the two volumes is probably a copy of the other. {recorded}"
+    )
 
-        ``applied_indexes`` has the nodes with this node's cluster ID that have responded, by address.
-        """
-        is_successor = last_index >= self.original_index and own_address == self.original_address
-        if is_successor or not self.applies_to(last_index):
-            return ""
-        blocking = [
-            at for at in self.addresses if applied_indexes.get(at, -1) >= self.original_index
-        ]
-        return blocking[0] if blocking else ""
 
-    @staticmethod
-    def read(directory: str) -> CopyMarker:
-        """Return the directory's marker, or the default if it is missing or malformed."""
-        try:
-            stored = json.loads(
-                read_bounded(OsFileSystem(), f"{directory}/{MARKER_NAME}", _BYTES_MAX)
-            )
-            return CopyMarker(
-                int(stored["last_index"]),
-                str(stored["original_address"]),
-                int(stored["original_index"]),
-                [str(address) for address in stored["addresses"]],
-            )
-        except (KvnodeError, ValueError, LookupError, TypeError, RecursionError):
-            return CopyMarker()
+def check_copy_marker(directory: str, cleared_id: str) -> None:
+    """Reject a directory that has a marker, unless its ID is ``cleared_id``. Such a marker is deleted.
 
-    def write(self, directory: str) -> None:
-        """Store the marker if the volume allows that. The process exits in any case."""
-        with suppress(KvnodeError):
-            write_atomically(
-                OsFileSystem(), directory, MARKER_NAME, json.dumps(self._asdict()).encode()
-            )
+    Raises:
+        CopiedDirectory: The directory has another marker.
+        DiskFailed: The marker cannot be read or deleted.
+    """
+    if not has_copy_marker(directory):
+        return
+    marker = _read(OsFileSystem(), directory)
+    if marker.marker_id != cleared_id:
+        raise CopiedDirectory(
+            f"an earlier start found the node of {directory} running at {marker.original_address}, so one "
+            f"of the two volumes is probably a copy of the other. {_recorded_in(marker)}"
+        )
+    delete_copy_marker(OsFileSystem(), directory)
+    _LOG.warning("copy_marker_cleared", marker=cleared_id, address=marker.original_address)
 
-    @staticmethod
-    def delete(directory: str) -> None:
-        """Delete the marker if the volume allows that."""
-        with suppress(KvnodeError):
-            OsFileSystem().unlink(f"{directory}/{MARKER_NAME}")
+
+def has_copy_marker(directory: str) -> bool:
+    """Return whether the marker exists. If the directory is unusable, opening it reports the cause."""
+    with suppress(DiskFailed):
+        return OsFileSystem().exists(f"{directory}/{MARKER_NAME}")
+    return False
+
+
+def delete_copy_marker(files: FileSystem, directory: str) -> None:
+    """Delete the marker durably, if there is one."""
+    if files.exists(f"{directory}/{MARKER_NAME}"):
+        files.unlink(f"{directory}/{MARKER_NAME}")
+        files.sync_dir(directory)
+
+
+def _recorded_in(marker: _Marker) -> str:
+    return f"That is recorded in the file {MARKER_NAME}, whose ID is {marker.marker_id}"
+
+
+def _write(files: FileSystem, directory: str, content: bytes) -> None:
+    try:
+        write_atomically(files, directory, MARKER_NAME, content)
+    except DiskFailed:
+        files.create(f"{directory}/{MARKER_NAME}").close()  # an empty file fits on a full volume
+        files.sync_dir(directory)
+
+
+def _read(files: FileSystem, directory: str) -> _Marker:
+    path = f"{directory}/{MARKER_NAME}"
+    with closing(files.open(path)) as file:
+        content = file.pread(_BYTES_MAX, 0)
+    address = "another address"
+    with suppress(ValueError, LookupError, TypeError, RecursionError):
+        address = str(json.loads(content)["original_address"])
+    digest = hashlib.sha256(content or str(files.modified_at(path)).encode()).hexdigest()
+    # The letter keeps YAML and Helm from reading the ID as a number.
+    return _Marker(f"m{digest[:_ID_DIGITS]}", address)

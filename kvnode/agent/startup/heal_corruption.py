@@ -7,6 +7,9 @@ looks for a leader that a quorum confirms in a round that began after this node 
 A claim of leadership is not enough, because a leader steps down only some time after losing its quorum.
 Without a confirmed leader, nothing is changed.
 
+The new member replaces the one that has its name. While a node of that name runs, this directory is a
+corrupt copy of it, so it gets the ``copy_marker`` instead (RC-52).
+
 A node with quarantined data never bootstraps a cluster (``DataDir.may_bootstrap``). If all nodes have
 quarantined their data, they wait instead of starting an empty cluster.
 """
@@ -14,17 +17,24 @@ quarantined their data, they wait instead of starting an empty cluster.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from functools import partial
 
 import structlog
 
+from kvnode.agent.startup.copy_marker import reject_copy
+from kvnode.agent.startup.original_search import Findings, OriginalSearch
 from kvnode.agent.startup.visitor import discovered_addresses, query_all, visitor_transport
+from kvnode.agent.tasks.address_hints import load_hints
 from kvnode.agent.tasks.security import Security
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
-from kvnode.disk.quarantine import check_quarantine_is_free, known_cluster
-from kvnode.errors import CorruptLog, DiskFailed
-from kvnode.ports import Hello
+from kvnode.disk.identity import read_identity
+from kvnode.disk.quarantine import check_quarantine_is_free
+from kvnode.errors import CorruptLog, DiskFailed, KvnodeError
+from kvnode.ports import Hello, IdentityRecord
+from kvnode.raft.types import NodeId
 from kvnode.replica.requests.intake import LEAD
 
 _LOG = structlog.get_logger("kvnode.agent")
@@ -34,11 +44,14 @@ LEADER_WAIT_S = 30.0
 
 
 async def heal(config: Config, error: CorruptLog) -> bool:
-    """Quarantine the corrupt data if that is safe. Otherwise log the reason and return False."""
-    files = OsFileSystem()
+    """Quarantine the corrupt data if that is safe. Otherwise log the reason and return False.
+
+    Raises:
+        CopiedDirectory: A node with this node's name is running.
+    """
     try:
-        check_quarantine_is_free(files, config.data_dir)
-        found = await _confirmed_leader(config, known_cluster(files, config.data_dir))
+        check_quarantine_is_free(OsFileSystem(), config.data_dir)
+        found = await _confirmed_leader(config, _known_identity(config))
         if isinstance(found, str):
             _LOG.error("healing_refused", reason=found)
             return False
@@ -50,15 +63,37 @@ async def heal(config: Config, error: CorruptLog) -> bool:
     return True
 
 
-async def _confirmed_leader(config: Config, cluster_id: str) -> Hello | str:
+def _known_identity(config: Config) -> IdentityRecord:
+    """Return the name under which the node would join, and its stored IDs if they are readable."""
+    record = IdentityRecord(NodeId(""), config.node_name, "", "", 0)
+    with suppress(KvnodeError):
+        if identity := read_identity(OsFileSystem(), config.data_dir):
+            record = record._replace(cluster_id=identity.record.cluster_id)
+            if identity.record.name == config.node_name:
+                record = record._replace(node_id=identity.record.node_id)
+    return record
+
+
+async def _confirmed_leader(config: Config, record: IdentityRecord) -> Hello | str:
     """Find a leader that has a quorum without this node, or return the reason why none was found."""
     loop = asyncio.get_running_loop()
     deadline = loop.time() + LEADER_WAIT_S
     while True:
-        found = await _find_leader(config, cluster_id)
+        found = await _find_leader(config, record.cluster_id)
+        findings = await _search_namesake(config, record)
+        if findings.originals:
+            reject_copy(config.data_dir, record.name, 0, findings.originals)
+        if isinstance(found, Hello) and not findings.is_conclusive:
+            found = "another process with this node's name may be running, but does not respond"
         if isinstance(found, Hello) or loop.time() > deadline:
             return found
         await asyncio.sleep(config.discovery_interval_s)
+
+
+async def _search_namesake(config: Config, record: IdentityRecord) -> Findings:
+    async with visitor_transport(config, Security(config), load_hints(config.data_dir)) as visitor:
+        search = OriginalSearch(visitor, record, by_name=True)
+        return await search.run((), partial(discovered_addresses, config))
 
 
 async def _find_leader(config: Config, cluster_id: str) -> Hello | str:

@@ -19,6 +19,7 @@ class Namesake(NamedTuple):
 
     is_server: bool
     address: str
+    node_id: str = ""
 
 
 NAMESAKE: Final = PeerMethod("namesake", Audience.NEWCOMERS, None, Namesake)
@@ -33,7 +34,11 @@ def serve_namesake(
         done(None, NotLeader(None))
         return
     namesakes = [
-        Namesake(each.node_id not in membership.read_replicas, current_address(node, book, each))
+        Namesake(
+            each.node_id not in membership.read_replicas,
+            current_address(node, book, each),
+            each.node_id,
+        )
         for each in membership.members
         if each.name == sender.name
     ]

@@ -506,7 +506,7 @@ spec:
     metadata:
       annotations:
         contact: platform@example.org
-        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).store-headless.$(POD_NAMESPACE).svc.cluster.test","--join-srv=_raft._tcp.store-headless.$(POD_NAMESPACE).svc.cluster.test","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=9500","--peer-port=9300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=store","--majority-wait-s=30","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"store-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"store-acl"}}},{"name":"CONSUL_HTTP_ADDR","value":"http://localhost:9500"},{"name":"KVNODE_CLUSTER_HOSTS","value":"store.$(POD_NAMESPACE).svc.cluster.test,store-headless.$(POD_NAMESPACE).svc.cluster.test"}],"hasHiddenSettings":false}'
+        kvnode/node: '{"args":["--node-name=$(POD_NAME)","--advertise=$(POD_NAME).store-headless.$(POD_NAMESPACE).svc.cluster.test","--join-srv=_raft._tcp.store-headless.$(POD_NAMESPACE).svc.cluster.test","--data-dir=/data","--bind=0.0.0.0","--client=0.0.0.0","--http-port=9500","--peer-port=9300","--config-file=/etc/kvnode/bootstrap/$(POD_NAME).toml","--kubernetes-statefulset=store","--majority-wait-s=30","--peer-secret-file=/etc/kvnode/peer-secret/secret","--acl-enabled","--acl-default-policy=deny","--acl-protect-sessions"],"env":[{"name":"POD_NAME","value":"store-0"},{"name":"POD_NAMESPACE","value":"default"},{"name":"KVNODE_CLEAR_COPY_MARKER","valueFrom":{"fieldRef":{"fieldPath":"metadata.annotations[''kvnode/clear-copy-marker'']"}}},{"name":"KVNODE_ACL_INITIAL_MANAGEMENT","value":"00000000-0000-4000-8000-000000000001"},{"name":"CONSUL_HTTP_TOKEN","valueFrom":{"secretKeyRef":{"key":"management","name":"store-acl"}}},{"name":"CONSUL_HTTP_ADDR","value":"http://localhost:9500"},{"name":"KVNODE_CLUSTER_HOSTS","value":"store.$(POD_NAMESPACE).svc.cluster.test,store-headless.$(POD_NAMESPACE).svc.cluster.test"}],"hasHiddenSettings":false}'
         kvnode/settings: '{}'
         linkerd.io/inject: disabled
       labels:
@@ -1259,6 +1259,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_CLEAR_COPY_MARKER
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.annotations['kvnode/clear-copy-marker']
         - name: KVNODE_ACL_INITIAL_MANAGEMENT
           valueFrom:
             secretKeyRef:

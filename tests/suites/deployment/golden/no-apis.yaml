@@ -1245,6 +1245,10 @@ spec:
           valueFrom:
             fieldRef:
               fieldPath: metadata.namespace
+        - name: KVNODE_CLEAR_COPY_MARKER
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.annotations['kvnode/clear-copy-marker']
         - name: KVNODE_ACL_INITIAL_MANAGEMENT
           valueFrom:
             secretKeyRef:
