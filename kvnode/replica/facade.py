@@ -18,8 +18,8 @@ from kvnode.ports import Done
 from kvnode.raft.types import Index, NodeId, Role, Term
 from kvnode.replica.application_log import ApplicationLog
 from kvnode.replica.change_signal import ChangeSignal
-from kvnode.replica.clocks.known_time import KnownTime
 from kvnode.replica.isolation import Isolation
+from kvnode.replica.known_time import KnownTime
 from kvnode.replica.locks.turns import LockTurns
 from kvnode.replica.long_reads import LongReads
 from kvnode.replica.member_query import MemberQuery
@@ -256,7 +256,7 @@ class PodValue(NamedTuple):
 
 
 class TimeOfDay(Protocol):
-    """The time of day, checked against the other members' clocks; see ``clocks.wall_clock``."""
+    """The time of day, checked against the other members' clocks; see ``wall_clock``."""
 
     def time(self) -> float:
         """Return the Unix time."""

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from kvnode.features import Feature
-from kvnode.replica.clocks.wall_clock import INTERVAL_S
+from kvnode.replica.wall_clock import INTERVAL_S
 from tests.support.replicas import ME, OTHER
 
 TTL_S, USED_S, SHELVED_S = 1000, 20, 40

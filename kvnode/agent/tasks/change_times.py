@@ -18,9 +18,9 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from kvnode.errors import KvnodeError
-from kvnode.replica.clocks.wall_clock import SKEW_MAX_S
 from kvnode.replica.facade import Consistency, ReplicaFacade
 from kvnode.replica.futures import ChangePoller, wait_for
+from kvnode.replica.wall_clock import SKEW_MAX_S
 
 INTERVAL_S: Final = 1.0
 MARKS_MAX: Final = 10_000

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from kvnode.backup.archive.state import Fields, number
-from kvnode.replica.clocks.known_time import KnownTime
+from kvnode.replica.known_time import KnownTime
 from kvnode.store.commands.restore import countdown_row
 from kvnode.store.encoding.ttls import Countdown, KeyTtl, stamp_time
 from kvnode.store.encoding.validation import INT64_MAX

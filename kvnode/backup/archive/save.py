@@ -22,7 +22,7 @@ from kvnode.backup.archive.state import (
     write_record,
 )
 from kvnode.catalog.prepared_queries import find_all, is_alive
-from kvnode.replica.clocks.known_time import KnownTime
+from kvnode.replica.known_time import KnownTime
 from kvnode.store.encoding.records import (
     DELAYS,
     DELETE,

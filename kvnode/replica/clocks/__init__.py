@@ -14,7 +14,6 @@ steps down.
 - ``cluster_record``: chooses the address and the metadata of the cluster's node.
 - ``probers``: tracks which members run their health checks.
 - ``lock_delays``: every node records when sessions ended, so that no lock-delay is shortened (RC-62).
-- ``wall_clock``, ``known_time``: the time of day. Every node compares it with the voters' (RC-83).
 
 Nothing expires early (RC-61). A new leader restarts the TTLs of sessions and checks, and continues those of
 keys. An expiry that one leader has decided is never forwarded to another.

@@ -15,9 +15,9 @@ from typing import Final, NamedTuple
 
 from kvnode.features import Feature
 from kvnode.replica.clocks.deadlines import Deadlines
-from kvnode.replica.clocks.known_time import KnownTime
 from kvnode.replica.clocks.leader_clock import LeaderClock, Propose
-from kvnode.replica.clocks.wall_clock import SKEW_MAX_S, WallClock
+from kvnode.replica.known_time import KnownTime
+from kvnode.replica.wall_clock import SKEW_MAX_S, WallClock
 from kvnode.store.commands.kv_expiry import KvCountdowns, KvExpire
 from kvnode.store.encoding.ttls import KeyTtl
 from kvnode.store.encoding.validation import INT64_MAX

@@ -13,7 +13,6 @@ from kvnode.catalog.growth import GrowthGuard
 from kvnode.errors import KvnodeError, NotLeader, NotNow, Overloaded
 from kvnode.ports import JOURNAL_CALLS_MAX, Done
 from kvnode.raft.types import Index, NodeId
-from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.codec import MAY_BE_NEW, encode, stamp_prefix
 from kvnode.replica.facade import LINEARIZABLE
 from kvnode.replica.node import NodeContext
@@ -29,6 +28,7 @@ from kvnode.replica.requests.pending import (
 )
 from kvnode.replica.requests.space_gate import SpaceGate
 from kvnode.replica.requests.waves import Wave
+from kvnode.replica.wall_clock import WallClock
 from kvnode.scheduling.budget import WorkQueue
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.base import WRAPPERS, Command, unwrap

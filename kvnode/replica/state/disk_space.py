@@ -9,7 +9,6 @@ from typing import Final
 
 from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
-from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.membership.operation.lag import LagMonitor
 from kvnode.replica.node import NodeContext
 from kvnode.replica.requests.intake import READ_INDEX
@@ -18,6 +17,7 @@ from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.shortage_reports import ShortageReporter, ShortMembers
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.state.snapshot_space import SnapshotSpace
+from kvnode.replica.wall_clock import WallClock
 from kvnode.scheduling.steps import Job
 from kvnode.space.file_merger import FileMerger
 from kvnode.space.low_space import FREE_SPACE, SPACE_LOW, SPACE_LOW_MESSAGE, is_space_low

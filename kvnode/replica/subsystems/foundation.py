@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.long_reads import LongReads
 from kvnode.replica.membership.operation.addresses import AddressBook
 from kvnode.replica.node import NodeContext
@@ -14,6 +13,7 @@ from kvnode.replica.state.fork_check import ForkCheck
 from kvnode.replica.state.restoring import Restorer
 from kvnode.replica.state.snapshot_sender import SnapshotSender
 from kvnode.replica.subsystems.watchers import Watchers
+from kvnode.replica.wall_clock import WallClock
 from kvnode.store.engine import EngineFactory
 
 

@@ -17,12 +17,12 @@ from kvnode.replica.clocks.registrar import Registrar
 from kvnode.replica.clocks.renewals import Renewals
 from kvnode.replica.clocks.sessions import SessionManager
 from kvnode.replica.clocks.unapplied_checks import UnappliedChecks
-from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.node import NodeContext
 from kvnode.replica.probing import Probing
 from kvnode.replica.subsystems.membership import Members
 from kvnode.replica.subsystems.requests import Requests
 from kvnode.replica.subsystems.watchers import Watchers
+from kvnode.replica.wall_clock import WallClock
 from kvnode.store.commands.base import Command
 from kvnode.store.results import Result
 

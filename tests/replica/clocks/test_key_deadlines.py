@@ -6,8 +6,8 @@ import pytest
 
 from kvnode.features import Feature
 from kvnode.replica.clocks.key_timers import GRACE_S, KeyTimers
-from kvnode.replica.clocks.known_time import KnownTime
-from kvnode.replica.clocks.wall_clock import WallClock
+from kvnode.replica.known_time import KnownTime
+from kvnode.replica.wall_clock import WallClock
 from kvnode.store.commands.cluster import RaiseLevel
 from kvnode.store.commands.kv_copy import KvCopy
 from kvnode.store.commands.sessions import KvPut

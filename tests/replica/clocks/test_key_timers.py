@@ -10,7 +10,7 @@ import pytest
 from kvnode.errors import NoLeader
 from kvnode.ports import Done
 from kvnode.replica.clocks.key_timers import EXPIRY_BATCH_MAX, SCAN_BATCH_MAX, KeyTimers
-from kvnode.replica.clocks.known_time import KnownTime
+from kvnode.replica.known_time import KnownTime
 from kvnode.store.changes import TtlChange
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.kv import KvDelete, KvSet

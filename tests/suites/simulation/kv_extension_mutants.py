@@ -6,7 +6,7 @@ from typing import Any
 from unittest import mock
 
 from kvnode.replica.clocks.key_timers import KeyTimers
-from kvnode.replica.clocks.known_time import KnownTime, Span
+from kvnode.replica.known_time import KnownTime, Span
 from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.commands import kv_copy, kv_expiry

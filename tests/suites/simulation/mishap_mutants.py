@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from kvnode.disk.log_format import verify_frames
-from kvnode.replica.clocks.wall_clock import WallClock
 from kvnode.replica.membership.leaving.leave_request import LeaveRequest
 from kvnode.replica.state.purged_entries import EntryEraser
+from kvnode.replica.wall_clock import WallClock
 from tests.suites.simulation.mutant import plant
 from tests.support.planted import rewriting
 

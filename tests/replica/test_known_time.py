@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from kvnode.replica.clocks.known_time import ERROR_MAX_S, SPANS_MAX, KnownTime, RunningTime
+from kvnode.replica.known_time import ERROR_MAX_S, SPANS_MAX, KnownTime, RunningTime
 
 DAY = 86_400
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvnode.replica.clocks.wall_clock import WallClock
+from kvnode.replica.wall_clock import WallClock
 from tests.support.cluster import SimulatedCluster
 from tests.support.machine import EPOCH
 from tests.support.planted import fails_with

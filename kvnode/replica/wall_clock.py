@@ -17,7 +17,7 @@ from kvnode.conditions import Severity, declare
 from kvnode.errors import KvnodeError
 from kvnode.ports import Done, Hello
 from kvnode.raft.types import NodeId
-from kvnode.replica.clocks.known_time import ERROR_MAX_S, KnownTime, RunningTime, Span
+from kvnode.replica.known_time import ERROR_MAX_S, KnownTime, RunningTime, Span
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
 from kvnode.store.encoding.ttls import stamp_time
