@@ -25,7 +25,7 @@ POLL_S: Final = 0.25
 KEY_LISTS_BYTES_MAX: Final = 32 << 20
 """The memory for the keys of all unpinned reads: about 1.4 million UUIDs, or 10 million numbered names."""
 _SHORT_POLLS: Final = 8
-"""A shortage must last for this many polls, because a compaction uses space only briefly."""
+"""A shortage must last for this many polls, because a sweep or a shorter log may end it."""
 _RELEASE_S: Final = 5.0
 """The time that the engine gets to free the rows of a read that has ended."""
 
@@ -83,7 +83,7 @@ class LongReads:
             return
         node.scheduler.call_later(POLL_S, self._poll)
         limits = node.volume.thresholds
-        is_low = node.volume.policy.is_low_for_reads(node.free_bytes)
+        is_low = node.volume.policy.is_low_for_reads(node.settled_bytes)
         self._short_polls = self._short_polls + 1 if is_low else 0
         for tracked in self._reads:
             retained = self._retained_bytes(tracked)
@@ -109,7 +109,7 @@ class LongReads:
     def _must_cancel(self, tracked: _Tracked) -> bool:
         node = self._node
         can_unpin = tracked.read.can_unpin
-        if node.volume.policy.must_cancel_read(node.free_bytes, can_unpin=can_unpin):
+        if node.volume.policy.must_cancel_read(node.settled_bytes, can_unpin=can_unpin):
             return True
         if can_unpin:  # that may free enough
             return False

@@ -87,6 +87,8 @@ class NodeContext:
         """Replaced when this node bootstraps a cluster, so components must not cache it."""
         self.free_bytes = 0
         """The volume's free space. ``DiskSpace`` updates it, ``space_state`` and ``is_volume_full``."""
+        self.settled_bytes = 0
+        """The free space without the temporary files of a running compaction."""
         self.space_state = SpaceState.NORMAL
         """The writes that this node has space for (RC-70)."""
         self.short_voters: list[str] = []
@@ -176,9 +178,12 @@ class NodeContext:
         self.is_cycle_due = False
         return not self.stopped
 
-    def note_space(self, free_bytes: int, state: SpaceState, *, is_full: bool) -> None:
+    def note_space(
+        self, free_bytes: int, settled_bytes: int, state: SpaceState, *, is_full: bool
+    ) -> None:
         """Publish the latest measurement of the volume."""
         self.free_bytes = free_bytes
+        self.settled_bytes = settled_bytes
         self.space_state = state
         self.is_volume_full = is_full
 

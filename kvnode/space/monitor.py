@@ -15,11 +15,13 @@ While writes are rejected, deletes still work, and ``reclaimer`` frees their spa
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 
 from kvnode.errors import KvnodeError
 from kvnode.ports import Scheduler, Timer
 from kvnode.space.policy import SpaceState
+from kvnode.space.reclaimer import RELEASE_S
 from kvnode.space.strain import Strain
 from kvnode.space.volume import Trace, Volume
 
@@ -42,6 +44,7 @@ class DiskSpaceMonitor:
         measured: Callable[[int], None],
         is_reclaiming: Callable[[], bool],
         backlog_bytes: Callable[[], int],
+        is_compacting: Callable[[], bool],
     ) -> None:
         """Create the monitor. Polling begins with ``start``.
 
@@ -52,6 +55,7 @@ class DiskSpaceMonitor:
             measured: Called with the number of free bytes after each check.
             is_reclaiming: Returns whether space is being reclaimed, which may borrow from the reserve.
             backlog_bytes: Returns the space that an overdue compaction needs, which does not count as free.
+            is_compacting: Returns whether a compaction is running, whose temporary space counts as free.
         """
         self._volume = volume
         self._scheduler = scheduler
@@ -60,6 +64,10 @@ class DiskSpaceMonitor:
         self._measured = measured
         self._is_reclaiming = is_reclaiming
         self._backlog_bytes = backlog_bytes
+        self._is_compacting = is_compacting
+        self._compacting_until = -math.inf
+        self.settled = 0
+        """The bytes that will be free once the running compaction has removed its input."""
         self._timer: Timer | None = None
         """The next check, or None while one is running."""
         self._logged = 0
@@ -112,9 +120,18 @@ class DiskSpaceMonitor:
         usable = free - backlog
         self._logged_max = limits.unchecked_log_at(usable)
         self.strain.update(self._scheduler.time(), usable, self._unmeasured)
+        self.settled = self._settled(free, backlog)
         self._unmeasured = 0
-        self._update_state(free, backlog)
+        self._update_state(self.settled, backlog)
         self._measured(free)
+
+    def _settled(self, free: int, backlog: int) -> int:
+        now = self._scheduler.time()
+        if self._is_compacting():
+            self._compacting_until = now + RELEASE_S
+        if backlog or now > self._compacting_until:
+            return free
+        return self._policy.free_after_compaction(free, self.settled, self._unmeasured)
 
     def _update_state(self, free: int, backlog: int) -> None:
         now = self._scheduler.time()

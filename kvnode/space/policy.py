@@ -20,8 +20,8 @@ MiB   Level             State   Behavior
 512   restore_copy      NORMAL  A restore builds no second copy of the keys.
 384   ample             NORMAL  After a shortage, a voter declines leadership for a minute.
 320   give_way          NORMAL  Old copies are deleted, and snapshots for non-voters yield to sweeps.
-320   long_read         NORMAL  Costly long reads are cancelled after two seconds.
 288   upload            NORMAL  Uploads that are spooled to disk are rejected.
+288   long_read         NORMAL  Costly long reads are cancelled after two seconds.
 272   take_over         NORMAL  A voter declines leadership.
 256   reserve           SHORT   A leader transfers leadership, or else rejects writes that add data.
 256   rebuild           SHORT   A corrupt node does not rebuild itself.
@@ -43,8 +43,9 @@ Four cases depend on more than the latest measurement:
 
 1. A sweep, a purge or a long read returns the space that it uses. While it *borrows* from the reserve, the
    node neither starts nor stops rejecting writes.
-2. The *backlog*, which is the space that an overdue compaction needs, does not count as free. Half of the
-   reserve is meant for compactions, so only the backlog beyond that half can cause ``SHORT``.
+2. Half of the reserve is meant for compactions. The space that a running one takes within that half therefore
+   counts as free, for writes and for long reads. The *backlog*, which is the space that an overdue compaction
+   needs, does not count as free, but only the part beyond that half can cause ``SHORT``.
 3. A state ends at a higher level than it begins, so that it does not flap. ``FULL`` ends above
    ``resume_entries``. ``SHORT`` ends above ``resume_writes``, or once the reserve has been free for a second.
 4. A follower that logs more than it can compact (``strain``) acts as in ``FULL``, unless the quorum needs it.
@@ -64,6 +65,8 @@ from kvnode.space.thresholds import Thresholds
 
 _STORED_COPIES: Final = 3
 """During a flush, a write is in the Raft log, in RocksDB's log and in a table."""
+_LASTING_COPIES: Final = 2
+"""After a flush, a write takes space in a table, and in the Raft log or the history."""
 
 
 class SpaceState(Enum):
@@ -120,6 +123,15 @@ class SpacePolicy:
     def may_borrow(self, free: int, backlog: int) -> bool:
         """Whether the reserve is in use, but by no more than a sweep may borrow (case 1)."""
         return not backlog and self._levels.sweep_floor <= free < self._levels.reserve
+
+    def free_after_compaction(self, free: int, before: int, logged: int) -> int:
+        """Estimate the space that remains when the running compaction ends (case 2).
+
+        ``before`` is the previous estimate, and ``logged`` is what the log has received since.
+        """
+        if free < self._levels.strain:
+            return free
+        return min(max(free, before - _LASTING_COPIES * logged), free + self._levels.compaction)
 
     def free_for_writes(self, free: int, backlog: int) -> int:
         """Return the space that is compared with the reserve (case 2)."""

@@ -15,7 +15,7 @@ PAUSE_S: Final = 1.0
 _FUTILE_PAUSE_FACTOR: Final = 10
 _PAUSE_S_MAX: Final = 30.0
 """A sweep that freed little is followed by a pause of a multiple of its duration, up to this limit."""
-_RELEASE_S: Final = 0.5
+RELEASE_S: Final = 0.5
 """The engine deletes replaced files in the background, so their space appears shortly after a sweep."""
 _FOR_PEER_PAUSE_S: Final = 5.0
 """The minimum pause before a sweep that only another member needs."""
@@ -85,7 +85,7 @@ class Reclaimer:
         self._keys_max = max(self._keys_max, usage.keys)
         self._size_min = min(self._size_min, usage.size_bytes)
         self.is_urgent = self._is_urgent(usage, free)
-        if self._position is None and now >= self._ended_at + _RELEASE_S:
+        if self._position is None and now >= self._ended_at + RELEASE_S:
             self.swept_index = self._swept.applied_index
         if self.is_running or now < self._not_before or not may_sweep:
             return

@@ -25,15 +25,12 @@ class Thresholds:
         """Above: a voter that was short of space soon accepts leadership again."""
         self.give_way = reserve * 5 // 4
         """Below: snapshots for non-voters give way to sweeps, and redundant old copies are deleted."""
-        self.long_read = reserve * 5 // 4
-        """Below for two seconds: a client's long read is cancelled if it retains ``long_read_growth``.
-
-        At this level, a ``compaction`` still fits above ``sweep_floor``, so it causes no rejected writes.
-        """
         self.resume_writes = reserve * 5 // 4
         """Above: rejected writes resume immediately. The margin above the reserve prevents flapping."""
         self.upload = reserve * 9 // 8
         """A request body that is spooled to disk must leave this much."""
+        self.long_read = reserve * 9 // 8
+        """Below for two seconds: a client's long read is cancelled if it retains ``long_read_growth``."""
         self.take_over = reserve * 17 // 16
         """Below: a voter declines leadership, because it would soon have to transfer it again."""
         self.reserve = reserve

@@ -263,6 +263,10 @@ class Engine(ReadableEngine, Protocol):
         """Return the temporary space that an overdue compaction needs, or 0 if there is none."""
         ...
 
+    def is_compacting(self) -> bool:
+        """Return whether a compaction is running, which uses temporary space."""
+        ...
+
     def reclaim(self, after: bytes, free: int) -> bytes | None:
         """Free the space of some overwritten and deleted rows, using at most ``free`` bytes meanwhile.
 

@@ -8,6 +8,7 @@ import pytest
 
 from kvnode.disk.long_read import LongRead
 from kvnode.replica.long_reads import LongReads
+from kvnode.space.monitor import DiskSpaceMonitor
 from kvnode.store.commands.kv import KvDeleteTree
 from tests.support.cluster import SimulatedCluster
 from tests.support.planted import fails_with
@@ -68,14 +69,32 @@ def test_brief_shortage_neither_cancels_an_unpinned_read_nor_rejects_writes() ->
     assert reading.read.is_open
 
 
-@pytest.mark.parametrize(("spare", "stays_open"), [(-RESERVE // 32, False), (RESERVE // 32, True)])
-def test_read_is_cancelled_if_a_compaction_would_cause_rejected_writes(spare, stays_open) -> None:
+def compacting(free: int, taken: int) -> Reading:
+    """Return a costly read, and start a long compaction that takes some of the free space."""
     reading = Reading(2 * RESERVE)
     reading.overwrite(20)
-    levels = reading.machine.replica.node.volume.thresholds
-    reading.machine.leave_free(levels.sweep_floor + levels.compaction + spare)
-    reading.cluster.run(10)
-    assert reading.read.is_open == stays_open
+    reading.machine.leave_free(free)
+    reading.cluster.run(1)
+    reading.machine.replica.storage.disk_space.monitor._is_compacting = lambda: True
+    reading.machine.leave_free(free - taken)
+    reading.cluster.run(5)
+    return reading
+
+
+@fails_with(DiskSpaceMonitor._settled, "if self._is_compacting():", "if False:")
+def test_space_of_a_compaction_neither_cancels_a_read_nor_rejects_writes() -> None:
+    reading = compacting(RESERVE * 19 // 16, RESERVE // 2)
+    assert not reading.overwrite(2)
+    assert reading.read.is_open
+
+
+@pytest.mark.parametrize("excess", ["taken", "written"])
+def test_compaction_does_not_hide_a_real_shortage(excess) -> None:
+    reading = compacting(RESERVE * 19 // 16, RESERVE * (3 if excess == "taken" else 1) // 4)
+    if excess == "written":
+        assert not reading.overwrite(10)
+        reading.cluster.run(3)
+    assert not reading.read.is_open
 
 
 def test_nearly_full_node_can_be_backed_up() -> None:

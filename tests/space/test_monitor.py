@@ -39,6 +39,7 @@ class Disk:
             measured=int,
             is_reclaiming=lambda: is_reclaiming,
             backlog_bytes=lambda: backlog,
+            is_compacting=lambda: False,
         )
         monitor.start()
         return monitor

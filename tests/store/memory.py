@@ -164,6 +164,9 @@ class MemoryEngine:
     def backlog_bytes(self) -> int:
         return 0
 
+    def is_compacting(self) -> bool:
+        return False
+
     def reclaim(self, after: bytes, free: int) -> bytes | None:
         """Complete the sweep, because deleted rows take no space."""
         return None

@@ -751,6 +751,12 @@ class RocksEngine:
             return backlog_bytes(self._db, self._file_bytes)
         return 0
 
+    def is_compacting(self) -> bool:
+        """Return whether a compaction is running."""
+        with suppress(DbClosedError):
+            return is_compacting(self._db)
+        return False
+
     def memory(self) -> dict[str, int]:
         """Return the memory use in bytes by kind, or an empty dict if the engine is closed."""
         with suppress(DbClosedError):

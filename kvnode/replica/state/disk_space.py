@@ -92,6 +92,7 @@ class DiskSpace:
             measured=self._measured,
             is_reclaiming=lambda: self._reclaimer.is_running or is_borrowing(),
             backlog_bytes=lambda: node.store.engine.backlog_bytes(),
+            is_compacting=lambda: node.store.engine.is_compacting(),
         )
         node.conditions.watch(_SPACE_SHORT, lambda: self.problem)
 
@@ -138,7 +139,9 @@ class DiskSpace:
         node, monitor = self._node, self.monitor
         if not node.stopped:
             self._review_pause(free)
-        node.note_space(free, monitor.state, is_full=monitor.is_full or self._is_paused)
+        node.note_space(
+            free, monitor.settled, monitor.state, is_full=monitor.is_full or self._is_paused
+        )
         if node.stopped:
             return
         self._on_measured()
