@@ -251,7 +251,8 @@ def _import(n: int, serial: int) -> Request:
 
 def _register_with_agent(n: int, serial: int) -> Request:
     service = {"ID": f"web{n % 2000}", "Name": "web", "Port": 80, "Tags": [f"{serial}-{n}"]}
-    return _put_json("/v1/agent/service/register", service | {"Check": {"TTL": "1h"}})
+    service |= {"Address": "192.0.2.1", "Check": {"TTL": "1h"}}
+    return _put_json("/v1/agent/service/register", service)
 
 
 _POLL_SERVICE = (9, _fixed("GET", "/v1/health/service/big?passing"), "")

@@ -91,3 +91,9 @@ class Feature(Enum):
     """A member reports the clients that lack a permission."""
     KEY_DEADLINES = 8
     """A key's TTL has a countdown, so that it outlasts the leader."""
+    EARLIER_INSTANCES = 8
+    """An instance that may still run stays under another ID when one at another address takes its ID."""
+    REQUIRED_ADDRESS = 8
+    """The cluster's address rejects a service that has a port, but no address."""
+    TOKEN_SECRETS = 8
+    """A token's row holds its secret as well as the hash."""

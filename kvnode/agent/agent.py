@@ -48,7 +48,12 @@ from kvnode.agent.tasks.background import background
 from kvnode.agent.tasks.catalog_counts import CatalogCounter
 from kvnode.agent.tasks.catalog_entry import keep_node_meta
 from kvnode.agent.tasks.change_times import ChangeTimes
-from kvnode.agent.tasks.cluster_address import Handover, report_endless_locks, resolve_hosts
+from kvnode.agent.tasks.cluster_address import (
+    Handover,
+    report_endless_locks,
+    report_missing_addresses,
+    resolve_hosts,
+)
 from kvnode.agent.tasks.configured_services import ConfiguredServices
 from kvnode.agent.tasks.directory_monitor import DirectoryMonitor
 from kvnode.agent.tasks.inherited_acls import InheritedAcls
@@ -509,6 +514,9 @@ class Agent:
             await self._keep_running(handover.run(), "handover")
             locks = report_endless_locks(replica, ownership.findings)
             await self._keep_running(locks, "endless locks")
+            if not config.direct_clients:
+                missing = report_missing_addresses(replica, config.node_name, ownership.findings)
+                await self._keep_running(missing, "missing addresses")
             await self._keep_running(
                 resolve_hosts(ownership.hosts, resolver(config)), "cluster hosts"
             )

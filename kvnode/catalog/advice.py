@@ -15,6 +15,10 @@ _DIRECT_CLIENTS: Final = (
     "(Helm: settings.direct_clients=true)"
 )
 NO_ADDRESS: Final = f"it has no address; {_DIRECT_CLIENTS}"
+ADDRESS_REQUIRED: Final = (
+    "Invalid service address: a service with a Port needs an Address at the cluster's address, or it would "
+    f"be listed at a kvnode server; {_DIRECT_CLIENTS}"
+)
 PROBES_LOCALHOST: Final = "it probes localhost"
 HELD_ELSEWHERE: Final = (
     "this node does not have the ID, but another one does; if the address of this request leads to "
@@ -82,14 +86,29 @@ def held_by_one_server(record: Service | Check, reason: str) -> Finding:
 def without_address(service: Service) -> Finding:
     """Describe a service that is listed at the address of the server that happened to receive it."""
     text = f"the service {SUBJECT} is listed at the address of a server, because {NO_ADDRESS}"
+    if service.port:
+        text += ". Once the upgrade is finalized, such a registration is rejected"
     return _about(service, "no address", text)._replace(subject=quoted(service.name))
+
+
+def more_without_address() -> Finding:
+    """State that the list of ``without_address`` findings is incomplete."""
+    text = "further services have a port but no address; look for an empty Address in /v1/agent/services"
+    return Finding("more without address", text)
+
+
+def rejected_without_address(service: Service) -> Finding:
+    """Describe a rejected registration, because its client may not show the error."""
+    text = f"a registration of the service {SUBJECT} was rejected, because {NO_ADDRESS}"
+    return _about(service, "address required", text)._replace(subject=quoted(service.name))
 
 
 def shared_service_id(service: Service) -> Finding:
     """Describe an ID that instances at several addresses have registered."""
     text = (
-        f"instances at different addresses have registered the service ID {SUBJECT}, and only the latest is "
-        "listed; give each replica its own ID (Spring: spring.cloud.consul.discovery.instance-id)"
+        f"instances at different addresses have registered the service ID {SUBJECT}; an earlier one stays "
+        "listed only if it has a check and connects from its own address; "
+        "give each replica its own ID (Spring: spring.cloud.consul.discovery.instance-id)"
     )
     return _about(service, "shared service ID", text)
 

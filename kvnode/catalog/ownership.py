@@ -194,6 +194,14 @@ def reason_to_stay(service: Service | None, checks: Iterable[Check]) -> str:
     return ""
 
 
+def lacks_address(service: Service, checks: Iterable[Check]) -> bool:
+    """Whether clients would connect to a server instead of a service from the cluster's address.
+
+    A service that probes ``localhost`` does run on the server's host.
+    """
+    return bool(service.port) and reason_to_stay(service, checks) == advice.NO_ADDRESS
+
+
 def placed_on(node: str, command: Register) -> Register:
     """Return an agent's registration for another node."""
     return command._replace(

@@ -7,6 +7,7 @@ from typing import Final
 
 from kvnode.catalog.assignment import is_run
 from kvnode.store.encoding.catalog import (
+    HTTP_STATUS,
     MAINTENANCE,
     PASSING,
     Check,
@@ -14,7 +15,6 @@ from kvnode.store.encoding.catalog import (
     is_membership_check,
 )
 
-_HTTP_STATUS: Final = re.compile(r"HTTP \w+ \S+: ([0-9]{3}) ")
 _NETWORK_FAILURE: Final = re.compile(
     ": (no response|connection refused|connection reset|no route to host|network is unreachable"
     "|certificate verify failed|TLS error|the server does not use TLS)"
@@ -37,7 +37,7 @@ def status_reason(check: Check, *, is_registration: bool = False) -> str:
     if is_passing:
         return f"the {check.type} probe succeeded"
     failure = f"the {check.type} probe failed"
-    if match := _HTTP_STATUS.match(check.output):
+    if match := HTTP_STATUS.match(check.output):
         return f"{failure}: status {match[1]}"
     if match := _NETWORK_FAILURE.search(check.output):
         return f"{failure}: {match[1]}"

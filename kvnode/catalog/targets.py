@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from kvnode.catalog.ownership import Addressee, Scope
 from kvnode.catalog.removals import RecentRemovals
 from kvnode.store.catalog_reads import CatalogReader
-from kvnode.store.commands.shared_ids import renamed_id
+from kvnode.store.commands.shared_ids import earlier_instance, renamed_id
 from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     MEMBER_SERVICE,
@@ -36,17 +36,24 @@ class Target(NamedTuple):
     def in_scope(self, catalog: CatalogReader) -> Service | Check | None:
         """Return the record that the ID names in the request's scope, or None."""
         if self.kind is Service:
-            return self.scope.service(catalog, self.record_id)
+            service = self.scope.service(catalog, self.record_id)
+            return self._senders_service(catalog, service) if self.scope.is_cluster else service
         check = self.scope.check(catalog, self.record_id)
         return self._senders_check(catalog, check) if self.scope.is_cluster else check
 
     def in_cluster(self, catalog: CatalogReader) -> Service | Check | None:
         """Return the cluster's record with the ID, or None."""
         if self.kind is Service:
-            return catalog.service(CLUSTER_NODE, self.record_id)
+            return self._senders_service(catalog, catalog.service(CLUSTER_NODE, self.record_id))
         if is_membership_check(self.record_id):
             return None
         return self._senders_check(catalog, catalog.check(CLUSTER_NODE, self.record_id))
+
+    def _senders_service(self, catalog: CatalogReader, service: Service | None) -> Service | None:
+        """Prefer the sender's own instance, if it was renamed because one elsewhere took its ID."""
+        if service is not None and service.source == self.sender:
+            return service
+        return earlier_instance(catalog, self.record_id, self.sender) or service
 
     def _senders_check(self, catalog: CatalogReader, check: Check | None) -> Check | None:
         """Prefer the sender's own check, if it was renamed because an instance elsewhere took its ID."""

@@ -7,6 +7,8 @@ import pytest
 from kvnode.agent.tasks.cluster_address import LOCK_SCAN_INTERVAL_S
 from kvnode.catalog import advice
 from kvnode.client import KvnodeClient
+from kvnode.feature_levels import LEVEL
+from kvnode.features import Feature
 from tests.support.balanced import ACLS, Balanced, warning_of
 from tests.support.waiting import until
 
@@ -38,6 +40,12 @@ async def replicas(servers):
         servers.client(number % 3, source=address, token=token)
         for number, address in enumerate(ADDRESSES)
     ]
+
+
+@pytest.fixture
+def no_earlier_instances(monkeypatch):
+    """Apply the rules of a cluster whose upgrade is not finalized."""
+    monkeypatch.setattr(Feature.EARLIER_INSTANCES, "level", LEVEL + 1)
 
 
 async def passing(servers):
@@ -92,6 +100,7 @@ async def test_check_still_moves_between_the_services_of_one_node(servers):
 # -- a shared service ID --------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("no_earlier_instances")
 async def test_displaced_replicas_leave_their_successor_alone(servers, replicas):
     for client, address in zip(replicas, ADDRESSES, strict=True):
         response = await client.register(address=address)
@@ -112,6 +121,7 @@ async def test_displaced_replicas_leave_their_successor_alone(servers, replicas)
     assert await passing(servers) == []
 
 
+@pytest.mark.usefixtures("no_earlier_instances")
 async def test_displaced_replica_takes_the_id_back_when_its_successor_expires(servers, replicas):
     beat, check = "agent/check/pass/service:web-1", {"TTL": "5s"}
     for client, address in zip(replicas[:3], ADDRESSES, strict=False):
@@ -134,6 +144,7 @@ async def test_displaced_replica_takes_the_id_back_when_its_successor_expires(se
     ("number", "verb", "output"),
     [(0, "fail", ""), (0, "pass", "x"), (1, "fail", "x")],
 )
+@pytest.mark.usefixtures("no_earlier_instances")
 async def test_only_a_takeover_clears_the_output_of_a_failed_check(number, verb, output):
     async with Balanced() as servers:
         clients = [servers.client(0, source=address) for address in ADDRESSES[:2]]
@@ -151,11 +162,11 @@ async def test_deregistration_that_races_with_the_successor_leaves_it_alone(serv
     assert await passing(servers) == [ADDRESSES[0]]
 
 
-async def test_replica_stays_displaced_until_it_registers_again(servers, replicas):
-    await replicas[0].register(address=ADDRESSES[0])
-    await replicas[1].register(address=ADDRESSES[1])
+async def test_replica_without_a_check_stays_displaced_until_it_registers_again(servers, replicas):
+    await replicas[0].register(address=ADDRESSES[0], Check=None)
+    await replicas[1].register(address=ADDRESSES[1], Check=None)
     await replicas[1].put(DEREGISTER)
-    await replicas[2].register(address=ADDRESSES[2])
+    await replicas[2].register(address=ADDRESSES[2], Check=None)
     await replicas[0].put(DEREGISTER)
     assert await passing(servers) == [ADDRESSES[2]]
     await replicas[0].register(address=ADDRESSES[0])
@@ -179,7 +190,7 @@ async def test_repeated_registration_and_replacing_a_failed_instance_are_not_rep
     before = await replicas[0].get("health/service/web")
     await replicas[1].register(address=ADDRESSES[0])
     assert await replicas[0].get("health/service/web") == before
-    await replicas[0].put("agent/check/fail/service:web-1?note=down")
+    await asyncio.sleep(35)  # the TTL, in virtual time
     await replicas[1].register(address=ADDRESSES[1])
     assert await servers.findings() == []
 
@@ -222,9 +233,34 @@ async def test_direct_client_is_listed_at_its_source_address(servers, replicas):
     ]
 
 
-async def test_missing_address_is_reported_with_the_setting():
+async def test_port_without_an_address_is_rejected_with_the_remedy():
+    async with Balanced(**ACLS) as servers:
+        body = {"Name": "web", "Port": 80}
+        assert await servers.lb(0, token="").status("agent/service/register", body) == 403
+        assert await servers.findings() == []
+        response = await servers.lb(0).request("PUT", "agent/service/register", body)
+        assert (response.status, response.text) == (400, advice.ADDRESS_REQUIRED)
+        assert await servers.lb(0).instances() == []
+        [finding] = await servers.findings()
+        assert '"web" was rejected' in finding
+        assert "direct_clients" in finding
+
+
+async def test_address_is_optional_at_a_node_or_with_a_probe_of_localhost():
     async with Balanced() as servers:
-        assert "direct_clients" in warning_of(await servers.lb(0).register(address=""))
+        assert warning_of(await servers.pod(2).register("own", "")) == ""
+        probe = {"TCP": f"localhost:{servers.port(0)}", "Interval": "1h"}
+        await servers.lb(1).register("local", "", Check=probe)
+        assert await servers.lb(0).instances() == [
+            ("kvnode-1", "local", ""),
+            ("kvnode-2", "own", ""),
+        ]
+        assert await servers.findings() == []
+
+
+async def test_missing_address_without_a_port_is_reported_with_the_setting():
+    async with Balanced() as servers:
+        assert "direct_clients" in warning_of(await servers.lb(0).register(address="", Port=0))
         [finding] = await servers.findings()
         assert "direct_clients" in finding
         assert "direct_clients" in warning_of(await servers.lb(1).put(DEREGISTER))

@@ -136,7 +136,7 @@ async def test_nothing_changes_without_the_setting():
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
-        ({"address": ""}, "no address"),
+        ({"address": "", "Port": 0}, "no address"),
         ({"Check": {"HTTP": "http://LOCALHOST:81/", "Interval": "1h"}}, "localhost"),
         ({"Check": {"TCP": ":81", "Interval": "1h"}}, "localhost"),
         ({"Check": {"GRPC": "[::1]:81/health", "Interval": "1h"}}, "localhost"),

@@ -161,6 +161,10 @@ class Balanced:
     async def _send(self, number, *request):
         return await self._wires[number](*request)
 
+    async def write(self, command):
+        """Commit a command without the HTTP API."""
+        return await wait_for(partial(self.cluster.leader().replica.write, command))
+
     async def kill(self, number):
         await self._stacks[number].aclose()
         self.machines[number].kill()

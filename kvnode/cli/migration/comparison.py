@@ -12,7 +12,11 @@ from kvnode.cli.migration.features import feature_findings
 from kvnode.cli.migration.findings import Level, MigrationFinding, not_compared, problem
 from kvnode.cli.migration.inventory import ConsulInventory, KvnodeInventory
 from kvnode.cli.migration.policies import policy_problems
-from kvnode.cli.migration.services import external_service_findings, service_findings
+from kvnode.cli.migration.services import (
+    address_findings,
+    external_service_findings,
+    service_findings,
+)
 from kvnode.cli.migration.settings import setting_findings
 
 
@@ -74,7 +78,9 @@ def compare_clusters(
             Subject.features: feature_findings(consul),
             Subject.settings: setting_findings(consul, kvnode),
             Subject.policies: map(problem, policy_problems(consul, kvnode)),
-            Subject.services: service_findings(consul, kvnode),
+            Subject.services: chain(
+                service_findings(consul, kvnode), address_findings(consul, kvnode)
+            ),
         }
     if phase is not Phase.services:
         data = DataComparison(consul, kvnode)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from operator import attrgetter
 
+from kvnode.catalog.advice import NO_ADDRESS
 from kvnode.cli.migration.checks import (
     check_findings,
     check_label,
@@ -18,7 +19,7 @@ from kvnode.cli.migration.checks import (
 )
 from kvnode.cli.migration.features import is_in_mesh
 from kvnode.cli.migration.findings import MigrationFinding, difference, not_compared, note, problem
-from kvnode.cli.migration.inventory import InstanceRecords, Inventory
+from kvnode.cli.migration.inventory import InstanceRecords, Inventory, KvnodeInventory
 from kvnode.cli.migration.pairing import pair_up
 from kvnode.cli.migration.records import NODE, SERVICE, Record, compare_records
 from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, PASSING, WARNING
@@ -39,6 +40,28 @@ def service_findings(consul: Inventory, kvnode: Inventory) -> Iterator[Migration
         if "Type" not in check:
             yield not_compared(
                 f"the type of the check {check['CheckID']}", "Consul does not report it"
+            )
+
+
+def address_findings(consul: Inventory, kvnode: KvnodeInventory) -> Iterator[MigrationFinding]:
+    """Name the services that rely on their agent's address, but will register at the cluster's address."""
+    fronts = [each.settings for each in kvnode.members if each.settings.get("cluster_hosts")]
+    if all(settings.get("direct_clients") for settings in fronts):
+        return
+    without_agent = consul.member_nodes() - kvnode.member_nodes()
+    registered = {each.instance for each in kvnode.registrations}
+    for theirs in consul.registrations:
+        service = theirs.service
+        if (
+            theirs.node in without_agent
+            and service.get("Port")
+            and not service.get("Address")
+            and not is_in_mesh(service)
+            and theirs.instance not in registered
+        ):
+            yield problem(
+                f"the service {theirs.instance.service} cannot be registered at the cluster's address, "
+                f"because {NO_ADDRESS}"
             )
 
 

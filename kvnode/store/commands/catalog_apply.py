@@ -162,12 +162,17 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
             if shared_ids.replaces_live_instance(CatalogReader(batch), service):
                 value = SHARED_SERVICE_ID
             service = shared_ids.with_displaced(batch, service)
+            if shared_ids.keeps_instances(batch):
+                service = yield from _claim_service_id(batch, index, service)
+                if shared_ids.has_earlier(batch, service):
+                    value = SHARED_SERVICE_ID
             yield from _clear_inherited_failures(batch, index, service)
         yield from _replace_other_instances(batch, index, service)
         yield from set_service(batch, index, service)
     for position, check in enumerate(command.checks):
         if command.sender and (yield from _claim_check_id(batch, index, check)):
-            value = SHARED_CHECK_ID + position
+            if value != SHARED_SERVICE_ID or not shared_ids.keeps_instances(batch):
+                value = SHARED_CHECK_ID + position
             check = check._replace(shared_id=check.check_id if check.service_id else "")
         yield from set_check(
             batch, index, check, keep_status=command.keep_status, is_registration=True
@@ -179,6 +184,58 @@ def register_in(batch: Batch, index: int, command: Register) -> Steps[Value]:
             if check.is_local and fold(check.check_id) not in kept:
                 yield from remove_check(batch, index, check)
     return value
+
+
+def _claim_service_id(batch: Batch, index: int, service: Service) -> Steps[Service]:
+    """Set aside an instance that may still run, and give the ID back to the client's earlier instance.
+
+    Returns the registration to write.
+    """
+    catalog = CatalogReader(batch)
+    holder = catalog.service(service.node, service.service_id)
+    if holder is not None and holder.address == service.address:
+        return service
+    own = shared_ids.earlier_instance(
+        catalog, service.service_id, service.source or service.address
+    )
+    if own is not None and own.name != service.name:
+        own = None  # the token was not authorized for it
+    if own is not None and not service.source:  # another host updates the instance
+        service = shared_ids.with_displaced(batch, service._replace(source=own.source))
+    if holder is not None and shared_ids.stays_beside(catalog, holder, service):
+        yield from _set_aside(batch, index, holder)
+    elif holder is not None and own is not None:
+        yield from remove_service(batch, index, holder)
+    if own is not None:
+        yield from _bring_back(batch, index, own, service.service_id)
+    return service
+
+
+def _set_aside(batch: Batch, index: int, service: Service) -> Steps[None]:
+    """Rename an instance and its checks, so that the requests of its successor cannot reach them."""
+    for check in (yield from _checks_of(batch, service.node, service.service_id)):
+        if not shared_ids.is_renamed(check):
+            new_id = shared_ids.free_id(CatalogReader(batch), check, service)
+            yield from _rename_check(batch, index, check._replace(shared_id=check.check_id), new_id)
+    new_id = shared_ids.renamed_id(service.service_id, service.source)
+    yield from _rename_service(batch, index, service._replace(displaced=()), new_id)
+
+
+def _bring_back(batch: Batch, index: int, service: Service, service_id: str) -> Steps[None]:
+    """Undo ``_set_aside``, except for the checks whose IDs are taken."""
+    for check in (yield from _checks_of(batch, service.node, service.service_id)):
+        is_free = CatalogReader(batch).check(check.node, check.shared_id) is None
+        if check.shared_id and is_free:
+            yield from _rename_check(batch, index, check, check.shared_id)
+    yield from _rename_service(batch, index, service, service_id)
+
+
+def _rename_service(batch: Batch, index: int, service: Service, new_id: str) -> Steps[None]:
+    yield from set_service(batch, index, service._replace(service_id=new_id), service.create_index)
+    for check in (yield from _checks_of(batch, service.node, service.service_id)):
+        yield from set_check(batch, index, check._replace(service_id=new_id))
+        yield
+    yield from remove_service(batch, index, service)
 
 
 def _clear_inherited_failures(batch: Batch, index: int, service: Service) -> Steps[None]:
@@ -286,7 +343,11 @@ def deregister(batch: Batch, index: int, command: Deregister) -> Steps[Result]:
         if service is None:
             return Result(not _was_handed_over(batch, node, service_id), index)
         if sender in service.displaced:
-            return Result(SHARED_SERVICE_ID, index)
+            # The ID may have been taken while this request was on its way.
+            own = shared_ids.earlier_instance(CatalogReader(batch), service_id, sender)
+            if own is None or own.name != service.name or not shared_ids.keeps_instances(batch):
+                return Result(SHARED_SERVICE_ID, index)
+            service, service_id = own, own.service_id
         shared_ids.retain_displaced(batch, service)
         batch.changes.append(Deregistered(node, service_key(node, service_id)))
         for each in (yield from _checks_of(batch, node, service_id)):
@@ -319,6 +380,37 @@ def _was_handed_over(batch: Batch, node: str, service_id: str) -> bool:
     return service is not None and fold(service.former_node) == fold(node)
 
 
+def ended_by_result(node: str, check_id: str, status: str, source: RowSource) -> list[bytes]:
+    """Return the ``ends_sessions`` of a command that calls ``store_result``."""
+    if status != CRITICAL:
+        return []
+    catalog = CatalogReader(source)
+    check = catalog.check(node, check_id)
+    return [ANY_SESSION if check and _earlier_owner(catalog, check) else fold(node, check_id)]
+
+
+def _earlier_owner(catalog: CatalogReader, check: Check) -> Service | None:
+    service = catalog.service(check.node, check.service_id) if check.node == CLUSTER_NODE else None
+    return service if service is not None and shared_ids.is_earlier(service) else None
+
+
+def store_result(batch: Batch, index: int, check: Check) -> Steps[None]:
+    """Write a check with a new result, and remove its instance if that is an earlier one that has gone.
+
+    ``touches_checks`` need not name the instance's other checks. Those with a TTL have all expired, so no
+    heartbeat can repeat their status.
+    """
+    yield from set_check(batch, index, check)
+    if check.status != CRITICAL or not shared_ids.keeps_instances(batch):
+        return
+    catalog = CatalogReader(batch)
+    service = _earlier_owner(catalog, check)
+    if service is not None and not shared_ids.may_run(catalog, service):
+        reason = f"another instance has its ID, and the check {check.check_id} failed"
+        batch.changes.append(ServiceEvicted(index, service, reason))
+        yield from remove_service(batch, index, service)
+
+
 @applies(
     UpdateCheck,
     13,
@@ -326,7 +418,7 @@ def _was_handed_over(batch: Batch, node: str, service_id: str) -> bool:
     needs_fresh_rows=True,
     checks=lambda update: [update],
     touches_checks=lambda update: [fold(update.node, update.check_id)],
-    ends_sessions=lambda new, _: [fold(new.node, new.check_id)] if new.status == CRITICAL else [],
+    ends_sessions=lambda new, source: ended_by_result(new.node, new.check_id, new.status, source),
 )
 def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result]:
     """Store the result of a local check."""
@@ -334,7 +426,7 @@ def update_check(batch: Batch, index: int, command: UpdateCheck) -> Steps[Result
     if check is None or not check.is_local or check.type != command.type:
         return Result(False, index)
     check = check._replace(status=command.status, output=command.output)
-    yield from set_check(batch, index, check)
+    yield from store_result(batch, index, check)
     return Result(True, index)
 
 

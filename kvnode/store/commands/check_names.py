@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvnode.store.commands.catalog import Deregister, Register
+from kvnode.store.commands.shared_ids import renamed_id
 from kvnode.store.encoding.catalog import Check, fold
 
 ANY_CHECK: Final = b""
@@ -33,11 +34,16 @@ def touched_by_register(command: Register) -> list[bytes]:
     ids = [check.check_id for check in command.checks]
     ids += [check.service_id for check in command.checks if check.service_id]
     if command.service is not None:
-        ids.append(command.service.service_id)
+        service = command.service
+        ids.append(service.service_id)
+        if command.sender:
+            ids.append(renamed_id(service.service_id, service.source or service.address))
     return [fold(each) for each in ids]
 
 
 def touched_by_deregister(command: Deregister) -> list[bytes]:
     """Return the ID of the removed service or check, or ``ANY_CHECK`` for a node."""
     removed = command.service_id or command.check_id
+    if command.sender:
+        return [fold(removed), fold(renamed_id(removed, command.sender))]
     return [fold(removed) if removed else ANY_CHECK]

@@ -10,9 +10,9 @@ from kvnode.scheduling.steps import Steps
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
 from kvnode.store.commands.base import INTERNAL, applies
-from kvnode.store.commands.catalog_apply import set_check
+from kvnode.store.commands.catalog_apply import ended_by_result, store_result
 from kvnode.store.commands.cluster_node import read_probers
-from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, fold
+from kvnode.store.encoding.catalog import CLUSTER_NODE, fold
 from kvnode.store.encoding.validation import NonEmptyName, Signed
 from kvnode.store.results import Result
 
@@ -39,8 +39,8 @@ class ReportProbe(NamedTuple):
     17,
     INTERNAL,
     touches_checks=lambda new: [fold(CLUSTER_NODE, new.check_id)],
-    ends_sessions=lambda new, _: (
-        [fold(CLUSTER_NODE, new.check_id)] if new.status == CRITICAL else []
+    ends_sessions=lambda new, source: ended_by_result(
+        CLUSTER_NODE, new.check_id, new.status, source
     ),
 )
 def report_probe(batch: Batch, index: int, command: ReportProbe) -> Steps[Result]:
@@ -50,5 +50,6 @@ def report_probe(batch: Batch, index: int, command: ReportProbe) -> Steps[Result
         return Result(False, index)
     if command.prober not in read_probers(batch.get):
         return Result(False, index)
-    yield from set_check(batch, index, check._replace(status=command.status, output=command.output))
+    check = check._replace(status=command.status, output=command.output)
+    yield from store_result(batch, index, check)
     return Result(True, index)

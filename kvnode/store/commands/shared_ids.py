@@ -2,6 +2,10 @@
 
 With an agent of its own, each of them would have its own record. Here an ID names the latest registration,
 and these rules keep the earlier ones from harming it, or from being harmed by it.
+
+An *earlier instance* has lost its ID, and stays under ``renamed_id``, where its client's requests find it.
+The servers cannot tell a second replica from one that has moved, so its checks decide: it stays while it
+``may_run``. Any other instance is replaced, and only its address is retained (``Service.displaced``).
 """
 
 from __future__ import annotations
@@ -10,11 +14,22 @@ from contextlib import closing
 from hashlib import blake2b
 from typing import Final
 
+from kvnode.features import Feature
 from kvnode.store.batch import Batch
 from kvnode.store.catalog_reads import CatalogReader
+from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.cluster_node import read_items, write_items
-from kvnode.store.encoding.catalog import CLUSTER_NODE, CRITICAL, Check, Service, decode_check, fold
-from kvnode.store.encoding.records import BOUND, CHECKS, PARAMETERS, key_range
+from kvnode.store.encoding.catalog import (
+    CLUSTER_NODE,
+    CRITICAL,
+    HTTP_STATUS,
+    Check,
+    Service,
+    decode_check,
+    fold,
+    is_expired,
+)
+from kvnode.store.encoding.records import BOUND, CHECKS, PARAMETERS, SERVICES, key_range
 from kvnode.store.engine import RowSource
 
 # Changing either limit would make replicas diverge.
@@ -43,6 +58,64 @@ def replaces_live_instance(catalog: CatalogReader, service: Service) -> bool:
     if former is None or (former.address, former.port) == (service.address, service.port):
         return False
     return not failed_checks(catalog, former)
+
+
+def keeps_instances(source: RowSource) -> bool:
+    """Whether the feature level allows earlier instances."""
+    return read_level(source.get) >= Feature.EARLIER_INSTANCES.level
+
+
+def is_earlier(service: Service) -> bool:
+    """Whether an instance has lost its ID to one at another address."""
+    return bool(service.source) and service.service_id.endswith(renamed_id("", service.source))
+
+
+def earlier_instance(catalog: CatalogReader, service_id: str, address: str) -> Service | None:
+    """Return the instance at an address that has lost an ID, or None."""
+    service = catalog.service(CLUSTER_NODE, renamed_id(service_id, address))
+    return service if service is not None and service.source == address else None
+
+
+def has_earlier(source: RowSource, service: Service) -> bool:
+    """Whether another instance has lost this one's ID."""
+    return _has_rows(source, SERVICES, fold(service.node, service.service_id + _RENAMED))
+
+
+def stays_beside(catalog: CatalogReader, holder: Service, successor: Service) -> bool:
+    """Whether an instance becomes an earlier one when ``successor`` takes its ID."""
+    return (
+        holder.name == successor.name
+        and successor.source not in ("", holder.source)
+        and may_run(catalog, holder)
+        and catalog.service(holder.node, renamed_id(holder.service_id, holder.source)) is None
+    )
+
+
+def may_run(catalog: CatalogReader, service: Service) -> bool:
+    """Whether an instance has a check that would notice its exit, and has not noticed it yet."""
+    checks = catalog.checks_of(service.node, service.service_id) if service.source else []
+    return any(_watches(check, service.source) and not _is_unanswered(check) for check in checks)
+
+
+def _watches(check: Check, address: str) -> bool:
+    """Whether a check fails once nothing runs at an address. A name may lead to the successor instead."""
+    definition = check.definition
+    target = definition.http or definition.tcp or definition.grpc or definition.h2ping
+    host = target.split("://", 1)[-1].partition("/")[0] + ":"
+    is_probed = host.startswith((f"{address}:", f"[{address}]:"))
+    return check.is_local and (is_probed or definition.ttl_ns > 0)
+
+
+def _is_unanswered(check: Check) -> bool:
+    """Whether a check has failed without a sign of life.
+
+    Replicas often report a failure together, such as that of their database, and recover without registering
+    again.
+    """
+    if check.definition.ttl_ns:
+        return is_expired(check)
+    has_responded = HTTP_STATUS.match(check.output) or check.output.endswith("NOT_SERVING")
+    return not is_alive(check) and not has_responded
 
 
 def with_displaced(batch: Batch, service: Service) -> Service:
@@ -83,9 +156,14 @@ def _digest(service: Service) -> bytes:
     return blake2b(fold(service.name, service.service_id), digest_size=16).digest()
 
 
-def renamed_id(check_id: str, owner: str) -> str:
-    """Return the ID under which an instance keeps a check whose ID another one has taken."""
-    return f"{check_id}{_RENAMED}{owner})"
+def renamed_id(record_id: str, owner: str) -> str:
+    """Return the ID under which an instance or its check stays after another one has taken its ID."""
+    return f"{record_id}{_RENAMED}{owner})"
+
+
+def is_renamed(check: Check) -> bool:
+    """Whether a check has lost the ID under which it was registered."""
+    return bool(check.shared_id) and fold(check.shared_id) != fold(check.check_id)
 
 
 def free_id(catalog: CatalogReader, check: Check, service: Service) -> str:

@@ -8,6 +8,7 @@ which Consul lists them. A record is its mark, a version and the fields in a sel
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 from struct import Struct
@@ -52,6 +53,8 @@ MAINTENANCE: Final = "maintenance"
 """The type of the critical check that exists during maintenance mode."""
 TTL_EXPIRED: Final = "TTL expired"
 """The start of the output of a check whose TTL has passed."""
+HTTP_STATUS: Final = re.compile(r"HTTP \w+ \S+: ([0-9]{3}) ")
+"""The start of the output of an HTTP probe that got a response. Applying an entry depends on it."""
 
 VERSION: Final = 1
 

@@ -22,6 +22,7 @@ from kvnode.http.routes.services import agent_lists
 from kvnode.http.routes.services.agent_lists import AgentQuery
 from kvnode.http.routes.services.agent_requests import (
     AgentRequests,
+    id_for,
     id_in_path,
     with_warning,
 )
@@ -115,17 +116,28 @@ class AgentReadRoutes:
         if client_hash:
 
             def has_changed(store: ReadableStore, _: object) -> bool:
-                return agent_lists.hash_differs(query, client_hash, store.catalog())
+                own = self._for_sender(request, query, store)
+                return agent_lists.hash_differs(own, client_hash, store.catalog())
 
             watch = WatchCondition(CATALOG_WATCHES, b"", True, has_changed, recheck=True)
         return self._agent.read(
             request, partial(self._explained, agent_lists.service, request, query), watch
         )
 
+    def _for_sender(self, request: Request, query: AgentQuery, store: ReadableStore) -> AgentQuery:
+        """Direct a query for an ID at the sender's own instance, if another one has taken that ID."""
+        target = self._agent.target(request, Service, query.name)
+        service = target.in_scope(store.catalog())
+        if isinstance(service, Service):
+            return query._replace(name=id_for(target, service))
+        return query
+
     def _explained(
         self, document: DocumentBuilder, request: Request, query: AgentQuery, store: ReadableStore
     ) -> Response | Listing:
         """Build a document, with a warning if its service is held outside the request's scope."""
+        if document is not agent_lists.health_of_name:
+            query = self._for_sender(request, query, store)
         try:
             response = document(query, store.catalog())
         except ApiError as error:

@@ -24,7 +24,13 @@ from kvnode.store.commands.cluster_node import read_front_nodes
 from kvnode.store.commands.handover import TakeBack
 from kvnode.store.commands.permissions import read_permission
 from kvnode.store.commands.sessions import SessionCreate
-from kvnode.store.commands.shared_ids import failed_checks, has_renamed
+from kvnode.store.commands.shared_ids import (
+    failed_checks,
+    has_renamed,
+    is_earlier,
+    keeps_instances,
+    may_run,
+)
 from kvnode.store.encoding.catalog import CLUSTER_NODE, Check, Service, fold
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result, Value
@@ -227,11 +233,11 @@ class AgentRequests:
             node = CLUSTER_NODE if target.scope.is_cluster else target.scope.node
             warning = self.explain_miss(change.request, target, store)
             return self.write(change.command_for(node, target.record_id), change.respond, warning)
-        record_id = record.check_id if isinstance(record, Check) else target.record_id
+        record_id = record.check_id if isinstance(record, Check) else id_for(target, record)
         command = change.command_for(record.node, record_id)
         if successor := self.successor(target, record):
             self._authorize(command, store)
-            if isinstance(command, UpdateCheck) and failed_checks(catalog, successor):
+            if isinstance(command, UpdateCheck) and self._may_register_again(successor):
                 return change.respond(False)  # clients register again if their check is unknown
             return self.ignore_displaced(successor)
         if isinstance(record, Check) and target.is_ambiguous(catalog, record):
@@ -241,6 +247,12 @@ class AgentRequests:
             if has_renamed(self._replica.store.engine, record):
                 warning = self.report(advice.shared_check_id(record))
         return self.write(command, change.respond, warning)
+
+    def _may_register_again(self, successor: Service) -> bool:
+        """Whether a displaced client can take its ID back without removing a live instance."""
+        store = self._replica.store
+        would_stay = keeps_instances(store.engine) and may_run(store.catalog(), successor)
+        return would_stay or bool(failed_checks(store.catalog(), successor))
 
     def _authorize(self, command: Command, store: ReadableStore) -> None:
         permissions = DECLARATIONS[type(command)].permissions
@@ -265,7 +277,12 @@ def _address_of(request: Request) -> str:
 
 
 def _is_shared(record: Service | Check) -> bool:
-    return isinstance(record, Check) and bool(record.shared_id)
+    return bool(record.shared_id) if isinstance(record, Check) else is_earlier(record)
+
+
+def id_for(target: Target, service: Service) -> str:
+    """Return the stored ID of an earlier instance, and otherwise the ID as the client has spelled it."""
+    return service.service_id if is_earlier(service) else target.record_id
 
 
 def confirmed(options: QueryOptions, respond: Callable[[ReadableStore], Outcome]) -> Read:

@@ -22,11 +22,12 @@ from kvnode.acl.rules import Access
 from kvnode.catalog import advice
 from kvnode.catalog import definitions as bodies
 from kvnode.catalog.local_health import LocalHealth
-from kvnode.catalog.ownership import Addressee, placed_on, reason_to_stay
+from kvnode.catalog.ownership import Addressee, lacks_address, placed_on, reason_to_stay
 from kvnode.catalog.remote_checks import RemoteChecks
 from kvnode.catalog.targets import Target
 from kvnode.catalog.validation import NODE_MAINTENANCE, SERVICE_MAINTENANCE
 from kvnode.feature_levels import LEVEL
+from kvnode.features import Feature
 from kvnode.gocompat.go_text import FALSE, TRUE, quote
 from kvnode.http.context import HttpSettings
 from kvnode.http.errors import error_response
@@ -44,6 +45,7 @@ from kvnode.http.routes.services.agent_requests import (
     RecordChange,
     check_names,
     confirmed,
+    id_for,
     id_in_path,
     with_warning,
 )
@@ -171,7 +173,7 @@ class RegistrationRoutes:
         warning = advice.KEPT_IN_CLUSTER if is_visible else ""
         return self._agent.write(command, lambda _value: _TRUE, warning)
 
-    def register_service(self, request: Request) -> Write:
+    def register_service(self, request: Request) -> Write | Read:
         """Register a service with its checks, on this node or for the cluster."""
         replace = _REPLACE.text(request.options)
         replaces = replace is not None and (replace in TRUE or not replace)
@@ -182,6 +184,9 @@ class RegistrationRoutes:
         service = command.service
         assert service is not None
         if scope.is_cluster:
+            if not self._direct_clients and lacks_address(service, command.checks):
+                plan = partial(self._register_without_address, request, command, service)
+                return confirmed(request.options, plan)
             return self._register_for_cluster(request, command, service)
         if scope.addressee is Addressee.NODE:
             self._agent.ownership.keep(service.service_id)
@@ -203,6 +208,16 @@ class RegistrationRoutes:
     def _placed(self, request: Request, node: str, command: Register) -> Register:
         """Move a registration to a node. The cluster's checks also run on other hosts than the caller's."""
         return self._restricted(request, placed_on(node, command))
+
+    def _register_without_address(
+        self, request: Request, command: Register, service: Service, store: ReadableStore
+    ) -> Write:
+        """Reject a service that would be listed at this server, unless an upgrade is still pending."""
+        if self._replica.store.level() < Feature.REQUIRED_ADDRESS.level:
+            return self._register_for_cluster(request, command, service)
+        require_permissions(store, [Permission("service", Access.WRITE, service.name.encode())])
+        self._agent.report(advice.rejected_without_address(service))
+        raise ApiError(400, advice.ADDRESS_REQUIRED)
 
     def _register_for_cluster(self, request: Request, command: Register, service: Service) -> Write:
         sender = self._agent.sender(request)
@@ -270,14 +285,12 @@ class RegistrationRoutes:
                 return self._shared_check(check.check_id, service)
             return with_warning(DONE, warning)
 
+        def command_for(node: str, service_id: str) -> Register:
+            checks = (check._replace(service_id=service_id),)
+            return self._placed(request, node, command._replace(checks=checks))
+
         return self._agent.apply(
-            RecordChange(
-                request,
-                target,
-                lambda node, _: self._placed(request, node, command),
-                respond,
-                may_fall_back=False,
-            )
+            RecordChange(request, target, command_for, respond, may_fall_back=False)
         )
 
     def _register_cluster_check(self, command: Register, _store: ReadableStore) -> Write:
@@ -401,29 +414,32 @@ class RegistrationRoutes:
         if enable not in TRUE | FALSE:
             raise ApiError(400, f"Invalid value for enable: {quote(enable)}")
         target = "service" if service_id else "node"
-        check = Check(
-            self._node,
-            SERVICE_MAINTENANCE + service_id if service_id else NODE_MAINTENANCE,
-            f"{target.capitalize()} Maintenance Mode",
-            CRITICAL,
-            _REASON.text(options) or _NO_REASON.format(target),
-            service_id=service_id,
-            type=MAINTENANCE,
-            is_local=True,
-        )
 
-        def command_for(node: str) -> Command:
+        def check_for(node: str, stored_id: str) -> Check:
+            return Check(
+                node,
+                SERVICE_MAINTENANCE + stored_id if stored_id else NODE_MAINTENANCE,
+                f"{target.capitalize()} Maintenance Mode",
+                CRITICAL,
+                _REASON.text(options) or _NO_REASON.format(target),
+                service_id=stored_id,
+                type=MAINTENANCE,
+                is_local=True,
+            )
+
+        def command_for(check: Check) -> Command:
             if enable in TRUE:
-                return Register(node, checks=(check._replace(node=node),))
-            return Deregister(node, check_id=check.check_id)
+                return Register(check.node, checks=(check,))
+            return Deregister(check.node, check_id=check.check_id)
 
-        check_names(command_for(self._node))
+        check_names(command_for(check_for(self._node, service_id)))
 
-        def switch(node: str, warning: str = "") -> Response | Write:
+        def switch(node: str, stored_id: str = "", warning: str = "") -> Response | Write:
+            check = check_for(node, stored_id)
             is_enabled = self._replica.store.catalog().check(node, check.check_id) is not None
             if is_enabled == (enable in TRUE):
                 return with_warning(DONE, warning)
-            return self._agent.write(command_for(node), warning=warning)
+            return self._agent.write(command_for(check), warning=warning)
 
         if not service_id:  # the route requires write access
             return self._agent.read(request, lambda _store: switch(self._node))
@@ -432,12 +448,12 @@ class RegistrationRoutes:
     def _maintain_service(
         self,
         request: Request,
-        switch: Callable[[str, str], Outcome],
+        switch: Callable[[str, str, str], Outcome],
         store: ReadableStore,
         *,
         is_current: bool = False,
     ) -> Outcome:
-        """Call ``switch`` with the node of the service in the path, and with a warning."""
+        """Call ``switch`` with the node and the ID of the service in the path, and with a warning."""
         target = self._agent.target(request, Service, id_in_path(request))
         service = target.in_scope(unfiltered_catalog(store))
         warning = ""
@@ -447,14 +463,14 @@ class RegistrationRoutes:
                 return confirmed(request.options, again)
             service = self._agent.fallback(target)
             warning = advice.APPLIED_TO_CLUSTER
-        if service is None:
+        if not isinstance(service, Service):
             error = ApiError(404, f"No service registered with ID {quote(target.record_id)}")
             warning = self._agent.explain_miss(request, target, store)
             return with_warning(error_response(error, v1=True, write=False), warning)
         require_permissions(store, [Permission("service", Access.WRITE, service.name.encode())])
         if successor := self._agent.successor(target, service):
             return self._agent.ignore_displaced(successor)
-        return switch(service.node, warning)
+        return switch(service.node, id_for(target, service), warning)
 
 
 @lru_cache(maxsize=1024)

@@ -21,6 +21,7 @@ from kvnode.store.encoding.catalog import (
     MEMBER_CHECK,
     PASSING,
     Check,
+    CheckDefinition,
     Service,
     checks_of,
 )
@@ -32,6 +33,8 @@ from tests.support.raft.checkers import Violation
 
 NAME = "shared"
 IDS = ("shared-0", "shared-1", "shared-2")
+_ENDLESS = CheckDefinition(ttl_ns=10**18)
+"""With such a check, an instance stays when another one takes its ID."""
 
 
 class Handovers(Workload):
@@ -46,8 +49,8 @@ class Handovers(Workload):
         self._numbers = 0
         self._state: tuple[set[str], set[tuple[str, str]]] = (set(), set())
         """The live sessions of this workload, and the ID and address of each instance."""
-        self._checked: set[str] = set()
-        """The IDs of the cluster's instances that have a check."""
+        self._checked: set[tuple[str, str]] = set()
+        """The registered ID and the address of the cluster's instances that have a check."""
         self._displaced: set[tuple[str, str]] = set()
         """Each ID of the cluster with the addresses that it has displaced."""
 
@@ -73,6 +76,7 @@ class Handovers(Workload):
                     "",
                     PASSING,
                     service_id=rng.choice((service_id, service_id, "")),
+                    definition=CheckDefinition() if service_id == IDS[0] else _ENDLESS,
                     is_local=True,
                 )
                 command = Register(target, service=service, checks=(check,), sender=sender)
@@ -131,13 +135,15 @@ class Handovers(Workload):
 
     def _check_shared_ids(self, index: int, command: Command) -> None:
         catalog = self.bench.oracle.catalog()
-        services = list(filter(None, [catalog.service(CLUSTER_NODE, each) for each in IDS]))
+        services = list(filter(None, catalog.each_service_named(CLUSTER_NODE, NAME)))
+        instances = {(one.service_id.partition(" ")[0], one.address): one for one in services}
         checked = {
-            one.service_id for one in services if catalog.checks_of(one.node, one.service_id)
+            key for key, one in instances.items() if catalog.checks_of(one.node, one.service_id)
         }
+        lost = (self._checked & instances.keys()) - checked
         displaced = {(one.service_id, address) for one in services for address in one.displaced}
-        if isinstance(command, Register) and command.sender and self._checked - checked:
-            raise Violation(f"{index}: {command} took the check of {self._checked - checked}")
+        if isinstance(command, Register) and command.sender and lost:
+            raise Violation(f"{index}: {command} took the check of {lost}")
         if (
             isinstance(command, Deregister)
             and (command.service_id, command.sender) in self._displaced - displaced

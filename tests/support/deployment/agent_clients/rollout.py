@@ -75,10 +75,10 @@ def check_rolling_update(application: Application, *, is_direct: bool) -> None:
     rejected = [line for line in lines if line != "round"]
     if is_direct:
         assert addresses("no-address") == addresses("no-address?passing") == expected
-        (survivor,) = addresses("shared-id?passing")
-        assert survivor in expected
+        assert addresses("shared-id") == addresses("shared-id?passing") == expected
         assert rejected == []
     else:
+        assert addresses("no-address") == []
         await_finding(application, "direct_clients")
         assert all("no-address" in line or "shared-id" in line for line in rejected), rejected
     print(application.status())
