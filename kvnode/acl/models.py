@@ -8,6 +8,7 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvnode.errors import CorruptLog
+from kvnode.features import Feature
 from kvnode.store.commands.acl import AclPut, AclRow
 
 D = TypeVar("D", "Token", "Policy", "Template", "Role", "AuthMethod", "BindingRule")
@@ -17,7 +18,7 @@ ANONYMOUS: Final = "anonymous"
 RESERVED: Final = "00000000-0000-0000-0000-0000000000"
 """Clients may not choose IDs with this prefix."""
 HIDDEN: Final = "<hidden>"
-"""Returned in place of a secret, because only the secret's hash is stored."""
+"""Returned in place of a secret, if the caller may not read it or only its hash is stored."""
 
 
 class Policy(NamedTuple):
@@ -100,6 +101,12 @@ class Token(NamedTuple):
     person: Person | None = None
     claims: str = ""
     """The mapped claims of a person's login, in JSON. They explain the token and grant nothing."""
+    secret_id: str = ""
+    """The secret itself, or empty if only its hash is known."""
+
+    def __repr__(self) -> str:
+        """Omit the secret, so that no message or traceback can contain it."""
+        return f"Token({public_id_of(self)!r}, {self.description!r})"
 
     def has_expired(self, now: datetime) -> bool:
         """Whether the token has expired at ``now``."""
@@ -223,6 +230,15 @@ def put(value: Document) -> AclPut:
     return AclPut(KINDS[type(value)], value.row_id, to_document(value))
 
 
-def token_rows(token: Token) -> list[AclPut]:
-    """Return the writes that store a token and the index row for its secret."""
-    return [put(token), AclPut(SECRET, token.secret, token.row_id.encode())]
+def as_stored(token: Token, level: int) -> Token:
+    """Return a token as a cluster at a feature level stores it.
+
+    A person's secret is never stored. Whoever read it could write under that person's name.
+    """
+    is_kept = level >= Feature.TOKEN_SECRETS.level and token.person is None
+    return token if is_kept else token._replace(secret_id="")
+
+
+def token_rows(token: Token, level: int) -> list[AclPut]:
+    """Return the writes that store a token and the index row for its secret, at a feature level."""
+    return [put(as_stored(token, level)), AclPut(SECRET, token.secret, token.row_id.encode())]

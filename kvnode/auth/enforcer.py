@@ -131,6 +131,7 @@ class AccessControl:
         self.agent_tokens = AgentTokens(settings)
         management = settings.acl_initial_management
         self._management = hashed(management) if management else ""
+        self._built_in_secrets = {hashed(each): each for each in (ANONYMOUS, management) if each}
         self._token_cache: dict[str, _Resolved] = {}
         """The token cache, by secret. Every ACL change moves it to ``_unverified``."""
         self._unverified: dict[str, _Resolved] = {}
@@ -225,6 +226,10 @@ class AccessControl:
             grants = Grants((MANAGEMENT_ID,))
             found.append(Token(MANAGEMENT_ID, self._management, "Initial Management Token", grants))
         return found
+
+    def secret_of(self, token: Token) -> str:
+        """Return a token's secret if it is stored or in this node's settings, or else an empty string."""
+        return token.secret_id or self._built_in_secrets.get(token.secret, "")
 
     def by_accessor(self, source: RowSource, accessor: str) -> Token | None:
         """Return the stored or built-in token with this accessor ID, even if it has expired."""

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from kvnode.acl.lookup import has_rules
-from kvnode.acl.models import BOOTSTRAP, KINDS, Token
+from kvnode.acl.lookup import find, has_rules
+from kvnode.acl.models import BOOTSTRAP, KINDS, Token, as_stored, from_row, put
 from kvnode.backup.archive import LoadedArchive
 from kvnode.backup.archive.acls import AclRecord, record_key
 from kvnode.backup.archive.container import ArchiveMeta
@@ -32,6 +32,7 @@ from kvnode.replica.facade import ReplicaFacade
 from kvnode.store.commands.acl import (
     RULES_CHANGED,
     AclPut,
+    AclRow,
     encode_acl_row,
     read_acl_index,
     read_acl_row,
@@ -148,14 +149,30 @@ def _plan(
     if not options.replace_acls:
         if has_rules(view):
             return _Plan(AclMode.KEEP, (), catalog)
-        return _Plan(AclMode.ADD, records, catalog)
+        return _Plan(AclMode.ADD, _with_secrets(records, view), catalog)
     if not records.below(record_key(KINDS[Token], "")):
         raise BadRequest("the ACLs cannot be replaced, because the archive has no tokens")
     has_marker = record_key(*BOOTSTRAP) in records
     if not has_marker and read_acl_row(view.get, *BOOTSTRAP) is not None:
         # Without this row, any client could bootstrap again and get a management token.
         records[record_key(*BOOTSTRAP)] = AclRecord(AclPut(*BOOTSTRAP, b""))
-    return _Plan(AclMode.REPLACE, records, catalog)
+    return _Plan(AclMode.REPLACE, _with_secrets(records, view), catalog)
+
+
+def _with_secrets(records: Table[AclRecord], view: View) -> Table[AclRecord]:
+    """Give the archive's tokens the secrets that the cluster knows, and drop those that it cannot store."""
+    level = read_level(view.get)
+    changed: Table[AclRecord] = Table(records.scratch)
+    for record in records.below(record_key(KINDS[Token], "")):
+        archived = from_row(Token, AclRow(record.row.row_id, record.row.document, 0, 0))
+        token, current = archived, find(view, Token, archived.row_id)
+        if current is not None and current.secret == token.secret and current.secret_id:
+            token = token._replace(secret_id=current.secret_id)
+        if (token := as_stored(token, level)) != archived:
+            changed[token.row_id.encode()] = record._replace(row=put(token))
+    for record in changed:
+        records[record_key(record.row.kind, record.row.row_id)] = record
+    return records
 
 
 def _require_level(catalog: SelectedCatalog, level: int) -> None:

@@ -78,7 +78,7 @@ class Acl:
         return None if reply.status == 404 else _parse(reply.body)
 
     async def acl_create(self, kind: AclKind, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Create an ACL object, and return it. Only this result contains a token's ``SecretID``.
+        """Create an ACL object, and return it. The result contains a token's ``SecretID``.
 
         await client.acl_create("token", {"Policies": [{"Name": "shop"}]})
         """

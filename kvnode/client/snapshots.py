@@ -36,6 +36,7 @@ class Snapshots:
         *,
         stale: bool = False,
         unconfirmed: bool = False,
+        secrets: bool = False,
         timeout_s: Duration = 600.0,
     ) -> int:
         """Download the cluster's state as a Consul snapshot archive, and return its index.
@@ -45,9 +46,12 @@ class Snapshots:
             stale: Save the state of the contacted node, even without a leader.
             unconfirmed: Do not count the download as a successful backup. Call ``confirm_snapshot`` once
                 the archive is stored.
+            secrets: Include the secrets of tokens, and not only their hashes. Encrypt such an archive.
             timeout_s: The time limit of the whole download, for each address.
         """
-        query = make_query(stale=stale, unconfirmed=unconfirmed)
+        query = make_query(
+            stale=stale, unconfirmed=unconfirmed, secrets="true" if secrets else None
+        )
         has_begun = False
         try:
             async with self._stream_snapshot("GET", _PATH, query, timeout_s) as response:

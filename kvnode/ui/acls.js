@@ -78,7 +78,8 @@ export async function aclsView(name) {
   }
   const current = KINDS.has(name) ? name : "tokens";
   const list = KINDS.get(current);
-  const items = Object.values(await getJson(`../v1/acl/${list.path ?? current}`)).sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
+  const query = current === "tokens" ? "?hide-secrets" : "";
+  const items = Object.values(await getJson(`../v1/acl/${list.path ?? current}${query}`)).sort((a, b) => nameOf(a).localeCompare(nameOf(b)));
   const textOf = (item) => [idOf(item), item.Name, item.Person?.Name, item.Description, ...grantsOf(item)];
   return {
     title,

@@ -30,7 +30,7 @@ const descriptions = new Map(); // promises of token descriptions, by accessor I
 export async function describeAuthor(accessor, person) {
   if (person) return `\u2068${person}\u2069 (token\u00a0${accessor.slice(0, 8)})`; // isolates right-to-left names
   if (may.readAcls && !descriptions.has(accessor)) {
-    descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}`)
+    descriptions.set(accessor, apiRequest("GET", `../v1/acl/token/${encodeURIComponent(accessor)}?hide-secrets`)
       .then((response) => response.json()).then(({ Description }) => Description).catch(() => ""));
   }
   const description = accessor === ownToken()?.AccessorID ? ownToken().Description : may.readAcls && await descriptions.get(accessor);
@@ -41,7 +41,7 @@ export async function describeAuthor(accessor, person) {
 export async function accessorOf(label) {
   const shown = /(?:^|\()token\s([0-9a-f]{8})\)?$/i.exec(label);
   if (shown) return shown[1];
-  const tokens = hasAcls() && may.readAcls ? await getJson("../v1/acl/tokens") : [ownToken()];
+  const tokens = hasAcls() && may.readAcls ? await getJson("../v1/acl/tokens?hide-secrets") : [ownToken()];
   const matches = tokens.filter((token) => token?.Description?.trim().toLowerCase() === label.toLowerCase());
   if (matches.length > 1) throw new Error(`Several tokens have the description “${label}”. Clear the filter, and click the author of a change instead.`);
   return matches[0]?.AccessorID;

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from kvnode.acl.builtin import ANONYMOUS_ID
 from tests.support.acl.client import AclClient
 from tests.support.acl.teams import define, link
 from tests.support.consul import consul
@@ -41,7 +42,7 @@ def names(rows: list[dict[str, Any]]) -> set[str]:
 
 
 async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> None:
-    """Secrets are preserved on import. On export, each token gets a new secret."""
+    """Secrets are preserved on import. On export, only if the caller asks for them."""
 
     async def send(method: str, path: str, body: bytes = b"", secret: str = MANAGEMENT) -> Response:
         return await theirs(method, path, body, headers={"X-Consul-Token": secret})
@@ -71,6 +72,7 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
         assert names(found) >= names(rows), kind
     mine = (await ours.request("GET", f"/v1/acl/token/{token['AccessorID']}")).json
     assert mine["ExpirationTime"][:19] == token["ExpirationTime"][:19]
+    assert mine["SecretID"] == shown
 
     back = (await ours.request("GET", "/v1/snapshot")).body
     assert (await send("PUT", "/v1/snapshot", back)).status == 200
@@ -80,6 +82,51 @@ async def test_acls_migrate_from_consul_and_back(theirs: Wire, start: Start) -> 
     assert (await send("GET", "/v1/kv/shop/x", secret=moved.json["SecretID"])).status == 200
     assert (await send("GET", "/v1/kv/other", secret=moved.json["SecretID"])).status == 403
     assert (await send("PUT", "/v1/acl/bootstrap", secret="")).status == 403
+    assert moved.json["SecretID"] != shown
+
+    back = (await ours.request("GET", "/v1/snapshot?secrets=true")).body
+    assert (await send("PUT", "/v1/snapshot", back)).status == 200
+    moved = await theirs.until(f"/v1/acl/token/{token['AccessorID']}", headers=SHOWN)
+    assert moved.json["SecretID"] == shown
+
+
+@pytest.mark.parametrize("access", ["read", "write"])
+async def test_secrets_are_shown_as_in_consul(theirs: Wire, start: Start, access: str) -> None:
+    async def outcomes(wire: Wire) -> dict[str, object]:
+        async def call(secret: str, method: str, path: str, **body: Any) -> Response:
+            content = json.dumps(body).encode() if body else b""
+            return await wire(method, f"/v1/acl/{path}", content, {"X-Consul-Token": secret})
+
+        await wire.until("/v1/acl/token/self", headers=SHOWN)
+        policy = (await call(MANAGEMENT, "PUT", "policy", Name="p", Rules=f'acl = "{access}"')).json
+        caller = (await call(MANAGEMENT, "PUT", "token", Policies=[{"ID": policy["ID"]}])).json
+        other = (await call(MANAGEMENT, "PUT", "token", Description="other")).json
+        own, path = caller["SecretID"], f"token/{other['AccessorID']}"
+        labels = {own: "own", other["SecretID"]: "other", "<hidden>": "hidden"}
+        labels |= {"anonymous": "anonymous", MANAGEMENT: "management"}
+        responses = {
+            "read": await call(own, "GET", path),
+            "own": await call(own, "GET", f"token/{caller['AccessorID']}"),
+            "anonymous": await call(own, "GET", f"token/{ANONYMOUS_ID}"),
+            "self": await call(own, "GET", "token/self"),
+            "update": await call(own, "PUT", path, Description="changed"),
+            "clone": await call(own, "PUT", path + "/clone", Description="clone"),
+        }
+        listed = {each["AccessorID"]: each for each in (await call(own, "GET", "tokens")).json}
+        # Only newer versions of Consul have the field in lists.
+        assert listed[other["AccessorID"]].get("SecretID") in (
+            None,
+            responses["read"].json["SecretID"],
+        )
+        return {
+            name: labels.get(each.json["SecretID"], "new") if each.status == 200 else each.status
+            for name, each in responses.items()
+        }
+
+    node = await start(
+        acl_enabled=True, acl_default_policy="deny", acl_initial_management=MANAGEMENT
+    )
+    assert await outcomes(node.wire) == await outcomes(theirs)
 
 
 async def test_consul_restores_templates_as_expanded_policies(theirs: Wire, start: Start) -> None:

@@ -12,6 +12,7 @@ from structlog.testing import capture_logs
 from kvnode.acl.lookup import find_all
 from kvnode.acl.models import Token, hashed, token_rows
 from kvnode.auth.key_sets import KeySets, KeySource
+from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 from tests.support.acl.logins import CONFIG, JWK, PUBLIC, WITHOUT_KEYS, login, prepare, signed
@@ -221,7 +222,7 @@ async def test_logins_remove_expired_tokens(acl_client):
     rows = []
     for number in range(150):
         accessor = f"{number:08x}-1111-4111-8111-111111111111"
-        rows += token_rows(Token(accessor, hashed(accessor), expires="2020-01-01T00:00:00Z"))
+        rows += token_rows(Token(accessor, hashed(accessor), expires="2020-01-01T00:00:00Z"), LEVEL)
     acl_client.node.replica.apply(AclWrite(2**40, tuple(rows)))
     left = []
     for _ in range(2):

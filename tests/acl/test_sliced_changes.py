@@ -26,6 +26,7 @@ from kvnode.acl.models import (
 )
 from kvnode.config.hcl import parse_hcl
 from kvnode.errors import PermissionDenied
+from kvnode.feature_levels import LEVEL
 from kvnode.http.operations import Request
 from kvnode.http.routes.access import acl_crud, acl_requests
 from kvnode.net.api_error import ApiError
@@ -41,7 +42,7 @@ def write(replica: ObservedReplica, *puts: AclPut) -> None:
 
 
 def log_in(replica: ObservedReplica, method: str, accessor: str) -> None:
-    write(replica, *token_rows(Token(accessor, hashed(accessor), auth_method=method)))
+    write(replica, *token_rows(Token(accessor, hashed(accessor), auth_method=method), LEVEL))
 
 
 def fill(replica: ObservedReplica, monkeypatch: pytest.MonkeyPatch) -> Counted:

@@ -11,6 +11,7 @@ import pytest
 from kvnode.acl.lookup import find_by_secret
 from kvnode.acl.models import Policy, Token, put, token_rows
 from kvnode.auth import revocation
+from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.acl import AclWrite
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
@@ -161,9 +162,9 @@ def test_token_is_not_checked_until_a_snapshot_replaces_the_discarded_state(is_d
     """The empty store has no tokens, which does not mean that they were revoked."""
     token = Token("accessor", "secret")
     store, snapshot = Store(MemoryEngine()), Store(MemoryEngine())
-    apply(store, AclWrite(0, tuple(token_rows(token))))
+    apply(store, AclWrite(0, tuple(token_rows(token, LEVEL))))
     if not is_deleted:
-        apply(snapshot, AclWrite(0, tuple(token_rows(token))))
+        apply(snapshot, AclWrite(0, tuple(token_rows(token, LEVEL))))
     apply(snapshot, KvSet(b"key", b""))
     apply(snapshot, AclWrite(1, (put(Policy("p", "p")),)))
     world = World()

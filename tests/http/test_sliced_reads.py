@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from kvnode.acl.models import Grants, Policy, Role, Token, hashed, put, token_rows
+from kvnode.feature_levels import LEVEL
 from kvnode.http.listing.json_stream import Body
 from kvnode.http.messages import dump_json, prettify
 from kvnode.replica.watches import Watches
@@ -81,7 +82,7 @@ def commands() -> Iterator[Command]:
         grants = Grants((id_,))
         puts = [put(Policy(id_, name)), put(Role(id_, name, "", grants))]
         token = Token(id_, hashed(name), grants=grants, roles=(id_,))
-        yield AclWrite(1 << 40, (*puts, *token_rows(token)))
+        yield AclWrite(1 << 40, (*puts, *token_rows(token, LEVEL)))
 
 
 @pytest.mark.integration

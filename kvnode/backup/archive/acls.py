@@ -1,9 +1,9 @@
 """Converts ACL tokens, policies, roles, auth methods and binding rules to and from Consul's records.
 
-Consul stores the secret of a token, but kvnode stores only its hash. The hash is saved in a field that
-Consul ignores, so the secret stays valid after a restore into kvnode. For Consul, the token gets a new
-secret that is derived from the hash. The old secret does not work there, but an operator can read the
-new one and distribute it.
+An archive has the secrets of tokens only if its caller asks for them. The hash of each secret is saved in a
+field that Consul ignores, so every secret stays valid after a restore into kvnode. Consul requires a secret,
+so a token without one gets a substitute that is derived from the hash. The old secret does not work there,
+but an operator can read the new one and distribute it.
 
 Consul also lacks the templates that operators define; see ``templates``.
 """
@@ -60,6 +60,7 @@ from kvnode.backup.archive.state import (
     write_record,
 )
 from kvnode.errors import BadArchive, BadRequest
+from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.acl import AclPut, AclWrite, read_acl_index, read_acl_row
 from kvnode.store.commands.base import check_command
 from kvnode.store.encoding.validation import INT64_MAX
@@ -93,12 +94,12 @@ _is_hash: Final = re.compile("[0-9a-f]{64}").fullmatch
 # --- saving -----------------------------------------------------------------------------------
 
 
-def acl_records(view: View) -> Iterator[bytes]:
+def acl_records(view: View, *, secrets: bool) -> Iterator[bytes]:
     """Yield the records of all ACLs, followed by the indexes of their tables."""
     yield from map(templates.template_record, find_all(view, Template))
     expansions = templates.Expansions(view)
     for token in find_all(view, Token):
-        fields = _token_fields(view, token)
+        fields = _token_fields(view, token if secrets else token._replace(secret_id=""))
         yield write_record(records.ACL_TOKEN, expansions.link(fields, token.grants))
     for policy in find_all(view, Policy):
         datacenters = list(policy.datacenters) or None
@@ -190,12 +191,12 @@ def _common_fields(value: Policy | Role) -> Fields:
 def _token_fields(view: View, token: Token) -> Fields:
     roles = [find(view, Role, role_id) for role_id in token.roles]
     seed = sha256(b"Consul" + token.secret.encode()).digest()[:16]
-    is_anonymous = token.row_id == ANONYMOUS_ID
+    substitute = ANONYMOUS if token.row_id == ANONYMOUS_ID else str(UUID(bytes=seed, version=4))
     person = {b"Person": list(token.person)} if token.person else {}
     claims = {b"Claims": token.claims} if token.claims else {}
     return {
         b"AccessorID": token.row_id,
-        b"SecretID": ANONYMOUS if is_anonymous else str(UUID(bytes=seed, version=4)),
+        b"SecretID": token.secret_id or substitute,
         b"Description": token.description,
         b"Roles": [{b"ID": role.row_id, b"Name": role.name} for role in roles if role] or None,
         b"Local": token.local,
@@ -351,8 +352,9 @@ class AclReader:
             text(fields, b"AuthMethod"),
             person=_person(fields),
             claims=exact_text(records.extra(fields), b"Claims"),
+            secret_id=secret if known in ("", hashed(secret)) else "",
         )
-        return token_rows(token)
+        return token_rows(token, LEVEL)  # the restore applies the cluster's level
 
     def _policy(self, fields: Fields) -> list[AclPut]:
         """Return the row of a policy with its text unchanged. Dropping a policy could drop a deny."""

@@ -46,7 +46,7 @@ CHUNK_BYTES: Final = 256 << 10
 
 
 def state_chunks(
-    view: View, datacenter: str = "dc1", known: KnownTime | None = None
+    view: View, datacenter: str = "dc1", known: KnownTime | None = None, *, secrets: bool = False
 ) -> Generator[bytes, None, None]:
     """Yield ``state.bin`` in chunks of about ``CHUNK_BYTES``; a large record makes its chunk larger.
 
@@ -57,10 +57,11 @@ def state_chunks(
         view: The content. The caller closes it.
         datacenter: The name of the datacenter, which Consul stores with every node.
         known: Tells how much is left of each key's TTL. By default, no time has passed.
+        secrets: Include the secrets of tokens, and not only their hashes.
     """
     parts = [pack({b"LastIndex": view.meta.data_index, **_header(view)})]
     size = len(parts[0])
-    for record in _records(view, datacenter, known or KnownTime()):
+    for record in _records(view, datacenter, known or KnownTime(), secrets=secrets):
         parts.append(record)
         size += len(record)
         if size >= CHUNK_BYTES:
@@ -78,7 +79,7 @@ def _header(view: View) -> Fields:
     return {EXTRA: fields} if fields else {}
 
 
-def _records(view: View, datacenter: str, known: KnownTime) -> Iterator[bytes]:
+def _records(view: View, datacenter: str, known: KnownTime, *, secrets: bool) -> Iterator[bytes]:
     """Yield the records in Consul's order."""
     yield from catalog_records(view, datacenter)
     for raw, record in view.rows(SESSIONS):
@@ -96,7 +97,7 @@ def _records(view: View, datacenter: str, known: KnownTime) -> Iterator[bytes]:
     trees.pop(b"", None)  # Consul cannot restore a tombstone without a key
     for prefix, index in trees.items():
         yield write_record(TOMBSTONE, _fields(KVPair(prefix, b"", 0, 0, index, 0, "")))
-    yield from acl_records(view)
+    yield from acl_records(view, secrets=secrets)
     query_index = 0
     for query in find_all(view):
         if is_alive(view.get, query):

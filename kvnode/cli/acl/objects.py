@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
@@ -72,6 +72,13 @@ class Display:
         else:
             emit_text(format_object(kind, item, meta=self.meta))
 
+    def show_all(self, kind: AclKind, items: Sequence[Item]) -> None:
+        """Print a list of objects."""
+        if self.output is Format.json:
+            emit_json(items)
+        elif items:
+            emit_text(format_list(kind, items, meta=self.meta))
+
 
 def id_of(kind: AclKind, item: Item) -> str:
     """Return the value that identifies an object in the API's paths."""
@@ -128,11 +135,7 @@ async def find(kv: KvnodeClient, kind: AclKind, object_id: str = "", name: str =
 
 def show_list(cluster: ClusterAccess, kind: AclKind, display: Display, **filters: str) -> None:
     """Print all objects of a kind."""
-    items = cluster.call(lambda kv: kv.acl_list(kind, **filters))
-    if display.output is Format.json:
-        emit_json(items)
-    elif items:
-        emit_text(format_list(kind, items, meta=display.meta))
+    display.show_all(kind, cluster.call(lambda kv: kv.acl_list(kind, **filters)))
 
 
 async def asking_before_lockout(write: Callable[..., Awaitable[T]], *, yes: bool) -> T:

@@ -26,7 +26,7 @@ def bootstrap(
     ] = "",
     output: FormatOption = Format.text,
 ) -> None:
-    """Create the first management token. This succeeds only once, and the secret is not shown again.
+    """Create the first management token. This succeeds only once, so store the secret.
 
     Examples: kvnode acl bootstrap · kvnode acl bootstrap management-token
     """

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from kvnode.acl.models import HIDDEN
 from kvnode.cli.acl import grants, objects
 from kvnode.cli.acl.objects import Description, Display, Format, FormatOption
 from kvnode.cli.acl.text import Item
@@ -25,6 +26,7 @@ Accessor = Annotated[
         help="AccessorID, a unique prefix of it, or anonymous.",
     ),
 ]
+Secrets = Annotated[bool, typer.Option("--secrets", help="Also print secrets. Needs acl:write.")]
 
 
 @app.command("create")
@@ -48,7 +50,7 @@ def create(
     local: Annotated[bool, typer.Option("--local", help="Mark the token as local.")] = False,
     display: Display,
 ) -> None:
-    """Create a token. Its SecretID is printed now and cannot be read later.
+    """Create a token, and print it with its SecretID.
 
     Examples: kvnode acl token create --description "the shop" --policy-name shop ·
     kvnode acl token create --templated-policy builtin/service --var name:api --expires-ttl 24h
@@ -87,7 +89,7 @@ def read(
     ] = False,
     display: Display,
 ) -> None:
-    """Print a token. The secret is shown only with --self.
+    """Print a token. Its secret is shown with --self, or to a caller with acl:write.
 
     Examples: kvnode acl token read --self · kvnode acl token read --accessor-id 1a79 --expanded
     """
@@ -129,6 +131,7 @@ def update(
     ] = False,
     merge_nodes: Annotated[bool, typer.Option("--merge-node-identities", hidden=True)] = False,
     yes: objects.Yes = False,
+    secrets: Secrets = False,
     display: Display,
 ) -> None:
     """Change a token. --policy-name and similar options replace the links of their kind.
@@ -152,7 +155,8 @@ def update(
         token = grants.appended(retained | objects.given(Description=description), links)
         return grants.appended(token, await adding.fields(kv, more_templates))
 
-    display.show("token", objects.update(cluster, "token", accessor, "", change, yes=yes))
+    updated = objects.update(cluster, "token", accessor, "", change, yes=yes)
+    display.show("token", updated if secrets else _without_secret(updated))
 
 
 @app.command("clone")
@@ -184,6 +188,11 @@ def delete(
 
 
 @app.command("list")
-def list_(cluster: ClusterAccess, display: Display) -> None:
-    """List the tokens, without their secrets."""
-    objects.show_list(cluster, "token", display)
+def list_(cluster: ClusterAccess, display: Display, secrets: Secrets = False) -> None:
+    """List the tokens, by default without their secrets."""
+    tokens = cluster.call(lambda kv: kv.acl_list("token"))
+    display.show_all("token", tokens if secrets else tuple(map(_without_secret, tokens)))
+
+
+def _without_secret(token: Item) -> Item:
+    return token | {"SecretID": HIDDEN}

@@ -143,6 +143,14 @@ def save(
     ] = False,
     recipient: RecipientOption = None,
     recipients_file: RecipientsFileOption = None,
+    secrets: Annotated[
+        bool | None,
+        typer.Option(
+            "--secrets/--no-secrets",
+            help="Include the secrets of tokens, and not only their hashes. Default: only in an "
+            "encrypted archive.",
+        ),
+    ] = None,
     source: Source = "",
     output: OutputOption = Output.text,
     timeout: TransferTimeout = TRANSFER_S,
@@ -170,9 +178,10 @@ def save(
         fail("--keep and --keep-days require a folder in S3: s3://bucket/folder/", code=2)
     directory = None if remote or file == "-" else str(path(file).resolve().parent)
     stored = None
+    has_secrets = bool(recipients) if secrets is None else secrets
     with _temporary_file(directory) as part:
         with _plaintext_file() if recipients else nullcontext(part) as plain:
-            _download(cluster, plain, stale=stale, timeout=timeout)
+            _download(cluster, plain, stale=stale, secrets=has_secrets, timeout=timeout)
             try:
                 found = summarize_archive(plain, None if recipients else directory)
             except BadArchive as error:
@@ -201,7 +210,9 @@ def save(
         print_message(f"Encrypted to {len(recipients)} public key{'s' * (len(recipients) > 1)}")
 
 
-def _download(cluster: ClusterAccess, file: IO[bytes], *, stale: bool, timeout: float) -> None:
+def _download(
+    cluster: ClusterAccess, file: IO[bytes], *, stale: bool, secrets: bool, timeout: float
+) -> None:
     """Write the cluster's archive to a file, and rewind the file."""
     with progress("saving", None, in_bytes=True) as advance:
 
@@ -210,7 +221,9 @@ def _download(cluster: ClusterAccess, file: IO[bytes], *, stale: bool, timeout: 
             advance(len(piece))
 
         cluster.call(
-            lambda kv: kv.save_snapshot(sink, stale=stale, unconfirmed=True, timeout_s=timeout)
+            lambda kv: kv.save_snapshot(
+                sink, stale=stale, unconfirmed=True, secrets=secrets, timeout_s=timeout
+            )
         )
     file.flush()
     file.seek(0)

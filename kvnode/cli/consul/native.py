@@ -46,9 +46,11 @@ class NativeCommand:
         """Run the command, and return its exit code."""
         # Consul's own wording for these is on stdout, or absent.
         imitating = IMITATES_CONSUL.set(self._name in (["maint"], ["force-leave"]))
-        never_asks = ["--yes"] if self._name[:1] == ["acl"] and "yes" in self.flags else []
+        # Consul's ACL commands never ask, and print the secrets that they receive.
+        implied = ("yes", "secrets") if self._name[:1] == ["acl"] else ()
+        options = [f"--{name}" for name in implied if name in self.flags]
         try:
-            words = [*self._name, *never_asks, *self._translated_words()]
+            words = [*self._name, *options, *self._translated_words()]
             self._root.main(words, prog_name="kvnode")
         except SystemExit as stop:
             return int(stop.code or 0)

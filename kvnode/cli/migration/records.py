@@ -24,7 +24,7 @@ _INDEXES: Final = ("CreateIndex", "ModifyIndex")
 
 ACL_OBJECT: Final = Exceptions(
     excluded=(
-        "SecretID",  # kvnode has only its hash; another secret means another CreateIndex
+        "SecretID",  # it may be hidden, and must not be printed; another secret means another CreateIndex
         "Hash",  # each program has its own algorithm
         "Policies.*.Name",  # links are compared by ID
         "Roles.*.Name",

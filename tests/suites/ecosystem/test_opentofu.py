@@ -51,13 +51,13 @@ terraform {
     consul = { source = "registry.terraform.io/hashicorp/consul" }
   }
 }
-resource "consul_acl_token" "old" { policies = ["web"] }
-data "consul_acl_token_secret_id" "old" { accessor_id = consul_acl_token.old.id }
-output "secret" { value = nonsensitive(data.consul_acl_token_secret_id.old.secret_id) }
+resource "consul_acl_token" "generated" { policies = ["web"] }
+data "consul_acl_token_secret_id" "generated" { accessor_id = consul_acl_token.generated.id }
+output "secret" { value = nonsensitive(data.consul_acl_token_secret_id.generated.secret_id) }
 """
 
 
-def test_chosen_secret_works_where_the_data_source_does_not(testbed: Testbed) -> None:
+def test_chosen_secret_and_the_data_sources_secret_both_work(testbed: Testbed) -> None:
     def read_token(secret: str) -> dict:
         url = f"{testbed.node.url}/v1/acl/token/self"
         return request("GET", url, headers={"X-Consul-Token": secret})
@@ -76,4 +76,5 @@ def test_chosen_secret_works_where_the_data_source_does_not(testbed: Testbed) ->
         testbed.run("tofu", "plan", "-detailed-exitcode", f"-var=web_secret={secret}")
     with pytest.raises(OSError, match="403"):
         read_token(first)
-    assert testbed.run("tofu", "output", "-raw", "secret") == "<hidden>"
+    generated = testbed.run("tofu", "output", "-raw", "secret")
+    assert read_token(generated)["Policies"][0]["Name"] == "web"

@@ -3,8 +3,8 @@
 A change is validated against this node's up-to-date ACL rows, and takes effect only if no row has
 changed since then (``kvnode.store.commands.acl``). Otherwise it is validated again.
 
-Unlike in Consul, a token's secret is returned only when the token is created, because only its hash is
-stored.
+As in Consul, a caller with ``acl:write`` reads the secrets of tokens. Some tokens have only a hash
+(``Token.secret_id``).
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from kvnode.acl.builtin import ANONYMOUS_ID, MANAGEMENT_ID
 from kvnode.acl.errors import acl_not_found
+from kvnode.acl.filtered_store import has_permission
 from kvnode.acl.lookup import (
     MANAGEMENT,
     READ_ONLY,
@@ -77,7 +78,10 @@ from kvnode.net.api_error import ApiError
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.scheduling.steps import Steps
 from kvnode.store.commands.acl import AclPut, read_acl_row
+from kvnode.store.commands.cluster import read_level
+from kvnode.store.commands.permissions import Access, Permission
 from kvnode.store.engine import Engine
+from kvnode.store.readable import ReadableStore
 from kvnode.store.view import View
 
 _NO_POLICY: Final = "Requested policy does not exist: ACL not found"
@@ -94,6 +98,9 @@ _TOKEN_FILTERS: Final = (
 )
 _ROLE_FILTER: Final = Parameter("policy", "Only roles that link the policy with this ID.")
 _EXPANDED: Final = Parameter("expanded", "Include the token's policies and roles in full.", FLAG)
+_HIDE_SECRETS: Final = Parameter(
+    "hide-secrets", "Return `<hidden>` as `SecretID`, even to a token with `acl:write`.", FLAG
+)
 _NO_REPLICATION: Final = {
     "Enabled": False,
     "Running": False,
@@ -142,9 +149,21 @@ class AclRoutes:
             ),
             public("GET", acl + "replication", _replication, WRITING),
             public("GET", acl + "token/self", self.own_token, BLOCKING, before_restore=True),
-            Route("GET", acl + "tokens", self.tokens, (*_TOKEN_FILTERS, *BLOCKING), needs=ACL_READ),
+            Route(
+                "GET",
+                acl + "tokens",
+                self.tokens,
+                (*_TOKEN_FILTERS, _HIDE_SECRETS, *BLOCKING),
+                needs=ACL_READ,
+            ),
             Route("PUT", acl + "token", self.create_token, WRITING, needs=ACL_WRITE),
-            Route("GET", acl + "token/", self.token, (_EXPANDED, *BLOCKING), needs=ACL_READ),
+            Route(
+                "GET",
+                acl + "token/",
+                self.token,
+                (_EXPANDED, _HIDE_SECRETS, *BLOCKING),
+                needs=ACL_READ,
+            ),
             Route("PUT", acl + "token/", self.update_token, CHANGING, needs=ACL_WRITE),
             Route("DELETE", acl + "token/", self.delete_token, CHANGING, needs=ACL_WRITE),
             Route("GET", acl + "policies", self.policies, BLOCKING, needs=ACL_READ),
@@ -202,7 +221,7 @@ class AclRoutes:
                 )
             self._check_unused(engine, token.row_id, secret)
             return AclChange(
-                [*token_rows(token), AclPut(*BOOTSTRAP, b"")],
+                [*token_rows(token, read_level(engine.get)), AclPut(*BOOTSTRAP, b"")],
                 (),
                 lambda index: (
                     {"ID": secret} | token_json(engine, with_indexes(token, index), secret)
@@ -234,26 +253,30 @@ class AclRoutes:
         )
 
     def tokens(self, request: Request) -> Read:
-        """List the tokens that have not expired, without their secrets."""
+        """List the tokens that have not expired. Their secrets require `acl:write`."""
         reject(request.options, frozenset({"authmethod-ns", "authmethod-partition"}))
         filters = tuple([(one.text(request.options) or "").lower() for one in _TOKEN_FILTERS])
 
-        def each(view: View) -> Iterator[Any]:
+        def each(store: ReadableStore, view: View) -> Iterator[Any]:
+            shows_secrets = _shows_secrets(request, store)
             now, built_in = self._replica.wall_clock.now(), self._access.built_in()
             others = [token for token in built_in if find(view, Token, token.row_id) is None]
             for token in chain(find_all(view, Token), others):
                 is_listed = _matches(token, *filters) and not token.has_expired(now)
-                yield token_json(view, token) if is_listed else None
+                secret = self._access.secret_of(token) if shows_secrets else ""
+                yield token_json(view, token, secret) if is_listed else None
 
         # Tokens expire without a change of the index, so a cached list is valid for one second only.
-        return self._rows.list(request, ("tokens", filters, int(time.time())), each)
+        question = ("tokens", filters, _HIDE_SECRETS.is_given(request.options), int(time.time()))
+        return self._rows.list_by_viewer(request, question, each)
 
     def token(self, request: Request) -> Read:
-        """Read a token by its accessor ID. The secret is hidden."""
+        """Read a token by its accessor ID. Its secret requires `acl:write`."""
         accessor = acl_requests.require_id(request, "token")
 
         def to_json(engine: Engine, token: Token) -> Mapping[str, object]:
-            document = token_json(engine, token)
+            is_shown = _shows_secrets(request, request.store())
+            document = token_json(engine, token, self._access.secret_of(token) if is_shown else "")
             if _EXPANDED.is_given(request.options):
                 return {**document, **expansion_json(engine, token), **self._agent_json()}
             return document
@@ -266,7 +289,7 @@ class AclRoutes:
         return None if token is None or token.has_expired(self._replica.wall_clock.now()) else token
 
     def create_token(self, request: Request) -> Read:
-        """Create a token. Its secret is in the response, and is never shown again."""
+        """Create a token. Its secret is in the response."""
         fields = acl_requests.decode_body(request.body, "Token")
         now = self._replica.wall_clock.now()
         with acl_requests.decoding("Token"):
@@ -279,6 +302,7 @@ class AclRoutes:
             hashed(secret),
             created=acl_requests.stamp(now),
             expires=acl_requests.read_expiry(fields, now),
+            secret_id=secret,
         )
 
         def plan(engine: Engine) -> AclChange:
@@ -316,9 +340,12 @@ class AclRoutes:
             existing = self._find_token(engine, accessor)
             if existing is None:
                 raise ApiError(500, f"Cannot find token {quote(accessor)}")
-            if secret and secret != HIDDEN and hashed(secret) != existing.secret:
-                raise ApiError(500, "Changing a tokens SecretID is not permitted")
-            return _plan_token(engine, acl_requests.read_token_update(fields, engine, existing))
+            if secret not in ("", HIDDEN):
+                if hashed(secret) != existing.secret:
+                    raise ApiError(500, "Changing a tokens SecretID is not permitted")
+                existing = existing._replace(secret_id=secret)  # it may have been unknown
+            token = acl_requests.read_token_update(fields, engine, existing)
+            return _plan_token(engine, token, self._access.secret_of(token))
 
         return self._rows.change(plan, request)
 
@@ -334,6 +361,7 @@ class AclRoutes:
             token = existing._replace(
                 row_id=created.row_id,
                 secret=created.secret,
+                secret_id=secret,
                 created=created.created,
                 create_index=0,
                 description=description or existing.description,
@@ -475,10 +503,18 @@ def _replication(_request: Request) -> Response:
     return json_response(_NO_REPLICATION)
 
 
-def _plan_token(engine: Engine, token: Token, secret: str = "") -> AclChange:
-    """Plan the write of a token. The response shows ``secret`` if it is given."""
+def _shows_secrets(request: Request, store: ReadableStore) -> bool:
+    """Whether a read includes secrets. ``store`` is the caller's at the time of the response."""
+    may_read = has_permission(store, Permission("acl", Access.WRITE))
+    return may_read and not _HIDE_SECRETS.is_given(request.options)
+
+
+def _plan_token(engine: Engine, token: Token, secret: str) -> AclChange:
+    """Plan the write of a token. The response shows ``secret`` unless it is empty."""
     return AclChange(
-        token_rows(token), (), lambda index: token_json(engine, with_indexes(token, index), secret)
+        token_rows(token, read_level(engine.get)),
+        (),
+        lambda index: token_json(engine, with_indexes(token, index), secret),
     )
 
 

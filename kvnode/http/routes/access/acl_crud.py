@@ -331,7 +331,7 @@ def within_limits(
 
 def new_token(secret: str, now: datetime) -> Token:
     """Create a token without permissions."""
-    return Token(str(uuid.uuid4()), hashed(secret), created=stamp(now))
+    return Token(str(uuid.uuid4()), hashed(secret), created=stamp(now), secret_id=secret)
 
 
 def expired_token_rows(engine: Engine, clock: TimeOfDay, near: str) -> list[tuple[str, str]]:

@@ -7,10 +7,8 @@ from base64 import b64encode
 from hashlib import blake2b, sha256
 from typing import Final, cast
 
-from kvnode.acl.builtin import ANONYMOUS_ID
 from kvnode.acl.lookup import find, find_policy, find_template, policies_of, roles_of
 from kvnode.acl.models import (  # fmt: skip
-    ANONYMOUS,
     HIDDEN,
     AuthMethod,
     BindingRule,
@@ -85,7 +83,7 @@ def token_json(source: RowSource, token: Token, secret: str = "") -> TokenJson:
     """Return a token as JSON. The secret is hidden unless the caller supplies it."""
     document: TokenJson = {
         "AccessorID": token.row_id,
-        "SecretID": secret or (ANONYMOUS if token.row_id == ANONYMOUS_ID else HIDDEN),
+        "SecretID": secret or HIDDEN,
         "Description": token.description,
     }
     document = {**document, **_grants(source, token.grants, token.roles), "Local": token.local}
@@ -96,7 +94,8 @@ def token_json(source: RowSource, token: Token, secret: str = "") -> TokenJson:
     if token.expires:
         document["ExpirationTime"] = token.expires
     document["CreateTime"] = token.created or "0001-01-01T00:00:00Z"
-    return {**document, **_hash_and_indexes(token)}
+    # A token is the same whether or not its secret is known.
+    return {**document, **_hash_and_indexes(token._replace(secret_id=""))}
 
 
 def expansion_json(source: RowSource, token: Token) -> ExpansionJson:

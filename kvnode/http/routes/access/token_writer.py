@@ -88,7 +88,7 @@ class TokenWriter:
             token = self._build(waiting)
             if token is not None:
                 batch.append((waiting, token))
-                rows += token_rows(token)
+                rows += token_rows(token, self._replica.store.level())
                 size += sum(len(row.document) for row in rows[-2:])
             if time.thread_time() > deadline:
                 break

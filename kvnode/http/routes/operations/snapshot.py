@@ -109,6 +109,11 @@ _UNCONFIRMED: Final = Parameter(
     "Do not count this download as a successful backup; `PUT /v1/snapshot/confirm` does that later.",
     FLAG,
 )
+_SECRETS: Final = Parameter(
+    "secrets",
+    "`true`: include the secrets of tokens, and not only their hashes. Encrypt such an archive.",
+    {"type": "string", "enum": ["true", "false"]},
+)
 
 _REPLACE_KEYS_ADVICE: Final = (
     "If they are from a rehearsal, pass --replace-keys (existing-keys=replace). After the switch, that "
@@ -138,6 +143,7 @@ class SnapshotRoutes:
             Parameter("stale", "Save this node's local state, even without a leader.", FLAG),
             CONSISTENT,
             _UNCONFIRMED,
+            _SECRETS,
             DC,
         )
         upload = partial(Route, upload=True, rejects=SELECTORS, before_restore=True)
@@ -171,13 +177,16 @@ class SnapshotRoutes:
         options = request.options.validated()
         if options.consistency is not Consistency.STALE:
             self._require_leader()
-        chunks = self._archive(request, options)
+        secrets = _SECRETS.text(options)
+        if secrets not in (None, "true", "false"):
+            raise ApiError(400, "Bad request: secrets must be true or false")
+        chunks = self._archive(request, options, secrets=secrets == "true")
         # Only a generator that has started releases its view when it is closed.
         head = await anext(chunks)
         return Stream(200, head, chunks)
 
     async def _archive(
-        self, request: Request, options: QueryOptions
+        self, request: Request, options: QueryOptions, *, secrets: bool
     ) -> AsyncGenerator[bytes, None]:
         """Yield the response headers, and then the chunks of the archive."""
         if self._saving >= self._settings.uploads_max:
@@ -187,7 +196,8 @@ class SnapshotRoutes:
             read_view, view, engine = await self._open_view(request, options.consistency)
             with closing(view):
                 known = self._replica.wall_clock.known()
-                encode = partial(state_chunks, view, self._settings.datacenter, known)
+                datacenter = self._settings.datacenter
+                encode = partial(state_chunks, view, datacenter, known, secrets=secrets)
                 size, retained = await self._measure(encode(), engine)
                 meta = self._meta(view.meta.data_index, size)
                 if retained:

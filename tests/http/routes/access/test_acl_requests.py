@@ -10,6 +10,7 @@ from kvnode import limits
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.acl.lookup import find
 from kvnode.acl.models import BindingRule, Token, hashed, put, token_rows
+from kvnode.feature_levels import LEVEL
 from kvnode.store.commands.acl import AclWrite
 from kvnode.tls.authority import make_ca
 from tests.support.acl.client import AclClient, acl_client
@@ -136,7 +137,7 @@ async def test_responses_can_be_sent_back_unchanged(acl_client):
 async def test_expired_token_cannot_be_read_listed_updated_or_cloned(acl_client):
     accessor = str(uuid.uuid4())
     expired = Token(accessor, hashed("s"), expires="2020-01-01T00:00:00Z")
-    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(expired))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(expired, LEVEL))))
     assert accessor not in (await acl_client.request("GET", "/v1/acl/tokens")).text
     assert (await acl_client.request("GET", f"/v1/acl/token/{accessor}")).status == 403
     assert (await send(acl_client, f"token/{accessor}", {})).status == 500
@@ -155,7 +156,7 @@ async def test_deleting_a_configured_management_token_is_an_error(acl_client):
     await check(MANAGEMENT_ID)
     row = find(acl_client.node.replica.store.engine, Token, MANAGEMENT_ID)
     restored = row._replace(row_id=str(uuid.uuid4()))
-    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(restored))))
+    acl_client.node.replica.apply(AclWrite(2**40, tuple(token_rows(restored, LEVEL))))
     await check(restored.row_id)
 
 

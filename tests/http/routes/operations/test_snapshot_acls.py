@@ -32,7 +32,7 @@ async def cluster(start: Start, **settings: str) -> AclClient:
 async def test_empty_cluster_gets_the_acls_of_the_archive(
     acl_client: AclClient, start: Start
 ) -> None:
-    """The tokens keep their secrets, although only hashes were stored."""
+    """The tokens keep their secrets, although the archive has only hashes."""
     token = await acl_client.token(RULES)
     secret = token["SecretID"]
     await acl_client.make("role", Name="team", Policies=token["Policies"])
@@ -50,7 +50,7 @@ async def test_empty_cluster_gets_the_acls_of_the_archive(
         assert (await other.request("GET", KEY, secret=shown)).status == 200
         assert (await other.request("GET", "/v1/kv/other", secret=shown)).status == 403
     for kind in ("token", "policy", "role"):
-        path = f"/v1/acl/{kind.replace('policy', 'policie')}s"
+        path = f"/v1/acl/{kind.replace('policy', 'policie')}s?hide-secrets"
         mine, theirs = [(await each.request("GET", path)).json for each in (acl_client, other)]
         for row in (*mine, *theirs):
             del row["CreateIndex"], row["ModifyIndex"]
@@ -68,7 +68,7 @@ async def test_templates_are_restored_with_their_links(acl_client: AclClient, st
     other = await cluster(start)
     assert (await other.request("PUT", PATH + "?report", saved)).json["Skipped"] == []
     for kind in ("templated-policies", "policies", "roles", "tokens"):
-        path = f"/v1/acl/{kind}"
+        path = f"/v1/acl/{kind}?hide-secrets"
         assert (await other.request("GET", path)).json == (
             await acl_client.request("GET", path)
         ).json
