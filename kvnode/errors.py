@@ -179,7 +179,9 @@ class ValuePurged(Compacted):
         """``key`` names the key if several were requested."""
         super().__init__(index, oldest, newest)
         suffix = f': "{key.decode(errors="replace")}"' if key else ""
-        self.args = (f"the value at index {index} was purged from the history{suffix}",)
+        self.args = (
+            f"the value at index {index} has expired or was purged from the history{suffix}",
+        )
 
 
 class HistoryIncomplete(Compacted):

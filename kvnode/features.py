@@ -97,3 +97,7 @@ class Feature(Enum):
     """The cluster's address rejects a service that has a port, but no address."""
     TOKEN_SECRETS = 8
     """A token's row holds its secret as well as the hash."""
+    VALUE_EXPIRY = 8
+    """The history erases a value ``history_keep_s`` after it was replaced or deleted."""
+    MOVED_PURGE = 8
+    """A purge also erases values under the other names of moved keys."""

@@ -76,6 +76,7 @@ if TYPE_CHECKING:
     from kvnode.client.results import KVPair as KVPair
     from kvnode.client.results import Member as Member
     from kvnode.client.results import Page as Page
+    from kvnode.client.results import Purged as Purged
     from kvnode.client.results import RaftPeer as RaftPeer
     from kvnode.client.results import RestoreReport as RestoreReport
     from kvnode.client.results import Revision as Revision
@@ -107,7 +108,7 @@ _MODULES = {
     "holding": "Lock Session",
     "live_config": "LiveConfig",
     "registration": "Registration",
-    "results": "Answer Change History KVPair Member Page RaftPeer RestoreReport Revision Skipped",
+    "results": "Answer Change History KVPair Member Page Purged RaftPeer RestoreReport Revision Skipped",
     "routes": "Reply",
     "search": "KeyMatch LineMatch",
     "sync": "SyncChangeFeed SyncIterator SyncKvnodeClient",

@@ -12,7 +12,7 @@ from kvnode.client.concurrency.callbacks import CallbackThread
 from kvnode.client.durations import Duration, Moment, moment_parameter
 from kvnode.client.network.requester import Requester
 from kvnode.client.origin import number_in, with_metadata
-from kvnode.client.results import Answer, History, KVPair, Page
+from kvnode.client.results import Answer, History, KVPair, Page, Purged
 from kvnode.client.routes import (
     Consistency,
     Query,
@@ -142,11 +142,11 @@ class Keys:
         cas = 0 if now is None else now.modify_index
         return await self.put(key, then.value, flags=then.flags, cas=cas, ttl_s=then.ttl or None)
 
-    async def purge_history(self, key: str, *, recurse: bool = False) -> int:
+    async def purge_history(self, key: str, *, recurse: bool = False) -> Purged:
         """Erase the earlier values of a key, or with ``recurse`` of a prefix. Return their number.
 
-        The current value stays, so overwrite or delete the key first. Requires kvnode, and with ACLs also
-        ``operator:write``.
+        It follows moves. Current values stay, so overwrite or delete the key first. The result names the keys
+        that still have an erased value. Requires kvnode, and with ACLs also ``operator:write``.
         """
         await self.requester.require_kvnode("purging the history")
         path = kv_path(key if recurse else require_key(key), "/history/")

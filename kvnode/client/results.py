@@ -155,6 +155,28 @@ class History:
     """The index at which the retained history begins."""
 
 
+class Purged(int):
+    """The number of values that a purge has erased, and the keys that still have one of them."""
+
+    moved: tuple[str, ...] = ()
+    """The former and new names of moved keys, under which values were erased too."""
+    still_current: tuple[str, ...] = ()
+    """The keys whose current value is one of the erased values."""
+    still_in_history: tuple[str, ...] = ()
+    """The keys whose history still has one, such as copies and keys that the token may not write."""
+    still_hidden: bool = False
+    """Whether a move has left one under a name that the token may not read."""
+    is_truncated: bool = False
+    """Whether a list has only its first 100 keys."""
+    is_filtered: bool = False
+    """Whether the token's rules can hide further copies."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether no key is known to have an erased value any more."""
+        return not (self.still_current or self.still_in_history or self.still_hidden)
+
+
 _STATUS = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 
@@ -209,10 +231,18 @@ def parse_time(item: Any) -> datetime | None:
     return datetime.fromisoformat(item["Time"]) if "Time" in item else None
 
 
-def parse_purged(body: bytes) -> int:
+def parse_purged(body: bytes) -> Purged:
     """Parse the response to a purge of the history."""
     with expecting("a number of purged values", body):
-        return int(json.loads(body)["Purged"])
+        fields = json.loads(body)
+        purged = Purged(fields["Purged"])
+        purged.moved = tuple(fields.get("Moved", ()))
+        purged.still_current = tuple(fields.get("StillCurrent", ()))
+        purged.still_in_history = tuple(fields.get("StillInHistory", ()))
+        purged.still_hidden = bool(fields.get("StillHidden"))
+        purged.is_truncated = bool(fields.get("IsTruncated"))
+        purged.is_filtered = bool(fields.get("IsFiltered"))
+        return purged
 
 
 def parse_change(event_id: str, data: str) -> Change:

@@ -924,8 +924,9 @@ class Config:
     )
     history_keep_s: float = _storage(
         7 * 86_400.0,
-        "How long the history tries to keep changes that are too old for change feeds, within "
-        "three quarters of its limits. With 0, it keeps only the latest changes. The leader's value applies.",
+        "How long the history keeps a value after it was replaced or deleted, unless it reaches its size "
+        "limits first. With 0, it keeps only the latest changes, without an age limit. The leader's value "
+        "applies.",
         bounds=(0, 3650 * 86_400),
     )
     heal_corruption: bool = _storage(

@@ -147,7 +147,8 @@ class Read:
         self,
         options: QueryOptions,
         build_response: Callable[
-            [ReadableStore, ReadView, QueryOptions], ReadResult | Listing | Response | Operation
+            [ReadableStore, ReadView, QueryOptions],
+            ReadResult | Listing | Response | Operation | Steps[Operation],
         ],
         watch: WatchCondition | None = None,
         v1: bool = True,
@@ -157,8 +158,8 @@ class Read:
         Args:
             options: The consistency mode and the blocking parameters.
             build_response: Reads the store, given the options that were applied. If it returns a
-            ``Response``,
-                that is sent unchanged. If it returns another operation, that is executed.
+                ``Response``, that is sent unchanged. If it returns another operation, or steps that
+                prepare one, that is executed.
             watch: The change to wait for first, or None for a read that does not block.
             v1: Whether to use Consul's error format and read headers.
         """

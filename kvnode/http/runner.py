@@ -517,8 +517,11 @@ class Runner:
                 response = self._listed(read, result, view, caller, cached, None)
             elif isinstance(result, Response):
                 response = result
-            else:
+            elif isinstance(result, (Read, Write, ReplicaCall)):
                 self.start(result, respond, None, caller)
+                return
+            else:
+                self._long_responses.begin(self._preparing(result, read.v1, respond, caller))
                 return
         except PermissionDenied as denied:
             if options.consistency in (_STALE, Consistency.LOCAL):  # the ACLs may be out of date
@@ -530,6 +533,16 @@ class Runner:
         except Exception as failure:  # noqa: BLE001  # any error becomes the response
             response = errors.error_response(failure, v1=read.v1, write=False)
         self._send(read, respond, caller, response)
+
+    def _preparing(
+        self, steps: Steps[Operation], v1: bool, respond: Respond, caller: Caller
+    ) -> Steps[None]:
+        """Prepare an operation in steps, and start it."""
+        try:
+            operation = yield from steps
+            self.start(operation, respond, None, caller)
+        except Exception as failure:  # noqa: BLE001  # any error becomes the response
+            respond(errors.error_response(failure, v1=v1, write=False))
 
     def _send(self, read: Read, respond: Respond, caller: Caller, response: Response) -> None:
         """Respond to a read, or repeat it later if there is no memory for its response."""

@@ -50,7 +50,8 @@ _SET_PARTS: Final = 1 + len(KvSet._fields)
 assert KvSet not in MAY_BE_NEW, "the fast path encodes all fields"
 
 _PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False))[:2]
-"""The array header and the type number of an encoded purge."""
+_MOVED_PURGE_START: Final = _pack((_NUMBERS[PurgeHistory], b"", False, ()))[:2]
+"""The array header and the type number of an encoded purge, without and with ``moved``."""
 _WRAPPER_BYTES_MAX: Final = 1024
 """The stamp and the wrappers before a command are shorter than this."""
 
@@ -111,7 +112,10 @@ def decode(data: bytes) -> Command:
 
 def decode_purge(data: bytes) -> PurgeHistory | None:
     """Return the purge in a command entry, or None. Few other entries are decoded to decide that."""
-    if data.find(_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0:
+    if (
+        data.find(_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0
+        and data.find(_MOVED_PURGE_START, 0, _WRAPPER_BYTES_MAX) < 0
+    ):
         return None
     command = unwrap(decode(data))
     return command if isinstance(command, PurgeHistory) else None

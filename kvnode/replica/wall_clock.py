@@ -20,7 +20,7 @@ from kvnode.raft.types import NodeId
 from kvnode.replica.known_time import ERROR_MAX_S, KnownTime, RunningTime, Span
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
-from kvnode.store.encoding.ttls import stamp_time
+from kvnode.store.encoding.ttls import Countdown, stamp_time
 
 INTERVAL_S: Final = 10.0
 ROUND_TRIP_MAX_S: Final = 1.0
@@ -105,6 +105,11 @@ class WallClock:
     def confirms(self, time: float) -> bool:
         """Whether a stamp with this Unix time is not too early, even if any one clock is wrong."""
         return self._has_readings() and time >= self._latest() - ERROR_MAX_S
+
+    def trusts(self, stamp_us: int) -> bool:
+        """Whether a ``stamp_time`` can start a lifetime: it is comparable, and not in the future."""
+        is_plausible = 0 < stamp_us / 1e6 <= self.time() + 2 * SKEW_MAX_S
+        return is_plausible and self.known().can_read(Countdown(stamp_us, 0))
 
     def countdown_start_us(self) -> int:
         """Return the ``stamp_time`` at which a countdown may start now."""

@@ -84,12 +84,12 @@ export function toast(text, bad = false) {
 export const changed = () => window.dispatchEvent(new Event("kvnode-changed"));
 export const onChanged = (listener) => window.addEventListener("kvnode-changed", listener);
 
-// Runs `request` after a confirmation, and reports its outcome.
+// Runs `request` after a confirmation, and reports its outcome. `done` is a message, or builds one from the result.
 export async function perform(question, request, done) {
   if (!confirm(question)) return;
   try {
-    await request();
-    toast(done);
+    const result = await request();
+    toast(typeof done === "function" ? done(result) : done);
   } catch (error) {
     toast(error.message, true);
   }

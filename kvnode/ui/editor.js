@@ -276,16 +276,17 @@ async function remove() {
 
 function purge() {
   const name = key;
-  perform(`Erase all earlier values of ${name} from the history? This cannot be undone. Snapshots that were already saved keep them.`, async () => {
-    await purgeHistory(name);
-    forgetUndo(name);
-    if (key !== name) return;
-    if (base.index || isDirty()) drawHistory();
-    else { // the editor shows an erased value
+  perform(`Erase all earlier values of ${name} from the history, also under the names that it was moved from or to? This cannot be undone. Snapshots that were already saved keep them.`, async () => {
+    const { moved, remaining, isFiltered } = await purgeHistory(name);
+    for (const each of [name, ...moved]) forgetUndo(each);
+    if (key === name && (base.index || isDirty())) drawHistory();
+    else if (key === name) { // the editor shows an erased value
       closeKey();
       onKeyChanged(null);
     }
-  }, `Erased the earlier values of ${name}.`);
+    if (remaining) alert(`An erased value of ${name} can still be read.\n\n${remaining}`);
+    return `Erased the earlier values of ${[name, ...moved].join(", ")}.${isFiltered ? " Keys that you may not read were not searched for copies." : ""}`;
+  }, (message) => message);
 }
 
 // --- buttons --------------------------------------------------------------------------------------

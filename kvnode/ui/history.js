@@ -21,7 +21,17 @@ export async function readHistory(key, limit) {
   return { revisions, more: response.headers.has("X-Kvnode-More") };
 }
 
-export const purgeHistory = (key) => apiRequest("DELETE", routePath("history", key));
+// Erases a key's earlier values. Returns its other names that lost values too, and a description of what remains.
+export async function purgeHistory(key) {
+  const report = await (await apiRequest("DELETE", routePath("history", key))).json();
+  const remaining = [
+    report.StillCurrent && `It is still the current value of ${report.StillCurrent.join(", ")}. Overwrite or delete it there, and erase again.`,
+    report.StillInHistory && `It is still in the history of ${report.StillInHistory.join(", ")}. Erase it there too.`,
+    report.StillHidden && "A move left it in a key that you may not read. Ask someone who may write that key to erase again.",
+  ].filter(Boolean);
+  if (remaining.length && report.IsTruncated) remaining.push("Further keys are not listed.");
+  return { moved: report.Moved ?? [], remaining: remaining.join("\n\n"), isFiltered: Boolean(report.IsFiltered) };
+}
 
 const descriptions = new Map(); // promises of token descriptions, by accessor ID
 

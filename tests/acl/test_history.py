@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from kvnode.acl.builtin import MANAGEMENT_ID
 from kvnode.store.commands.acl import Permitted
+from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.kv_copy import KvCopy
 
 WRITER = 'key_prefix "app/" { policy = "write" }'
 
@@ -44,3 +48,20 @@ async def test_author_is_recorded_without_acl_rows_and_is_never_a_secret(acl_cli
     await acl_client.make("token", AccessorID=both, SecretID=both, Policies=[{"ID": MANAGEMENT_ID}])
     assert (await acl_client.request("PUT", "/v1/kv/a", secret=both)).status == 200
     assert authors[-1] == b""
+
+
+@pytest.mark.parametrize(
+    ("policy", "report"),
+    [
+        ("write", {"Purged": 2, "Moved": ["old/pw"], "IsFiltered": True}),
+        ("read", {"Purged": 1, "StillInHistory": ["old/pw"], "IsFiltered": True}),
+        ("deny", {"Purged": 1, "StillHidden": True, "IsFiltered": True}),
+    ],
+)
+async def test_purge_follows_a_move_as_far_as_the_token_may(acl_client, policy, report):
+    move = KvCopy(b"old/", b"app/", True, True, False, None, 9, 999, 99)
+    acl_client.node.replica.apply(KvSet(b"old/pw", b"secret"), KvSet(b"hidden", b"secret"), move)
+    acl_client.node.replica.apply(KvSet(b"app/pw", b"new"))
+    rules = f'{WRITER}\noperator = "write"\nkey_prefix "old/" {{ policy = "{policy}" }}'
+    secret = (await acl_client.token(rules))["SecretID"]
+    assert (await acl_client.request("DELETE", "/history/app/pw", secret=secret)).json == report

@@ -27,7 +27,6 @@ def keys(run: Run) -> list[str]:
         ("delete --recurse web --force", "also selects web-prod/"),
         ("delete --recurse api --force", "also selects api-prod/"),
         ("delete --recurse db --dry-run", "also selects db2"),
-        ("purge --recurse web --force", "also selects web-prod/"),
         ("txn --force", "also selects web-prod/"),
         ("rollback --recurse api {before}", "also selects api-prod/a"),
         ("import --prefix shop/config price=1", "as in shop/configprice; write shop/config/"),
@@ -56,6 +55,14 @@ def test_only_a_probable_mistake_gets_a_warning(run: Run, line: str, warning: st
     assert done.exit_code == 0, done.output
     assert warning in done.stderr
     assert ("warning" in done.stderr) == bool(warning)
+
+
+def test_forced_purge_warns_about_a_neighbor(run: Run) -> None:
+    for value in ("leaked", "rotated"):
+        run("kv", "import", f"vault/a={value}", f"vault-prod/a={value}")
+    done = run("kv", "purge", "--recurse", "vault", "--force")
+    assert done.exit_code == 0, done.output
+    assert "warning: the prefix vault also selects vault-prod/" in done.stderr
 
 
 @pytest.mark.parametrize(

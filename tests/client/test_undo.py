@@ -161,7 +161,7 @@ async def test_purged_value_is_neither_restored_nor_a_reason_to_delete(kv: Kvnod
     await kv.purge_history("a/secret")
     for planning in plans:
         applied = await kv.apply(await planning)
-        assert applied.skipped == {"a/secret": "its value was purged"}
+        assert applied.skipped == {"a/secret": "its value was purged or has expired"}
         assert await state(kv) == {"a/b": (b"1", 0, ""), "a/secret": (b"rotated", 0, "")}
 
 

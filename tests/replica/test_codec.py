@@ -35,7 +35,7 @@ from kvnode.store.commands.kv_counter import KvAdd
 from kvnode.store.commands.kv_expiry import KvCountdowns, KvExpire
 from kvnode.store.commands.permissions import Access
 from kvnode.store.commands.probe_report import ReportProbe
-from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.commands.purge import ExpireValues, PurgeHistory
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish, RestorePiece
 from kvnode.store.commands.retention_plan import RetentionPlan
@@ -97,6 +97,8 @@ COMMANDS: list[Command] = [
     ReportProbe("c", "critical", "down", "a", 7),
     HandOver("a", ("web",), (ID,), is_last=True),
     TakeBack("a", "web"),
+    PurgeHistory(b"b", moved=((7, b"a"),)),
+    ExpireValues(((7, b"a"), (8, b"b"))),
     RecordBackup(1_800_000_000_000),
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
@@ -176,6 +178,7 @@ def test_command_numbers_are_never_reused() -> None:
         26: "RecordBackup",
         27: "PurgeHistory",
         28: "RecordUse",
+        29: "ExpireValues",
         30: "KvPut",
         31: "KvAdd",
         32: "KvExpire",
@@ -358,5 +361,5 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
         *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
-        *(SetProbers, ReportProbe, HandOver, KvCountdowns),
+        *(SetProbers, ReportProbe, HandOver, KvCountdowns, ExpireValues),
     }, "only nodes propose these"

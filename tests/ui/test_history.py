@@ -53,3 +53,21 @@ async def test_earlier_values_can_be_erased(site: Site) -> None:
     await tab.until("document.getElementById('form').hidden")
     await tab.run(f"location.hash = '#/{site.prefix}deleted'")
     await tab.wait_for_text("was deleted, and its values were erased")
+
+
+async def test_erasing_follows_a_move_and_names_a_copy(site: Site) -> None:
+    tab, kv = site.tab, f"{site.url}/v1/kv/{site.prefix}"
+    await site.put("old", "swordfish")
+    for query in (f"new?move={site.prefix}old", f"spare?copy={site.prefix}new"):
+        assert (await site.nodes.session.put(kv + query)).status == 200
+    await site.put("new", "safe")
+    await site.open("new")
+    await tab.click("#past summary")
+    await tab.wait_for_text("swordfish")
+    tab.accepts_dialogs = True
+    while not tab.dialogs.empty():
+        tab.dialogs.get_nowait()
+    await tab.click("#purge")
+    assert "moved from or to" in await tab.dialogs.get()
+    assert f"still the current value of {site.prefix}spare." in await tab.dialogs.get()
+    await tab.wait_for_text(f"Erased the earlier values of {site.prefix}new, {site.prefix}old.")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from datetime import datetime
 from typing import Annotated, Any
 
@@ -24,9 +25,10 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.cli.watching.key_watcher import exit_on_sigterm
-from kvnode.client import Change, KvnodeClient, KVPair, Revision
+from kvnode.client import Change, KvnodeClient, KVPair, Purged, Revision
 from kvnode.errors import BadRequest, KvnodeError
 
+_INCOMPLETE = 3
 _REPORTS_MAX = 20
 """Distinct errors that ``changes`` prints during one outage."""
 
@@ -95,21 +97,53 @@ def purge(
 ) -> None:
     """Erase the earlier values of a key from the history, such as a leaked secret. This cannot be undone.
 
-    The current value stays, so overwrite or delete the key first. Times and authors stay too. Backups are
-    not changed, and the bytes remain in the data directories until they are compacted. Exits with 1 if
-    there was no earlier value.
+    The current value stays, so overwrite or delete the key first. The purge follows moves to the key's former
+    and new names. Times and authors stay, and backups are not changed. Exits with 3 and names the keys that
+    still have an erased value, such as copies. Otherwise exits with 1 if there was no earlier value.
 
     Examples: kvnode kv purge app/password · kvnode kv purge --recurse app/secrets/
     """
     if recurse:
         check_neighbors(cluster, key, stops=not force)
-    count = cluster.call(lambda kv: kv.purge_history(key, recurse=recurse))
-    erased = f"{count} earlier value{'' if count == 1 else 's'}"
+    purged = cluster.call(lambda kv: kv.purge_history(key, recurse=recurse))
     name = key or "all keys"
     hint = "" if recurse else ", and pass --recurse for a prefix"
     failure = f"no earlier value of {name} to purge; overwrite or delete a key first{hint}"
-    done = f"purged {erased} of {name}; current values stay"
-    finish(output, done, "" if count else failure, purged=count)
+    done = f"purged {purged} earlier value{'' if purged == 1 else 's'} of {name}"
+    if purged.moved:
+        done += f", also under the moved names {', '.join(purged.moved)}"
+    finish(
+        output,
+        "\n".join([f"{done}; current values stay", *_remaining(purged)]),
+        failure if not purged and purged.is_complete else "",
+        purged=int(purged),
+        complete=purged.is_complete,
+        moved=purged.moved,
+        still_current=purged.still_current,
+        still_in_history=purged.still_in_history,
+        still_hidden=purged.still_hidden,
+        truncated=purged.is_truncated,
+        filtered=purged.is_filtered,
+    )
+    if not purged.is_complete:
+        raise typer.Exit(_INCOMPLETE)
+
+
+def _remaining(purged: Purged) -> Iterator[str]:
+    """Describe where the erased values remain, and what to do about each."""
+    for key in purged.still_current:
+        yield f"{key} still has such a value as its current one; overwrite or delete it, then purge it"
+    for key in purged.still_in_history:
+        yield f"{key} still has such a value in its history; purge it too"
+    if purged.is_truncated:
+        yield "further keys are not listed"
+    if purged.still_hidden:
+        yield (
+            "a move left such a value in a key that this token may not read; "
+            "purge again with a token that may write that key"
+        )
+    elif purged.is_filtered:
+        yield "keys that this token may not read were not searched for copies"
 
 
 def changes(

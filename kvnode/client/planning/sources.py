@@ -30,7 +30,11 @@ def parse_state(item: dict[str, Any] | None) -> KVPair | str | None:
         return None
     if "Missing" not in item:
         return RENAMED if "\ufffd" in item["Key"] else parse_pair(item)
-    return "its value was purged" if item["Missing"] == "purged" else "the history lacks its value"
+    return (
+        "its value was purged or has expired"
+        if item["Missing"] == "purged"
+        else "the history lacks its value"
+    )
 
 
 async def read_present(requester: Requester, prefix: str) -> Source:

@@ -10,7 +10,7 @@
 - ``housekeeping``: compacts the log, and reaps old tombstones and idempotency keys.
 - ``disk_space``: applies the disk-space policy of ``kvnode.space``. ``shortage_reports`` tells the leader
   which followers have no space for more data.
-- ``history``: trims the change history.
+- ``history``: trims the change history. ``history_expiry`` erases its old values.
 - ``purges``: tracks pending purges. ``purged_rows`` and ``purged_entries`` remove their values from disk.
 - ``scrubber``: verifies the files in the background.
 - ``digest_check``: verifies that all members have the same data.

@@ -10,6 +10,7 @@ other, and starts over.
 
 from __future__ import annotations
 
+from functools import reduce
 from typing import Final
 
 from kvnode.conditions import Severity, declare
@@ -104,7 +105,7 @@ class PurgeCleaner:
                 if kind == command and (purge := decode_purge(data)) is not None:
                     self.retained_from = self.retained_from or index
                     self._newest = index
-                    self._add(purge.key)
+                    self._add(reduce(covering, purge.moved_keys(), purge.key))
 
     def _add(self, prefix: bytes) -> None:
         self._prefix = covering(self._prefix, prefix)

@@ -13,6 +13,7 @@ from kvnode.replica.node import NodeContext
 from kvnode.replica.state.digest_check import DigestChecker
 from kvnode.replica.state.disk_space import DiskSpace
 from kvnode.replica.state.history import HistoryTrimmer
+from kvnode.replica.state.history_expiry import HistoryExpirer
 from kvnode.replica.state.housekeeping import Housekeeper
 from kvnode.replica.state.restore_readiness import RestoreReadiness
 from kvnode.replica.state.scrubber import Scrubber
@@ -58,6 +59,9 @@ class Storage:
         )
         self.history = HistoryTrimmer(
             node, requests.intake, wall_clock.has_passed, members.unfit_leader.may_find_successor
+        )
+        self.history_expirer = HistoryExpirer(
+            node, requests.intake, wall_clock, lambda: not requests.first_catch_up.is_pending
         )
         self.housekeeper = Housekeeper(node, requests.intake, applier, self.sender, flusher)
         self.restore_readiness = RestoreReadiness(node, requests.intake, restorer, self.housekeeper)
@@ -110,7 +114,8 @@ class Storage:
         self.receiver.drop_outdated_stream()
 
     def maintain(self, now: float) -> None:
-        """Compact the log, request a missing snapshot, and compare digests."""
+        """Compact the log, expire old values, request a missing snapshot, and compare digests."""
         self.housekeeper.run(now)
+        self.history_expirer.run(now)
         self.snapshot_space.request_snapshot()
         self.digest_checker.run(now)

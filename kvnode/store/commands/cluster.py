@@ -21,6 +21,7 @@ from kvnode.store.commands.permissions import (
     write,
 )
 from kvnode.store.commands.use import BOOTSTRAP_INDEX, RecordUse, record_use
+from kvnode.store.encoding.history import parse_stamp
 from kvnode.store.encoding.records import (
     EVENTS,
     MARK_BYTES,
@@ -31,7 +32,13 @@ from kvnode.store.encoding.records import (
     marked,
     split_parts,
 )
-from kvnode.store.encoding.retention import STATE_KEY, first_state
+from kvnode.store.encoding.retention import (
+    EXPIRY_KEY,
+    STATE_KEY,
+    Expiry,
+    encode_summary,
+    first_state,
+)
 from kvnode.store.encoding.validation import SessionId, Signed, between
 from kvnode.store.engine import ReadableEngine
 from kvnode.store.results import Result
@@ -150,6 +157,10 @@ def raise_level(batch: Batch, index: int, command: RaiseLevel) -> Result:
             record_use(batch, index, RecordUse(""))
         if known < Feature.RETENTION.level <= level:
             batch.overlay[STATE_KEY] = first_state(batch.history_floor)
+        if known < Feature.VALUE_EXPIRY.level <= level and batch.kv_index:
+            stamp = parse_stamp(batch.stamp)
+            expiry = Expiry(index, index, stamp.time_us if stamp else 0)
+            batch.overlay[EXPIRY_KEY] = encode_summary(EXPIRY_KEY, expiry)
     return Result(max(level, known), index)
 
 

@@ -36,6 +36,7 @@ SAMPLES_KEY: Final = RETENTION + b"t"
 DELETION_GAPS_KEY: Final = RETENTION + b"d"
 CHANGE_GAPS_KEY: Final = RETENTION + b"w"
 COVERAGE_KEY: Final = RETENTION + b"v"
+EXPIRY_KEY: Final = RETENTION + b"e"
 
 _VERSION: Final = 1
 _KEY_HEAD: Final = Struct(">BQ")
@@ -44,6 +45,8 @@ _ROW_HEAD: Final = Struct("<BII")
 
 Get = Callable[[bytes], bytes | None]
 PrefixGap = tuple[bytes, int]
+ChangeId = tuple[int, bytes]
+"""The index and the key of a change."""
 
 
 class Worth(IntEnum):
@@ -90,6 +93,18 @@ class Coverage(NamedTuple):
     """Up to this index, changes of any key may be missing without a gap."""
     evicting: int = 0
     """The index of a partly evicted entry, which the next trims finish, or 0."""
+
+
+class Expiry(NamedTuple):
+    """The state of the age limit for values (``retention.expiry``)."""
+
+    finalized_at: int = 0
+    """The index at which an upgrade introduced the limit. Earlier changes count from that entry."""
+    marked_at: int = 0
+    marked_us: int = 0
+    """A stamp's time at which the changes up to ``marked_at`` had been made."""
+    next_change: ChangeId = (0, b"")
+    """No earlier change has a value."""
 
 
 def retained_key(worth: int, index: int, key: bytes = b"") -> bytes:
@@ -144,6 +159,12 @@ def read_coverage(get: Get, floor: int) -> Coverage:
     stored = Coverage(0, 0) if row is None else Coverage(*decode_summary(COVERAGE_KEY, row))
     # An entry that is too large to record moves the floor, and so does a trim below feature level 5.
     return stored if stored.floor == floor else Coverage(floor, floor, stored.evicting)
+
+
+def read_expiry(get: Get) -> Expiry:
+    """Return the state of the age limit."""
+    row = get(EXPIRY_KEY)
+    return Expiry() if row is None else Expiry(*decode_summary(EXPIRY_KEY, row))
 
 
 def first_state(floor: int) -> bytes:

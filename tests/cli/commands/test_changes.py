@@ -152,3 +152,20 @@ def test_diff_reports_changes_that_lines_cannot_show(
     run("kv", "put", "subtle", "a")
     run("kv", "put", "--flags", flags, "subtle", "-", stdin=value)
     assert line in run("kv", "diff", "subtle").stdout
+
+
+def test_purge_follows_a_move_and_names_the_keys_that_keep_the_value(run: Run) -> None:
+    run("kv", "put", "former/pw", "swordfish")
+    run("kv", "mv", "--recurse", "former/", "renamed/")
+    run("kv", "cp", "renamed/pw", "spare")
+    run("kv", "put", "renamed/pw", "rotated")
+    purged = run("kv", "purge", "renamed/pw")
+    assert purged.exit_code == 3
+    assert purged.stderr.splitlines() == [
+        "purged 2 earlier values of renamed/pw, also under the moved names former/pw; current values stay",
+        "spare still has such a value as its current one; overwrite or delete it, then purge it",
+    ]
+    assert "swordfish" not in run("kv", "history", "former/pw").stdout
+    run("kv", "delete", "spare")
+    purged = run("kv", "purge", "spare", "-o", "json")
+    assert (purged.exit_code, json.loads(purged.stdout)["complete"]) == (0, True)

@@ -76,7 +76,9 @@ def test_undo_reports_what_it_cannot_do(run: Run, deleted: int) -> None:
     run("kv", "purge", "shop/b")
     done = run("kv", "undo", f"{deleted}..{deleted + 1}", "shop/")
     assert done.exit_code == 3
-    assert done.stderr.startswith("skipped shop/b: its value was purged\nrestored 1 key,")
+    assert done.stderr.startswith(
+        "skipped shop/b: its value was purged or has expired\nrestored 1 key,"
+    )
     export = run("kv", "export", "shop/", "--as-of", str(deleted - 1))
     assert (export.exit_code, export.stdout, "shop/b" in export.stderr) == (2, "", True)
 

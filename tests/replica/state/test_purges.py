@@ -177,3 +177,11 @@ def test_disk_failure_while_recording_a_purge_stops_the_node() -> None:
     with failing_to_create(RECORD_NAME, failure), closing(machine.replica.store.view()):
         cluster.until(lambda: machine.fatal is failure)
     assert any(decode_purge(entry.data) for entry in machine.entries)
+
+
+def test_purge_record_covers_the_other_names_of_moved_keys() -> None:
+    cluster = SimulatedCluster(1).found()
+    leader = cluster.led_by(0)
+    cluster.submit(leader, PurgeHistory(b"app/new", moved=((1, b"app/old"),)))
+    cluster.until(lambda: read_purge_record(leader.disk, DATA) is not None)
+    assert read_purge_record(leader.disk, DATA) == b"app/"

@@ -19,12 +19,13 @@ from kvnode.errors import KvnodeError, NotNow, TookEffect
 from kvnode.http.messages import Response
 from kvnode.ports import Done
 from kvnode.raft.types import Entry, EntryKind, Membership
-from kvnode.replica.codec import decode
+from kvnode.replica.codec import decode, stamp_of
 from kvnode.replica.facade import Consistency, ReadView
 from kvnode.replica.replica import Replica
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.restore import RestoreDrop, RestoreFinish
 from kvnode.store.commands.sessions import KvLock
+from kvnode.store.encoding.history import parse_stamp
 from kvnode.store.rebuild import Rebuild
 from kvnode.store.results import Result, TxnErrorReason, TxnOutcome, Value
 from kvnode.store.store import Store
@@ -32,6 +33,7 @@ from tests.store.memory import MemoryEngine, MemoryEngineFactory
 from tests.suites.simulation.node import SimNode
 from tests.support.clock import NodeClock, World
 from tests.support.linearizability.operations import Recorder
+from tests.support.machine import EPOCH
 from tests.support.raft.checkers import Invariants, Violation
 
 if TYPE_CHECKING:
@@ -89,6 +91,8 @@ class Bench:
         """Number of requests sent by all workloads."""
         self.clock_steps: list[tuple[float, str]] = []
         """True time and node name of each forward clock jump."""
+        self.stamped_at = 0.0
+        """The stamp of the command that was committed last, on the scale of ``now``."""
         self.on_committed: list[CommitListener] = []
         self.on_membership: list[Callable[[Membership], None]] = []
         self.oracle = Store(MemoryEngineFactory().open_current())
@@ -136,6 +140,8 @@ class Bench:
         self._results[self.oracle.data_index] = result.value
         self.invariants.applied("oracle", entry.index, self.oracle.digest)  # type: ignore[arg-type]
         if command is not None:
+            stamp = parse_stamp(stamp_of(entry.data))
+            self.stamped_at = stamp.time_us / 1e6 - EPOCH if stamp else self.now
             for listener in self.on_committed:
                 listener(entry.index, command, result.value)
         elif entry.kind == EntryKind.MEMBERSHIP:

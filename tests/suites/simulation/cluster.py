@@ -443,6 +443,7 @@ def _settings(swarm: Swarm) -> ReplicaSettings:
         # Keep the log long, so that the absent node catches up from it and not from a snapshot.
         log_entries_max=50_000 if ABSENCE in swarm.faults else swarm.log_entries_max,
         history_entries_max=swarm.history_entries_max,
+        history_keep_s=swarm.history_keep_s,
         promote_stable_s=0.2,
         promote_lag_entries=20,
         snapshot_hold_s=2.0,

@@ -89,6 +89,6 @@ for name, function, correct, wrong in (
         "old[MARK_BYTES:-size]",
         "old[MARK_BYTES:]",
     ),
-    ("a purge of a key erases its prefix", purge.purge_history, "if command.tree", "if True"),
+    ("a purge of a key erases its prefix", purge.PurgeHistory.selects, "if self.tree", "if True"),
 ):
     plant(name, "decision 0013", rewriting(function, correct, wrong), workloads=("change feed",))

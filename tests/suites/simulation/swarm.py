@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from kvnode.feature_levels import LEVEL_FLOOR
 from tests.suites.simulation.workloads.all_workloads import WORKLOADS
 from tests.suites.simulation.workloads.blocking_queries import BlockingQueries
-from tests.suites.simulation.workloads.change_feed import ChangeFeed
+from tests.suites.simulation.workloads.change_feed import WEEK_S, ChangeFeed
 from tests.suites.simulation.workloads.long_commands import LongCommands
 from tests.suites.simulation.workloads.upgrades import Upgrades
 from tests.support.clock import derive
@@ -27,6 +27,7 @@ class Swarm:
     heartbeat_ticks: int
     log_entries_max: int
     history_entries_max: int
+    history_keep_s: float
     disk_latency_s: float
     disk_stall: float
     """Probability of a write that takes a hundred times as long."""
@@ -169,6 +170,7 @@ def draw(seed: int, *, mixed: bool | None = None, by_lease: bool | None = None) 
         log_entries_max=rng.choice((4, 10, 40, 200, 20_000)),
         # Use a separate generator, because trimming the history shifts the indexes of other workloads.
         history_entries_max=ChangeFeed.window(seed) if ChangeFeed.draw(seed) else 100_000,
+        history_keep_s=ChangeFeed.keep_s(seed) if ChangeFeed.draw(seed) else WEEK_S,
         disk_latency_s=rng.choice((0.0002, 0.001, 0.005, 0.02)),
         disk_stall=rng.choice((0.0, 0.0, 0.01)),
         weather=NetworkConditions(
@@ -257,6 +259,7 @@ def undisturbed(seed: int) -> Swarm:
         clients=3,
         operations=600,
         history_entries_max=100_000,
+        history_keep_s=WEEK_S,
         faults={},
         heal_all=True,
         clock_spread=0.0,

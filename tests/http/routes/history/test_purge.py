@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
+from kvnode.http.routes.history import purge
 from kvnode.store.commands.kv import KvSet
+from kvnode.store.commands.kv_copy import KvCopy
+from kvnode.store.commands.purge import PurgeHistory
 from tests.support.server import Start
 
 
@@ -36,3 +41,22 @@ async def test_purge_never_erases_more_than_the_request_selects(start: Start) ->
         assert (await node.request("DELETE", "/history/" + target)).status == status, target
     assert (await node.request("DELETE", "/history/a/?recurse=false")).json == {"Purged": 0}
     assert (await node.request("DELETE", "/history/?recurse&dc=dc1")).json == {"Purged": 2}
+
+
+MOVE = KvCopy(b"old/", b"new/", True, True, False, None, 999, 1 << 20, 99)
+
+
+async def test_purge_of_many_moved_keys_takes_several_entries(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(purge, "_MOVED_BYTES_PER_ENTRY", 1000)
+    node = await start()
+    names = [f"{number:03}" for number in range(120)]
+    node.replica.apply(*[KvSet(b"old/" + name.encode(), name.encode()) for name in names], MOVE)
+    assert (await node.request("DELETE", "/history/new/?recurse")).json == {
+        "Purged": 120,
+        "Moved": ["old/" + name for name in names[:100]],
+        "StillCurrent": ["new/" + name for name in names[:100]],
+        "IsTruncated": True,
+    }
+    assert sum(isinstance(each, PurgeHistory) for each in node.replica.commands) == 3

@@ -7,6 +7,7 @@ compacted. A streaming feed waits on a node's watches like the HTTP feeds do, re
 
 Clients also purge the history. Once a node has applied a purge, it must return none of the earlier
 values of those keys, but still every change, the current values, and the values of all other keys.
+The same holds for values that expire. Whatever one clock shows, none expires early, and all do in the end.
 """
 
 from __future__ import annotations
@@ -18,21 +19,27 @@ from typing import NamedTuple
 
 from kvnode.errors import Compacted, KvnodeError, ValuePurged
 from kvnode.feature_levels import level_of
+from kvnode.features import Feature
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.history import Changes, HistoryChange, Position, TrimHistory
 from kvnode.store.commands.kv import KvDelete, KvDeleteTree, KvSet
-from kvnode.store.commands.purge import PurgeHistory
+from kvnode.store.commands.purge import ExpireValues, PurgeHistory
 from kvnode.store.commands.txn import Txn, TxnOp, Verb
 from kvnode.store.encoding.records import KV, KVPair, decode_key, key_range
 from kvnode.store.results import Value
 from kvnode.store.store import Store
+from kvnode.store.stored_changes import stored_changes, value_in
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.support.clock import derive
 from tests.support.raft.checkers import Violation
 
 WINDOWS = (5, 30, 200, 100_000)
 """History size limits, of which each seed picks one."""
+WEEK_S = 7 * 86_400.0
+_WRONG_S = 3600
+"""A wrong clock is off by more than this."""
 _PREFIXES = (b"", b"f/", b"f/1", b"k/", b"k/0", b"nothing/")
 _KEYS = tuple(b"f/%d" % number for number in range(4))
 
@@ -70,7 +77,7 @@ class ChangeFeed(Workload):
     """Writes under ``f/``, and checks the change feed for all keys."""
 
     name = "change feed"
-    commands = (PurgeHistory, TrimHistory)
+    commands = (ExpireValues, PurgeHistory, TrimHistory)
 
     def __init__(self, bench: Bench) -> None:
         super().__init__(bench)
@@ -83,18 +90,29 @@ class ChangeFeed(Workload):
         """The index and key of each expected change."""
         self._purged_at: dict[tuple[bytes, int], int] = {}
         """The index of the purge that erased a value, by its key and modify index."""
+        self._made_at: dict[int, float] = {}
+        """The time of each entry: that of its stamp, or of its commit if the stamp is wrong."""
 
     @classmethod
     def window(cls, seed: int) -> int:
         """Return the history size limit for a seed."""
         return WINDOWS[seed % len(WINDOWS)]
 
+    @classmethod
+    def keep_s(cls, seed: int) -> float:
+        """Return the age limit of values for a seed."""
+        return derive(seed, "workload/change feed/keep").choice((3.0, 10.0, WEEK_S))
+
     # -- expected changes -------------------------------------------------------------------------
 
     def committed(self, index: int, command: Command, value: Value) -> None:
+        now, stamped_at = self.bench.now, self.bench.stamped_at
+        self._made_at[index] = stamped_at if now - _WRONG_S < stamped_at < now else now
         if isinstance(command, TrimHistory):
             self.bench.note("history trimmed")
             return
+        if isinstance(command, ExpireValues):
+            self._expired(index, command)
         if isinstance(command, PurgeHistory):
             for _, key, old, _ in self._changes:
                 is_selected = key.startswith(command.key) if command.tree else key == command.key
@@ -114,6 +132,29 @@ class ChangeFeed(Workload):
             if old != new:
                 self._changes.append((index, key, old, new))
                 self._order.append((index, key))
+
+    def _expired(self, index: int, command: ExpireValues) -> None:
+        bench = self.bench
+        for changed_at, key in command.changes:
+            made_at = self._made_at[changed_at]
+            age_s = bench.now - made_at
+            # A wrong time of day and a jump of the monotonic clock together are two wrong clocks.
+            has_two_faults = "wrong_time" in bench.swarm.faults and bench.steps_since(made_at)
+            if age_s * bench.clock_rate_max < bench.swarm.history_keep_s and not has_two_faults:
+                raise Violation(f"the value of {key!r} at {changed_at} expired after {age_s:.1f} s")
+            if (old := self._as_of(key, changed_at - 1)) is not None:
+                self._purged_at.setdefault((key, old.modify_index), index)
+
+    def missing(self) -> str | None:
+        oracle = self.bench.oracle
+        if (
+            self.bench.swarm.history_keep_s < WEEK_S
+            and oracle.level() >= Feature.VALUE_EXPIRY.level
+        ):
+            for index, key, revision in stored_changes(oracle.past()):
+                if key in _KEYS and value_in(key, revision.record):
+                    return f"the value of {key!r} at {index} to expire"
+        return None
 
     def _is_purged(self, pair: KVPair | None, applied: int) -> bool:
         return (
