@@ -48,7 +48,7 @@ def test_waiter_names_the_holder_when_it_gives_up(
     monkeypatch.setattr("kvnode.cli.children.run_locked.REPORT_WAIT_S", 0)
     monkeypatch.setattr("kvnode.cli.lock_holders.LOOKUP_S", HANG_S)
     quiet = run("lock", "--acquire-timeout", "1", "jobs", "true")
-    assert quiet.exit_code == 1
+    assert quiet.exit_code == 75
     assert "still waiting" not in quiet.stderr, "a script gets no message for a mere wait"
     assert f"not acquired within 1 s; jobs/.lock is held by session {stuck}" in quiet.stderr
 

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import socket
 import sys
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Final
 
 from kvnode.cli.children.child import KILL_GRACE_S
@@ -16,13 +19,18 @@ from kvnode.cli.lock_holders import with_lock_holders
 from kvnode.cli.streams import print_message
 from kvnode.client.client import KvnodeClient
 from kvnode.client.concurrency import runtime
-from kvnode.client.holding import Holding, HoldOptions, Lock, hold_lock
+from kvnode.client.holding import Holding, HoldOptions, Lock, LockBusy, hold_lock
 from kvnode.client.locks import Lease
 from kvnode.client.releasing import CLEAN_UP_S
-from kvnode.errors import LockLost
+from kvnode.errors import LockLost, NotNow
 from kvnode.scheduling.tasks import racing, running
 
 NOT_HELD: Final = 1
+UNAVAILABLE: Final = 69
+"""``EX_UNAVAILABLE``: the command has not run, and it is unknown whether another process runs it."""
+BUSY: Final = 75
+"""``EX_TEMPFAIL``: the command has not run, because another process has, or had, the lock."""
+LAST_RUN_KEY: Final = ".last-run"
 GRACE_MIN_S: Final = 0.5
 """Shortest time between SIGTERM and SIGKILL."""
 REPORT_WAIT_S: Final = 1.0
@@ -41,8 +49,9 @@ class LockedRun:
     name: str
     command: Sequence[str]
     limit: int = 1
-    acquire_s: float = 0
-    """0 waits forever, unlike the client's ``wait_s``."""
+    acquire_s: float = math.inf
+    """How long to wait if the first attempt finds the lock taken."""
+    once_per_s: float = 0
     ttl_s: float = 15
     lock_delay_s: float = 15
     label: str = ""
@@ -52,7 +61,10 @@ class LockedRun:
     shell: bool = True
     exit_code: Callable[[int], int] = int
     """Translates the command's exit code. It is not called if the lock was not held to the end."""
+    failure_code: Callable[[int], int] = int
+    """Translates ``BUSY`` and ``UNAVAILABLE``."""
     lease: Lease = field(init=False)
+    _gives_up_at: float = field(init=False, default=math.inf)
     _holding: Holding[Lock] | None = field(init=False, default=None)
     _lost: asyncio.Event = field(init=False, default_factory=asyncio.Event)
 
@@ -84,6 +96,7 @@ class LockedRun:
                 if holding is None:
                     return NOT_HELD
                 self._log("the lock is held")
+                await self._claim_run()
                 code = await self._run_program(program, holding.value)
                 if code is None:
                     await holding.abandon()  # the lock-delay covers what the guard cannot terminate
@@ -93,6 +106,12 @@ class LockedRun:
                         f"kvnode: the lock is lost: {reason}; the command has exited with {code}"
                     )
                     return NOT_HELD
+            except LockBusy as error:
+                print_message(f"kvnode: {error}")
+                return self.failure_code(BUSY)
+            except (NotNow, LockLost) as error:
+                print_message(f"kvnode: {error}")
+                return self.failure_code(UNAVAILABLE)
             finally:
                 if self._holding is not None:
                     await self._holding.end()
@@ -100,24 +119,40 @@ class LockedRun:
         return self.exit_code(code)
 
     async def _acquire_in_time(self, program: Program) -> Holding[Lock] | None:
-        """Acquire the lock, unless a signal, the timeout or the loss of the session comes first."""
+        """Acquire the lock, or return None after a signal.
+
+        Raises:
+            LockBusy: The wait is over.
+            NotNow, LockLost: The cluster is unavailable, or the session has ended.
+        """
         self._log("waiting for the lock")
         waits = self._acquire(program), self._keep_session(), program.interrupted.wait()
-        async with racing(*waits, timeout_s=self.acquire_s or None) as (acquiring, keeping, _):
+        async with racing(*waits) as (acquiring, keeping, _):
             if program.interrupted.is_set():
                 return None
-            if acquiring.done():
-                acquiring.result()
-                return self._holding
-            if keeping.done():
-                print_message(f"kvnode: {keeping.result()}")
-                return None
-        message = f"kvnode: the lock was not acquired within {self.acquire_s:g} s"
-        if self.lease.session_id:
-            print_message(await self._with_holders(message))
-        else:
-            print_message(f"{message}: no node could create a session")
-        return None
+            # A waiter that gives up destroys its own session.
+            if not acquiring.done() and time.monotonic() < self._gives_up_at:
+                raise LockLost(keeping.result())
+            try:
+                await acquiring
+            except LockBusy:
+                within = f" within {self.acquire_s:g} s" if self.acquire_s else ""
+                message = await self._with_holders(f"the lock was not acquired{within}")
+                raise LockBusy(message) from None
+        return self._holding
+
+    async def _claim_run(self) -> None:
+        """Record this run for ``once_per_s``. Raises ``LockBusy`` if the previous record has not expired."""
+        if not self.once_per_s:
+            return
+        key = f"{self.name.strip('/')}/{LAST_RUN_KEY}"
+        run = f"on {socket.gethostname()} at {datetime.now().astimezone():%Y-%m-%d %H:%M:%S %Z}"
+        while not await self.client.put(key, run, cas=0, ttl_s=self.once_per_s):
+            if last := await self.client.get(key):
+                when = last.value.decode(errors="replace")
+                raise LockBusy(
+                    f"the command was already started {when}; to repeat it, delete {key}"
+                )
 
     async def _with_holders(self, message: str) -> str:
         return await with_lock_holders(self.client, message, self.name, self.lease.session_id)
@@ -137,14 +172,19 @@ class LockedRun:
             release_s=min(RELEASE_S, 2 * self.client.requester.timeout_s),
             give_up_s=GIVE_UP_S,
             is_quiet=True,
+            start_disconnected=True,
         )
         value = socket.gethostname().encode()
-        try:
-            self._holding = await hold_lock(
-                self.lease, self.name, value=value, limit=self.limit, wait_s=None, options=options
-            )
-        except LockLost as error:
-            print_message(f"kvnode: {error}")
+        await self.lease.begin()  # it waits for a leader, which is not the wait for the lock
+        self._gives_up_at = time.monotonic() + self.acquire_s
+        self._holding = await hold_lock(
+            self.lease,
+            self.name,
+            value=value,
+            limit=self.limit,
+            wait_s=self.acquire_s,
+            options=options,
+        )
 
     async def _keep_session(self) -> str:
         """Return the reason once the waiter's session is lost, so that jobs do not pile up in an outage."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Annotated
 
 import typer
@@ -30,7 +31,18 @@ def lock(
     acquire_timeout: Annotated[
         float,
         duration_option(
-            "--acquire-timeout", help="How long to wait for the lock. 0 waits forever."
+            "--acquire-timeout",
+            help="How long to wait if the lock is taken. 0 waits forever.",
+        ),
+    ] = 0,
+    no_wait: Annotated[
+        bool, typer.Option("--no-wait", help="Try once, and give up if the lock is taken.")
+    ] = False,
+    once_per: Annotated[
+        float,
+        duration_option(
+            "--once-per",
+            help="Give up if any host has started the command with this option within this time.",
         ),
     ] = 0,
     ttl: Annotated[
@@ -70,22 +82,26 @@ def lock(
     SIGTERM, and SIGKILL five seconds later (sooner with a --ttl or --lock-delay below 10 s). After a
     normal exit, jobs under nohup or setsid continue; others get five seconds to finish under the lock, and
     are then terminated. Signals are forwarded. The keys are those of consul lock, so the two exclude each
-    other. The holders are named when --acquire-timeout expires, and while it waits on a terminal or with
+    other. The holders are named when it gives up, and while it waits on a terminal or with
     --verbose.
 
     The command gets KVNODE_LOCK_KEY, KVNODE_LOCK_SESSION and, without --limit,
     KVNODE_LOCK_FENCING_TOKEN, which is higher than that of every earlier holder. Exits with the
-    command's exit code, with 128 + N if signal N terminated it, or with 1 if the lock was not acquired
-    or was lost.
+    command's exit code, with 128 + N if signal N terminated it, or with 1 if the lock was lost. If the
+    command has not run, the code is 75 if that is left to another host, and 69 if the cluster is unavailable.
 
     Examples: kvnode lock locks/backup ./backup.sh · kvnode lock -n 3 locks/build -- make -j4
+    · kvnode lock --no-wait --once-per 12h jobs/nightly ./nightly.sh
     """
+    if no_wait and acquire_timeout:
+        raise typer.BadParameter("--no-wait and --acquire-timeout exclude each other")
     code = LockedRun(
         cluster.client(),
         name,
         command,
         limit=limit,
-        acquire_s=acquire_timeout,
+        acquire_s=0 if no_wait else acquire_timeout or math.inf,
+        once_per_s=once_per,
         ttl_s=ttl,
         lock_delay_s=lock_delay,
         label=label,

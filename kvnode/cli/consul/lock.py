@@ -7,10 +7,11 @@ the exit code must not take a failed command for a successful one.
 
 from __future__ import annotations
 
+import math
 import shutil
 from typing import Final
 
-from kvnode.cli.children.run_locked import LockedRun
+from kvnode.cli.children.run_locked import NOT_HELD, LockedRun
 from kvnode.cli.consul.api import Api
 from kvnode.cli.consul.flags import ConsulCommand, Line, names_of
 from kvnode.cli.streams import print_message
@@ -55,7 +56,7 @@ def _lock(line: Line) -> int:
         prefix.removeprefix("/"),
         words,
         limit=limit,
-        acquire_s=acquire_s or line.seconds("try") or line.seconds("acquire-timeout"),
+        acquire_s=acquire_s or line.seconds("try") or line.seconds("acquire-timeout") or math.inf,
         ttl_s=line.seconds("ttl", 15, least=1),
         lock_delay_s=line.seconds("lock-delay", 15),
         label=line.text("name") or line.text("label"),
@@ -64,6 +65,7 @@ def _lock(line: Line) -> int:
         verbose=line.is_on("verbose") or line.is_on("v"),
         shell=shell,
         exit_code=exit_code,
+        failure_code=lambda _code: NOT_HELD,
     ).run()
 
 

@@ -153,7 +153,7 @@ def _lock(target: ConnectionOptions, arguments: list[str], options: Mapping[str,
         arguments[0],
         arguments[1:],
         limit=limit[-1] if limit else 1,
-        acquire_s=acquire_s,
+        acquire_s=acquire_s or float("inf"),
         verbose="-v" in options or "--verbose" in options,
     ).run()
 

@@ -95,7 +95,7 @@ def test_suspended_holder_reports_one_loss_and_leaves_the_lock_delay(lock, kv):
     assert message.startswith("kvnode: the lock is lost: ")
     assert not sessions_of(kv, "suspended")
     code, [message] = finish(lock("--acquire-timeout=3", "suspended"))
-    assert code == 1
+    assert code == 75
     assert message.endswith("may be in its lock-delay")
 
 
@@ -104,7 +104,7 @@ def test_waiter_gives_up_after_an_outage_of_one_ttl(lock, kv, follower):
         waiter = lock("-v", "--ttl=3", "outage")
         assert any("is held by" in line for line in waiter.stderr)
         follower.pause()
-        assert finish(waiter) == (1, ["kvnode: the session could not be renewed for 3 s"])
+        assert finish(waiter) == (69, ["kvnode: the session could not be renewed for 3 s"])
 
 
 def test_waiter_does_not_replace_a_destroyed_session(lock, kv):
@@ -112,7 +112,7 @@ def test_waiter_does_not_replace_a_destroyed_session(lock, kv):
         waiter = lock("dismissed")
         block_until(lambda: sessions_of(kv, "dismissed"))
         kv.destroy_session(*sessions_of(kv, "dismissed"))
-        assert finish(waiter) == (1, ["kvnode: the session has ended"])
+        assert finish(waiter) == (69, ["kvnode: the session has ended"])
 
 
 def test_failed_release_is_reported_and_keeps_the_exit_code(lock, follower):

@@ -104,7 +104,7 @@ def test_semaphore_admits_as_many_as_its_limit(
     block_until(lambda: log.read_text().count("in") >= 2, "two commands run")
     keys = "/v1/kv/run/two/?keys"
     block_until(lambda: len(call_api(cluster_of_one, "GET", keys)) == 4, "the third has its key")
-    assert start("lock", "-n", "2", "--acquire-timeout=1", "run/two", "true").wait(HANG_S) == 1
+    assert start("lock", "-n", "2", "--acquire-timeout=1", "run/two", "true").wait(HANG_S) == 75
     (tmp_path / "release").touch()
     assert [process.wait(HANG_S) for process in three] == [0, 0, 0]
     inside = most = 0
@@ -205,14 +205,38 @@ def test_waiting_ends_although_no_node_responds(start: Start, tmp_path: Path, en
     with socket.create_server(("127.0.0.1", 0)) as silent:
         silent.settimeout(HANG_S)
         flags = [f"--http-addr=127.0.0.1:{silent.getsockname()[1]}", "--timeout=1h"]
-        flags += ["--acquire-timeout=0.2"] if ending == "timeout" else []
+        flags += ["--timeout=0.2"] if ending == "timeout" else []
         process = start("lock", *flags, "run/nowhere", "true")
         # The timeout may expire before the command has connected.
         with nullcontext() if ending == "timeout" else silent.accept()[0]:
             if ending != "timeout":
                 process.send_signal(signal.Signals[ending])
-            assert process.wait(HANG_S) == 1
-    assert ("no node could create" in (tmp_path / "out").read_text()) == (ending == "timeout")
+            assert process.wait(HANG_S) == (69 if ending == "timeout" else 1)
+
+
+@pytest.mark.parametrize("limit", ["1", "2"])
+@pytest.mark.parametrize("option", ["--no-wait", "--acquire-timeout=1ms"])
+def test_first_attempt_acquires_a_free_lock(start, option, limit):
+    assert start("lock", option, "-n", limit, f"run/free{limit}", "exit 7").wait(HANG_S) == 7
+
+
+def test_job_runs_once_on_hosts_that_overlap_or_come_later(start, cluster_of_one, tmp_path):
+    options = ("lock", "--no-wait", "--once-per=1h", "run/nightly")
+    job = "echo ran >> runs; until [ -e release ]; do sleep 0.05; done"
+    first = start(*options, job)
+    block_until((tmp_path / "runs").exists, "the job runs")
+    assert start(*options, job, out="overlap").wait(HANG_S) == 75
+    assert "run/nightly/.lock is held by session" in (tmp_path / "overlap").read_text()
+    (tmp_path / "release").touch()
+    assert first.wait(HANG_S) == 0
+    assert start(*options, job, out="later").wait(HANG_S) == 75
+    assert f"already started on {socket.gethostname()}" in (tmp_path / "later").read_text()
+    assert not holder(cluster_of_one, "run/nightly")
+    [record] = call_api(cluster_of_one, "GET", "/v1/kv/run/nightly/.last-run?ttl")
+    assert record["TTL"] == "1h0m0s"
+    call_api(cluster_of_one, "DELETE", "/v1/kv/run/nightly/.last-run")
+    assert start(*options, job).wait(HANG_S) == 0
+    assert (tmp_path / "runs").read_text() == "ran\nran\n"
 
 
 @pytest.mark.skipif(
@@ -302,7 +326,7 @@ def test_waiting_for_a_lock_ends_on_timeout_or_signal(
 ) -> None:
     first = start("lock", "run/wait", "sleep 60")
     block_until(lambda: holder(cluster_of_one, "run/wait"), "the lock is held")
-    assert start("lock", "--acquire-timeout", "0.5", "run/wait", "true").wait(HANG_S) == 1
+    assert start("lock", "--acquire-timeout", "0.5", "run/wait", "true").wait(HANG_S) == 75
     waiting = start("lock", "-v", "run/wait", "true", out="waiting")
     block_until(lambda: "waiting for the lock" in (tmp_path / "waiting").read_text())
     waiting.terminate()

@@ -51,7 +51,12 @@ def test_lock_has_its_released_exit_code_and_arguments_without_a_flag_of_consul(
 
 @pytest.mark.parametrize(
     ("flags", "acquire_s"),
-    [("-timeout=5s", 5), ("--timeout 5s", 0), ("-timeout=5", 0), ("--timeout=5s --name=n", 5)],
+    [
+        ("-timeout=5s", 5),
+        ("--timeout 5s", float("inf")),
+        ("-timeout=5", float("inf")),
+        ("--timeout=5s --name=n", 5),
+    ],
 )
 def test_only_the_timeout_of_consul_limits_the_wait_for_a_lock(
     consul: Consul, monkeypatch: pytest.MonkeyPatch, flags: str, acquire_s: int

@@ -76,6 +76,10 @@ def test_locks_and_leader_election(terminal: Terminal) -> None:
         holder.stop()
         terminal.repeat(locks, f'"Session":"(?!{session})')
 
+        crontab = page.next("0 3 * * *").text.strip().removeprefix("0 3 * * * ")
+        terminal.follow(page.next("--once-per"))
+        assert "already started" in terminal.run(f"({crontab}) 2>&1")
+
         terminal.write("orders.py", page.next("def ship").text)
         assert terminal.run(".venv/bin/python orders.py") == "('shipped', 200)\n"
         terminal.start("kvnode lock jobs/orders/17 sleep 600")
