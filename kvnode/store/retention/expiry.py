@@ -79,12 +79,15 @@ class Sightings:
     def note(self, monotonic_s: float, index: int) -> None:
         """Record the cluster's current index."""
         keep_s, recent, unconfirmed = self._keep_s, self._recent, self._unconfirmed
+        unix_s = self._clock.countdown_start_us() / 1e6
         if not recent or monotonic_s - recent[-1].monotonic_s >= keep_s / _SIGHTINGS_MAX:
-            recent.append(_Sighting(monotonic_s, self._clock.countdown_start_us() / 1e6, index))
+            recent.append(_Sighting(monotonic_s, unix_s, index))
         while len(recent) > 1 and recent[0].monotonic_s <= monotonic_s - keep_s:
             unconfirmed.append(recent.popleft())
-        while unconfirmed and self._clock.has_passed(unconfirmed[0].unix_s + keep_s, keep_s):
-            self.old_upto = unconfirmed.popleft().data_index
+        while unconfirmed and not 0 <= unix_s - unconfirmed[0].unix_s < keep_s:
+            sighting = unconfirmed.popleft()
+            if sighting.unix_s <= unix_s:  # otherwise the time of day was set back
+                self.old_upto = sighting.data_index
 
 
 class ExpiryPolicy:
