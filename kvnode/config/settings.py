@@ -192,7 +192,7 @@ class Config:
         False,
         "Clients reach --cluster-hosts without a proxy or address translation. A service that is "
         "registered there without an address then belongs to the cluster, at the connection's source "
-        "address.",
+        "address. Otherwise it is rejected if it has a port.",
     )
 
     dns_port: int = _dns(
