@@ -183,7 +183,7 @@ async def test_policy_role_and_token_are_created_with_the_keyboard(site: Site) -
     await tab.press(" ", 32, " ")
     await use(tab, "[name=ExpirationTTL]", "8 H")
     await tab.enter()
-    await tab.wait_for_text("It is never shown again.")
+    await tab.wait_for_text("The web UI never shows it again.")
     headers = {"X-Consul-Token": await tab.run("document.getElementById('secret').value")}
     await tab.press("Escape", 27)
     await tab.wait_for_text("role: deployer")
@@ -241,7 +241,7 @@ async def test_editing_preserves_other_fields_and_detects_concurrent_changes(sit
     await tab.wait_for_text("Saved the token.")
     after = await call(site, "GET", path)
     changed = {name for name in before if before[name] != after.get(name)}
-    assert changed == {"Description", "SecretID", "Hash", "ModifyIndex"}
+    assert changed == {"Description", "Hash", "ModifyIndex"}
 
     await tab.click("[aria-label='Edit new']")
     await tab.type("[name=Description]", "mine")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import re
 import shlex
@@ -10,7 +11,10 @@ import pytest
 from typer.testing import CliRunner
 
 from kvnode.cli.app import app
+from kvnode.cli.archives.age_keys import IdentityFiles
+from kvnode.cli.archives.archive_input import open_archive
 from kvnode.cli.consul.main import run as run_as_consul
+from tests.support.age import key_file
 from tests.support.processes import Agent
 
 pytestmark = pytest.mark.slow
@@ -62,6 +66,28 @@ def test_script_can_delete_its_own_token_and_still_sees_the_reset_index(operator
         connection = [f"-http-addr={operator.address}", f"-token={operator.secret}"]
         assert run_as_consul([*words, *connection]) == 0
     assert "reset index: " in operator.run("acl bootstrap", 1).stderr
+
+
+def test_secrets_are_printed_only_on_request(operator, capfd):
+    update = f"acl token update --id {operator.accessor} --description new"
+    for line in ("acl token list", "acl token list -o json", update):
+        assert operator.secret not in operator.run(line).output
+        assert operator.secret in operator.run(f"{line} --secrets").stdout
+    assert operator.secret in operator.run(f"acl token read --id {operator.accessor}").stdout
+    connection = [f"-http-addr={operator.address}", f"-token={operator.secret}"]
+    assert run_as_consul(["acl", "token", "list", *connection]) == 0
+    assert operator.secret in capfd.readouterr().out
+
+
+def test_saved_archive_has_secrets_if_it_is_encrypted_or_on_request(operator, tmp_path):
+    key, file = key_file(tmp_path), tmp_path / "backup"
+    encrypted = f"--recipient {key.public}"
+    cases = {"": False, "--secrets": True, encrypted: True, f"{encrypted} --no-secrets": False}
+    for options, has_secrets in cases.items():
+        operator.run(f"snapshot save {options} {file}")
+        with open_archive(str(file), IdentityFiles([key.file]), 10.0, "") as archive:
+            state = gzip.decompress(archive.read())
+        assert (operator.secret.encode() in state) == has_secrets, options
 
 
 @pytest.mark.parametrize("operator", ["warn"], indirect=True)

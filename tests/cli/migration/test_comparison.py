@@ -302,6 +302,27 @@ def test_check_needs_an_equivalent(theirs: tuple, ours: tuple, node: str, blocks
     assert failed(consul, kvnode) == ["services"] * blocks
 
 
+@pytest.mark.parametrize(
+    ("node", "fields", "settings", "is_named"),
+    [
+        ("web1", {"Port": 80}, {}, True),
+        ("web1", {"Port": 80, "Address": WEB.address}, {}, False),
+        ("web1", {}, {}, False),
+        ("web2", {"Port": 80}, {}, False),  # its agent has a successor
+        ("web1", {"Port": 80}, {"direct_clients": True}, False),
+        ("web1", {"Port": 80}, {"cluster_hosts": ()}, False),
+    ],
+)
+def test_service_that_relies_on_its_agents_address_is_named(
+    node: str, fields: dict, settings: dict, is_named: bool
+) -> None:
+    consul = replace(CONSUL, registrations=on(node, **fields))
+    servers = members(**{"cluster_hosts": ("lb",), **settings})
+    kvnode = replace(KVNODE, members=servers, registrations=[])
+    problems = str(messages(compare_clusters(consul, kvnode), Level.PROBLEM))
+    assert ("the service web cannot be registered" in problems) == is_named
+
+
 def test_id_that_several_nodes_share_may_change() -> None:
     second = WEB._replace(port=81)
     consul = replace(CONSUL, registrations=on("web1") + on("web2", instance=second))

@@ -6,7 +6,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from kvnode.acl.builtin import READ_ONLY_ID
+from kvnode.acl.builtin import MANAGEMENT_ID, READ_ONLY_ID
+from kvnode.acl.models import HIDDEN
 from tests.support.released_volumes import Exchange
 
 _INDEX: Final = "X-Consul-Index"
@@ -27,6 +28,13 @@ def differences(older: Exchange, newer: Exchange, version: str = "") -> list[str
     body, headers = newer.body, newer.headers
     if version == "0.2.0" and older.target == "/v1/acl/policies" and isinstance(body, list):
         body = [each for each in body if each["ID"] != READ_ONLY_ID]  # built in from level 2
+    # Releases up to 0.9.0 hid even the secret of acl_initial_management.
+    if older.target == "/v1/acl/tokens" and isinstance(body, list):
+        hidden = {each["AccessorID"] for each in older.body if each["SecretID"] == HIDDEN}
+        body = [
+            each | {"SecretID": HIDDEN} if each["AccessorID"] in hidden & {MANAGEMENT_ID} else each
+            for each in body
+        ]
     # These releases did not raise this index at the end of a session, which can delete a prepared query.
     if (
         version in {"0.2.0", "0.3.0", "0.4.0"}

@@ -80,5 +80,6 @@ def check_rolling_update(application: Application, *, is_direct: bool) -> None:
     else:
         assert addresses("no-address") == []
         await_finding(application, "direct_clients")
-        assert all("no-address" in line or "shared-id" in line for line in rejected), rejected
+        causes = ("needs an Address", "no-address", "shared-id")
+        assert all(any(cause in line for cause in causes) for line in rejected), rejected
     print(application.status())
