@@ -26,7 +26,7 @@ class Site(AclClient):
         return response.json if response.body else None
 
     async def save(self) -> bytes:
-        return (await self.request("GET", PATH)).body
+        return (await self.request("GET", f"{PATH}?secrets=true")).body
 
     async def restore(self, archive: bytes, query: str = "") -> Any:
         response = await self.request("PUT", f"{PATH}?report{query}", archive)

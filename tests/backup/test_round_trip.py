@@ -73,7 +73,7 @@ def assert_same(restored: dict[str, Any], original: dict[str, Any]) -> None:
 
 
 async def save(send_request: SendRequest) -> bytes:
-    saved = await send_request("GET", SNAPSHOT)
+    saved = await send_request("GET", f"{SNAPSHOT}?secrets=true")
     assert saved.status == 200, saved.body
     return saved.body
 
