@@ -36,6 +36,7 @@ that they refer to, because this upgrade may be about to create or correct those
 {{- $standIns := dict
   "POD_NAME" (printf "%s-0" $fullname)
   "POD_NAMESPACE" .Release.Namespace
+  "KVNODE_CLEAR_COPY_MARKER" ""
   "KVNODE_ACL_INITIAL_MANAGEMENT" $token
   "KVNODE_ACL_DNS_TOKEN" $token -}}
 {{- $env := list -}}

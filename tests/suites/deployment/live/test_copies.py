@@ -1,12 +1,23 @@
-"""A copy of a running release's volumes, restored into another namespace."""
+"""A copy of a running release's volumes, restored into another namespace, and a rejected successor."""
 
 from __future__ import annotations
 
 import json
+import re
+from pathlib import Path
 
 import pytest
+import yaml
 
-from tests.suites.deployment.live.cluster import SET, Namespace, Writer, until
+from tests.suites.deployment.live.cluster import (
+    ROOT,
+    SET,
+    Namespace,
+    Writer,
+    blocks,
+    section,
+    until,
+)
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(3600)]
 PODS = [f"{SET}-{ordinal}" for ordinal in range(3)]
@@ -101,3 +112,51 @@ def test_copies_exit_and_the_original_keeps_serving(kv: Namespace, second: Names
     kv.await_members(3)
     until(lambda: kv.kvnode("status", check=False).startswith("Healthy"), "a healthy cluster")
     writer.stop(f"{SET}-1")
+
+
+def admit_successor(kv: Namespace, pod: str, data: Path, step: int) -> None:
+    """Replace a pod, mark its directory as if its predecessor still ran, and follow a step of the manual."""
+    assert (data / "identity.json").exists()
+    (data / "COPY").write_text('{"original_address": "predecessor:8300"}')
+    (data / "COPY").chmod(0o666)
+    kv.sh(f"kubectl delete pod {pod}")
+    commands = [
+        block.replace(" -n kv", "")
+        for block in blocks(section("operations/identity.md", "Start a successor"))
+    ]
+    last_line = commands[0].replace(f"{SET}-1", pod)
+    (marker_id,) = until(
+        lambda: re.findall(r"whose ID is (\w+)", kv.sh(last_line, check=False)), "the marker's ID"
+    )
+    kv.sh(commands[step].replace("=ID", f"={marker_id}"))
+    until(lambda: not (data / "COPY").exists(), "the marker is cleared")
+
+
+def test_annotation_admits_a_successor_without_restarting_other_pods(kv: Namespace) -> None:
+    kv.sh(f"{INSTALL} --wait")
+    kv.kvnode("kv put k v")
+    others = restarts(kv)
+    del others[kv.get(f"pod {SET}-1")["metadata"]["uid"]]
+    admit_successor(kv, f"{SET}-1", Path(volume_path(kv, f"{SET}-1")), 1)
+    until(lambda: kv.kvnode("status", check=False).startswith("Healthy"), "a healthy cluster")
+    assert restarts(kv).items() >= others.items()
+
+
+def test_variable_admits_a_successor_of_consuls_manifest(kv: Namespace) -> None:
+    kv.sh(f"kubectl label namespace {kv.name} pod-security.kubernetes.io/enforce-")
+    _, claim = yaml.safe_load_all((ROOT / "k8s/examples/consul/volume.yaml").read_text())
+    del claim["spec"]["volumeName"], claim["spec"]["storageClassName"]  # there is no NFS server
+    kv.apply(claim)
+    kv.sh("kubectl apply -f k8s/examples/consul/consul.yaml")
+
+    def is_healthy() -> bool:
+        return kv.sh("kubectl exec consul-1 -- kvnode status", check=False).startswith("Healthy")
+
+    until(is_healthy, "a healthy cluster")
+    kv.sh("kubectl exec consul-1 -- consul kv put k v")
+    volume = kv.get(f"pv {kv.get('pvc consul')['spec']['volumeName']}")["spec"]
+    root = (volume.get("local") or volume["hostPath"])["path"]
+    admit_successor(kv, "consul-1", Path(root, "data/consul-1"), 2)
+    kv.await_ready("consul")
+    until(is_healthy, "a healthy cluster after the rollout")
+    assert kv.sh("kubectl exec consul-1 -- consul kv get k").strip() == "v"
