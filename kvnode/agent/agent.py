@@ -128,6 +128,7 @@ class _Disk(NamedTuple):
     worker: ThreadWorker
     journal: ThreadJournal
     snapshots: ReportingSnapshotStore
+    engines: RocksEngineFactory
 
 
 class _Monitors(NamedTuple):
@@ -287,7 +288,8 @@ class Agent:
         journal = ThreadJournal(core, loop)
         stack.callback(journal.close)
         self._config = settle_bind(config, data_dir.record.node_id, recovered.membership)
-        return _Disk(data_dir, worker, journal, snapshots), recovered
+        engines = RocksEngineFactory(Path(data_dir.state_path), self._config, self._on_corruption)
+        return _Disk(data_dir, worker, journal, snapshots, engines), recovered
 
     def _build_transport(
         self, disk: _Disk, recovered: Recovered, files: FileBounds, expect: int
@@ -342,7 +344,7 @@ class Agent:
         on_fatal: Callable[[MustStop], None],
     ) -> Replica:
         config, loop, stack = self._config, self._loop, self._stack
-        data_dir, worker, journal, snapshots = disk
+        data_dir, worker, journal, snapshots, engines = disk
         thresholds = Thresholds.of_volume(volume_bytes(config.data_dir))
         # The jobs that enforce limits have their own threads, so that no long job delays them (RC-67).
         poller, flusher, sweeper = (
@@ -361,7 +363,7 @@ class Agent:
             identity=data_dir.identity_store(worker),
             recovered=recovered,
             journal=journal,
-            engines=RocksEngineFactory(Path(data_dir.state_path), config, self._on_corruption),
+            engines=engines,
             snapshots=snapshots,
             worker=worker,
             flusher=flusher,
@@ -598,7 +600,7 @@ class Agent:
         log = partial(scrub_log, OsFileSystem(), disk.data_dir.path, disk.journal.extents)
         store = EngineVerifier()
         replica.storage.scrubber.start(lambda: chain(log(), store.scrub(engine_of(replica))))
-        directory = DirectoryMonitor(disk.data_dir.path, disk.journal.extents, replica)
+        directory = DirectoryMonitor(disk.data_dir, disk.journal, disk.engines, replica)
         await self._keep_running(directory.run(), "directory monitor")
 
     async def _start_dns(self, replica: Replica) -> None:

@@ -75,6 +75,7 @@ class DataDir:
         self._lock = lock
         self._identity = opened.identity
         self._fresh = opened.fresh
+        self._identity_file: IdentityFile | None = None
         self.path = path
         self.raft_path = f"{path}/raft"
         self.state_path = f"{path}/state"
@@ -189,7 +190,26 @@ class DataDir:
 
     def identity_store(self, worker: Worker) -> IdentityFile:
         """Return the identity store for the replica. Call this once, after ``open_journal``."""
-        return IdentityFile(self._fs, self.path, self._identity, worker)
+        self._identity_file = IdentityFile(self._fs, self.path, self._identity, worker)
+        return self._identity_file
+
+    def restore_files(self) -> None:
+        """Create the lock file, the identity and the directories again if they were deleted.
+
+        Call this on the worker of ``identity_store``, and only while the path leads to the opened directory.
+
+        Raises:
+            DirectoryInUse: Another process has taken the directory over, so nothing was restored.
+            DiskFailed: The directory is unusable.
+        """
+        assert self._identity_file is not None, "call identity_store first"
+        self._lock.restore()
+        self._lock.recheck()
+        self._identity_file.restore()
+        for path in (self.raft_path, self.snapshots_path):
+            if not self._fs.exists(path):
+                self._fs.mkdir(path)
+                self._fs.sync_dir(self.path)
 
     def free_bytes(self) -> int:
         """Return the free space on the volume, in bytes."""

@@ -17,8 +17,10 @@ from struct import Struct
 from typing import NamedTuple
 from zlib import crc32
 
+from kvnode.disk.atomic_file import TEMPORARY
 from kvnode.disk.files import SECTOR, File, FileSystem
 from kvnode.disk.log_format import NOWHERE, LogEnd
+from kvnode.disk.lost_files import copy_back
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.raft.types import HardState, NodeId, Term
 
@@ -106,6 +108,13 @@ class HardStateFile:
             raise InvariantBroken(f"the log's end would move back from {self.log_end} to {log_end}")
         if (state, log_end) != (self.state, self.log_end):
             self._write(_Copy(self._number + 1, state, log_end))
+
+    def restore(self, fs: FileSystem, directory: str) -> None:
+        """Write the file again if it was deleted. The caller syncs the directory."""
+        path = f"{directory}/{HARD_STATE_NAME}"
+        if not fs.exists(path):
+            deleted, self._file = self._file, copy_back(fs, self._file, path, path + TEMPORARY)
+            deleted.close()
 
     def close(self) -> None:
         """Close the file."""

@@ -10,7 +10,13 @@ from zlib import crc32
 
 from kvnode.disk.atomic_file import read_bounded, write_atomically
 from kvnode.disk.files import FileSystem
-from kvnode.disk.identity import IDENTITY_BYTES_MAX, StoredIdentity, read_identity, write_identity
+from kvnode.disk.identity import (
+    IDENTITY_BYTES_MAX,
+    IDENTITY_NAME,
+    StoredIdentity,
+    read_identity,
+    write_identity,
+)
 from kvnode.disk.quarantine import write_corruption_marker
 from kvnode.errors import DirectoryInUse, KvnodeError
 from kvnode.ports import PeerBoot, Worker
@@ -35,6 +41,8 @@ class IdentityFile:
         self._directory = directory
         self._worker = worker
         self._newest = identity
+        self._written = identity
+        """The content of the file. Only the worker uses it."""
         self.record = identity.record
         """The most recent durable identity."""
         self.running_time = b""
@@ -99,6 +107,11 @@ class IdentityFile:
 
         self._worker.submit(write_mark, lambda _none, error: done(error))
 
+    def restore(self) -> None:
+        """Write the file again if it was deleted. Call this on the worker."""
+        if not self._fs.exists(f"{self._directory}/{IDENTITY_NAME}"):
+            self._write_now(self._written)
+
     def _update(self, done: _Written, **fields: Any) -> None:
         self._write(self._newest._replace(record=self._newest.record._replace(**fields)), done)
 
@@ -109,4 +122,8 @@ class IdentityFile:
             done(error)
 
         self._newest = identity
-        self._worker.submit(lambda: write_identity(self._fs, self._directory, identity), finish)
+        self._worker.submit(lambda: self._write_now(identity), finish)
+
+    def _write_now(self, identity: StoredIdentity) -> None:
+        write_identity(self._fs, self._directory, identity)
+        self._written = identity

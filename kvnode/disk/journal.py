@@ -29,6 +29,8 @@ REST_S = 1.0
 """The idle time, in seconds, after which the log's synced end is recorded. See ``JournalCore.rest``."""
 SLOW_GROUP_S = 0.1
 """After a group that took this long, the spare segment is not extended until the journal is idle."""
+DIRECTORY_POLL_S = 0.01
+"""Before a group is written, deleted files are restored, but the directory is polled at most this often."""
 REST_FACTOR = 10
 REST_MAX_S = 10.0
 """On a slow disk, the idle time is ``REST_FACTOR`` times the last group's duration, up to this limit."""
@@ -57,7 +59,11 @@ class Roll:
     """A queued call of ``kvnode.ports.Journal.roll``."""
 
 
-Operation = Save | Compact | Reset | Roll
+class Restore:
+    """A queued call of ``ThreadJournal.restore_files``."""
+
+
+Operation = Save | Compact | Reset | Roll | Restore
 _Call = tuple[Operation, Callable[[KvnodeError | None], None]]
 """An operation and its completion callback."""
 
@@ -93,16 +99,27 @@ class JournalCore:
     """Executes journal operations in order. Owned by one thread."""
 
     def __init__(
-        self, log: SegmentedLog, hard_state: HardStateFile, check: Callable[[], None]
+        self,
+        fs: FileSystem,
+        directory: str,
+        log: SegmentedLog,
+        hard_state: HardStateFile,
+        check: Callable[[], None],
     ) -> None:
         """Use ``open_journal`` to create an instance.
 
         Args:
+            fs: The file system.
+            directory: The journal's directory.
             log: The open log.
             hard_state: The open hard state file.
             check: Called before each group is written. Raises if another process has taken over the
                 directory.
         """
+        self._fs = fs
+        self._directory = directory
+        self._modified_at = 0.0
+        """The directory's modification time when it was last searched for deleted files."""
         self._log = log
         self._hard_state = hard_state
         self._check = check
@@ -145,6 +162,26 @@ class JournalCore:
             except DiskFull:
                 self.spare_missing = True
         return more
+
+    def restore_if_modified(self) -> None:
+        """Restore deleted files if the directory has changed. This never raises."""
+        with contextlib.suppress(KvnodeError):
+            modified_at = self._fs.modified_at(self._directory)
+            if self.failure is None and modified_at != self._modified_at:
+                self._modified_at = modified_at
+                with self._record_failure:
+                    self._restore_files()
+
+    def _restore_files(self) -> None:
+        """A failure does not stop the node, whose descriptors may hold the only copy of the log."""
+        self._check()
+        with contextlib.suppress(DiskFailed):
+            names = self._fs.listdir(self._directory)
+            with contextlib.suppress(DiskFailed):
+                self._hard_state.restore(self._fs, self._directory)
+                self._log.restore()
+            if self._fs.listdir(self._directory) != names:
+                self._fs.sync_dir(self._directory)
 
     @property
     def is_at_rest(self) -> bool:
@@ -204,6 +241,8 @@ class JournalCore:
                     hard_state, entries = None, []
                     self._check()
                     self._log.roll()
+                case Restore():
+                    self._restore_files()
                 case Reset():
                     # The reset would drop the pending entries anyway, but the hard state must be saved.
                     self._save(hard_state, [])
@@ -283,7 +322,7 @@ def open_journal(
     except KvnodeError:
         hard_state.close()
         raise
-    core = JournalCore(log, hard_state, check)
+    core = JournalCore(fs, directory, log, hard_state, check)
     newest = entries[-1].id if entries else log.base.last
     if newest.term > hard_state.state.term:
         log.close()
@@ -338,6 +377,7 @@ class ThreadJournal:
         self._closing = False
         self._pending = 0
         self._on_thread = 0
+        self._polled_at = 0.0
         self._failure: KvnodeError | None = None
         self.sync_durations = Histogram()
         """The duration of each group that synced. The journal thread writes it."""
@@ -369,6 +409,10 @@ class ThreadJournal:
     def roll(self, done: Callable[[KvnodeError | None], None]) -> None:
         """Queue a switch to a new segment."""
         self._put(Roll(), done)
+
+    def restore_files(self, done: Callable[[KvnodeError | None], None]) -> None:
+        """Queue an attempt to restore deleted files, which an idle journal does not notice (RC-82)."""
+        self._put(Restore(), done)
 
     def extents(self) -> dict[str, int]:
         """Return the synced length of each segment, by path. Any thread may call this."""
@@ -476,6 +520,10 @@ class ThreadJournal:
         if not taken:
             self._core.rest()
             return self._core.failure
+        now = time.monotonic()
+        if now >= self._polled_at + DIRECTORY_POLL_S:
+            self._polled_at = now
+            self._core.restore_if_modified()
         try:
             self._core.run([operation for operation, _ in taken])
         except KvnodeError as error:

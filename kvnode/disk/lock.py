@@ -99,6 +99,22 @@ class DirectoryLock:
         finally:
             os.close(fd)
 
+    def restore(self) -> None:
+        """Create and lock the file again if it was deleted, because a second process could lock a new one."""
+        if os.path.lexists(self._path):
+            return
+        temporary = f"{self._path}.tmp"
+        with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
+            fd = os.open(temporary, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            stack.callback(os.close, fd)
+            stack.callback(os.unlink, temporary)
+            _flock(fd, temporary)
+            os.pwrite(fd, self._line, 0)
+            os.link(
+                temporary, self._path
+            )  # unlike a rename, it fails if another process was faster
+            os.dup2(fd, self._fd, inheritable=False)
+
     def _check(self, fd: int) -> None:
         try:
             found = os.pread(fd, _BYTES, 0)

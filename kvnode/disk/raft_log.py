@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass
 
 from kvnode.disk.atomic_file import TEMPORARY
-from kvnode.disk.base_file import BaseRecord, read_base, write_base
+from kvnode.disk.base_file import BASE_NAME, BaseRecord, read_base, write_base
 from kvnode.disk.files import SECTOR, File, FileSystem
 from kvnode.disk.log_format import (
     ENTRY_BYTES_MAX,
@@ -25,6 +25,7 @@ from kvnode.disk.log_format import (
     frame_bytes,
     scan,
 )
+from kvnode.disk.lost_files import copy_back
 from kvnode.disk.spare_segment import SpareSegment
 from kvnode.errors import CorruptLog, DiskFull, InvariantBroken
 from kvnode.ports import LogBase
@@ -73,7 +74,9 @@ class SegmentedLog:
         self._directory = directory
         self._record = record
         self._live = live
-        self._file: File = fs.open(live[-1].path)
+        self._files: dict[str, File] = {segment.path: fs.open(segment.path) for segment in live}
+        """The live segments, by path. The sealed ones stay open for ``restore``."""
+        self._file: File = self._files[live[-1].path]
         self._offset = SECTOR
         self._primed = 0
         """The offset up to which the last segment is primed."""
@@ -189,7 +192,25 @@ class SegmentedLog:
     def close(self) -> None:
         """Close the files. Every write has already been synced."""
         self._spare.close()
-        self._file.close()
+        for file in self._files.values():
+            file.close()
+
+    def restore(self) -> None:
+        """Write the deleted files again. The caller syncs the directory.
+
+        Raises:
+            DiskFailed: Some files are still missing. The log remains usable.
+        """
+        fs = self._fs
+        if not fs.exists(self._spare.path):
+            self._spare.close()
+        if not fs.exists(f"{self._directory}/{BASE_NAME}"):
+            write_base(fs, self._directory, self._record)
+        for path, file in list(self._files.items()):
+            if not fs.exists(path):
+                self._files[path] = copy_back(fs, file, path, path + TEMPORARY)
+                self._file = self._files[self._live[-1].path]
+                file.close()
 
     # ------------------------------------------------------------------ writing
 
@@ -317,8 +338,7 @@ class SegmentedLog:
         return _create_segment(self._fs, self._directory, self._spare, sequence, first_index, need)
 
     def _use(self, segment: _Segment) -> None:
-        self._file.close()
-        self._file = self._fs.open(segment.path)
+        self._file = self._files[segment.path] = self._fs.open(segment.path)
         self._offset, self._primed = SECTOR, 0
 
     def _set_base(self, record: BaseRecord) -> None:
@@ -345,6 +365,8 @@ class SegmentedLog:
 
     def _remove(self, paths: Sequence[str]) -> None:
         for path in paths:
+            if path in self._files:
+                self._files.pop(path).close()
             self._fs.unlink(path)
         if paths:
             self._fs.sync_dir(self._directory)

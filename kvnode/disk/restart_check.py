@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -25,14 +26,20 @@ class RestartCheck:
         self._opened = self._path.stat()
         self._live_files = live_files
 
+    def is_same_directory(self) -> bool:
+        """Return whether the path still leads to the directory that the node has opened."""
+        with suppress(OSError):
+            return os.path.samestat(self._path.stat(), self._opened)
+        return False
+
     def obstacle(self) -> str:
         """Return why a start would fail, or an empty string. This may block on a hung disk."""
         try:
-            if not os.path.samestat(self._path.stat(), self._opened):
-                return f"{self._path} is no longer the directory that it has opened"
             volume = os.statvfs(self._path)
         except OSError as error:
             return f"{self._path} cannot be used: {error.strerror}"
+        if not self.is_same_directory():
+            return f"{self._path} is no longer the directory that it has opened"
         if volume.f_flag & os.ST_RDONLY:
             return f"the volume of {self._path} is read-only"
         if volume.f_files and not volume.f_favail:
@@ -51,6 +58,6 @@ class RestartCheck:
 
 
 def _is_usable(path: Path) -> bool:
-    """Whether this process may use a directory or a file. Tables are never written again."""
-    mode = os.R_OK if path.suffix == ".sst" else os.R_OK | os.W_OK
+    """Whether this process may use a directory or a file. Tables and blob files are never written again."""
+    mode = os.R_OK if path.suffix in (".sst", ".blob") else os.R_OK | os.W_OK
     return os.access(path, mode)

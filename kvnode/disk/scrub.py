@@ -35,24 +35,24 @@ def scrub_log(
 ) -> Iterator[int]:
     """Verify the identity and the log in a data directory, and yield the bytes read by each step.
 
+    A missing file is skipped, because the node restores it, or reports that a restart would fail.
+
     Raises:
-        CorruptLog: A file is corrupt or missing.
+        CorruptLog: A file is corrupt.
         DiskFailed: A file could not be read.
     """
     evict(f"{directory}/{IDENTITY_NAME}")
-    if read_identity(fs, directory) is None:
-        raise CorruptLog(f"{directory}/{IDENTITY_NAME}: missing")
+    read_identity(fs, directory)
     evict(f"{directory}/raft/base")
-    read_base(fs, f"{directory}/raft")
+    if fs.exists(f"{directory}/raft/base"):
+        read_base(fs, f"{directory}/raft")
     for path, end in extents().items():
         evict(path)
         try:
             yield from _scrub_segment(fs, path, end)
-        except DiskFailed as error:
+        except DiskFailed:
             if fs.exists(path):
                 raise
-            if path in extents():  # otherwise a compaction has deleted it
-                raise CorruptLog(f"{path}: missing") from error
 
 
 def _scrub_segment(fs: FileSystem, path: str, end: int) -> Iterator[int]:

@@ -1,20 +1,29 @@
-"""``kvnode status`` fails if a start could not open a node's directory, and a lost log is replaced."""
+"""``kvnode status`` fails if a start could not open a node's directory, and deleted files are restored."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import shutil
+import signal
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
+from kvnode.disk.files import OsFileSystem
+from kvnode.disk.lock import DirectoryLock
 from kvnode.disk.restart_check import RestartCheck
 from kvnode.disk.rocks import RocksEngine
+from kvnode.errors import DirectoryInUse, DiskFailed
 from tests.support.chaos.machines import NamespaceMachine, lacks_machines
-from tests.support.processes import running_cluster
+from tests.support.engine_files import copy_open
+from tests.support.processes import Writers, check_no_write_lost, running_cluster
 
 
 @pytest.fixture
@@ -90,27 +99,193 @@ def test_fault_of_the_volume_is_named(tmp_path, fault, obstacle):
     assert found.strip() == obstacle
 
 
+SMALL = ["--log-entries-max=64", "--write-buffer-bytes=262144", "--dns-port=-1"]
+
+
+def could_start(node) -> bool:
+    """Whether the files that every node needs exist. It says nothing about their content."""
+    patterns = [
+        "LOCK",
+        "identity.json",
+        "raft/base",
+        "raft/hard_state",
+        "raft/*.seg",
+        "state/CURRENT",
+    ]
+    return all(any(node.data.glob(each)) for each in [*patterns, "state/1/CURRENT"])
+
+
+def is_flushed(node) -> bool:
+    """Whether the node writes no table. Deleting that one would stop RocksDB, which another test covers."""
+    files = Path(f"/proc/{node.process.pid}/fd").iterdir()
+    with suppress(FileNotFoundError):
+        writes = any(
+            each.resolve().suffix == ".sst" and each.lstat().st_mode & 0o200 for each in files
+        )
+        return not writes and len(list(node.data.glob("state/1/*.log"))) == 1
+    return False
+
+
+async def status(node) -> tuple[int, str]:
+    command = [sys.executable, "-m", "kvnode", "status", f"--http-addr={node.url}"]
+    process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
+    text, _ = await process.communicate()
+    return process.returncode, text.decode()
+
+
 @pytest.mark.integration
-async def test_cleanup_of_log_files_loses_nothing_and_a_lost_file_fails_the_status(tmp_path):
-    flags = ["--log-entries-max=16", "--dns-port=-1"]
-    async with running_cluster(tmp_path, 1, flags=flags) as cluster:
+@pytest.mark.parametrize(
+    "pattern",
+    ["LOCK", "RESERVE", "identity.json", "snapshots", "raft/*.seg", "raft/base", "raft/hard_state",
+     "raft/spare.tmp", "raft", "state/CURRENT", "state/1/CURRENT", "state/1/MANIFEST-*",
+     "state/1/OPTIONS-*", "state/1/IDENTITY", "state/1/LOCK", "state/1/*.json", "state/1/*.log",
+     "state/1/*.sst", "**/*"],
+)  # fmt: skip
+async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, pattern):
+    async with running_cluster(tmp_path, flags=SMALL) as cluster:
+        await cluster.ready()
+        async with Writers(cluster, 4, "before", value_bytes=1500) as before:
+            await cluster.until(
+                lambda: all(any(node.data.glob("state/1/*.sst")) for node in cluster.nodes),
+                "every store has a table",
+            )
+        for node in cluster.nodes:
+            await cluster.get(node, "applied")
+            await cluster.until(partial(is_flushed, node), "RocksDB has finished its tables")
+            paths = list(node.data.glob(pattern))
+            assert paths
+            for path in paths:
+                if not path.is_dir():
+                    path.unlink(missing_ok=True)
+                elif pattern == path.name:
+                    shutil.rmtree(path)
+        if pattern == "raft":  # a write that creates a file needs its directory
+            await cluster.until(lambda: all(map(could_start, cluster.nodes)), "the files are back")
+        async with Writers(cluster, 4, "after", value_bytes=1500) as after:
+            await cluster.compacted()
+            await cluster.until(lambda: all(map(could_start, cluster.nodes)), "the files are back")
+            await cluster.compacted()
+        for node in cluster.nodes:
+            assert node.is_running, node.tail()
+            node.kill()
+        for node in cluster.nodes:
+            node.start()
+        for node in cluster.nodes:
+            await cluster.until(partial(cluster.is_ready, node), f"{node.name} starts again")
+            check_no_write_lost(before, await cluster.dump(node, "before/"))
+            check_no_write_lost(after, await cluster.dump(node, "after/"))
+
+
+@pytest.mark.integration
+async def test_directory_that_was_moved_away_is_reported_and_not_restored(tmp_path):
+    async with running_cluster(tmp_path, 1, flags=SMALL) as cluster:
         await cluster.ready()
         (node,) = cluster.nodes
-        for number in range(200):
-            await cluster.write(node, f"k/{number}", "1")
-        for log in node.data.glob("state/*/*.log"):
-            log.unlink()
-        (node.data / "state/CURRENT").rename(tmp_path / "aside")
+        await cluster.write(node, "k", "v")
+        node.data.rename(tmp_path / "aside")
+        node.data.mkdir()
 
         async def is_reported():
-            command = [sys.executable, "-m", "kvnode", "status", f"--http-addr={node.url}"]
-            process = await asyncio.create_subprocess_exec(*command, stdout=asyncio.subprocess.PIPE)
-            text, _ = await process.communicate()
-            return process.returncode == 1 and b"a restart would fail" in text
+            code, text = await status(node)
+            return code == 1 and "a restart would fail" in text
 
-        await cluster.until(is_reported, "the status names the missing file")
-        (tmp_path / "aside").rename(node.data / "state/CURRENT")
+        async def is_healthy():
+            return (await status(node))[0] == 0
+
+        await cluster.until(is_reported, "the status names the directory")
+        node.data.rmdir()
+        (tmp_path / "aside").rename(node.data)
+        await cluster.until(is_healthy, "the status is healthy again")
+
+
+@pytest.mark.integration
+async def test_idle_node_restores_its_emptied_directory(tmp_path):
+    async with running_cluster(tmp_path, 1, flags=SMALL) as cluster:
+        await cluster.ready()
+        (node,) = cluster.nodes
+        await cluster.write(node, "k", "v")
+        node.signal(signal.SIGSTOP)
+        for path in node.data.iterdir():
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+        node.signal(signal.SIGCONT)
+        await cluster.until(partial(could_start, node), "the files are back")
+        await cluster.write(node, "later", "v")
         node.kill()
         node.start()
-        await cluster.ready()
-        assert len(await cluster.dump(node, "k/")) == 200
+        await cluster.until(partial(cluster.is_ready, node), "the node starts again")
+        assert await cluster.dump(node) == {"k": b"v", "later": b"v"}
+
+
+def test_engine_that_loses_a_table_while_writing_it_restores_the_others_before_it_stops(tmp_path):
+    config, rows, corruption = Config(write_buffer_bytes=1 << 18), {}, []
+    path = tmp_path / "state"
+
+    def write(engine):
+        key, value = b"%d" % len(rows), os.urandom(1000)
+        engine.write([(key, value)])
+        rows[key] = value
+
+    def write_and_delete_tables(engine):
+        while True:
+            for table in path.glob("*.sst"):
+                table.unlink(missing_ok=True)
+            write(engine)
+
+    with closing(RocksEngine(path, config, create=True, on_corrupt=corruption.append)) as engine:
+        write(engine)
+        engine.compact(b"0", b"1")
+        with pytest.raises(DiskFailed, match="have been restored"):
+            write_and_delete_tables(engine)
+        copy_open(path, tmp_path / "killed")
+    assert not corruption
+    with closing(RocksEngine(tmp_path / "killed", config, create=False)) as engine:
+        assert dict(engine.scan(b"", None)).items() >= rows.items()
+
+
+def test_restored_lock_keeps_a_second_process_out(tmp_path):
+    lock = DirectoryLock.take(str(tmp_path))
+    (tmp_path / "LOCK").unlink()
+    lock.restore()
+    with pytest.raises(DirectoryInUse):
+        DirectoryLock.take(str(tmp_path))
+    (tmp_path / "LOCK").unlink()
+    newer = DirectoryLock.take(str(tmp_path))
+    lock.restore()
+    newer.recheck()
+    with pytest.raises(DirectoryInUse):
+        lock.recheck()
+    lock.release()
+    newer.release()
+
+
+def test_deleted_blob_files_are_restored(tmp_path):
+    config, rows = (
+        Config(write_buffer_bytes=1 << 18),
+        {b"%d" % n: os.urandom(20_000) for n in range(40)},
+    )
+    with closing(RocksEngine(tmp_path / "state", config, create=True)) as engine:
+        engine.review_bursts(is_allowed=True)
+        for row in rows.items():
+            engine.write([row])
+        engine.flush()
+        blobs = list(engine.path.glob("*.blob"))
+        assert blobs
+        for blob in blobs:
+            blob.unlink()
+        engine.flush()
+        copy_open(engine.path, tmp_path / "killed")
+    with closing(RocksEngine(tmp_path / "killed", config, create=False)) as engine:
+        assert dict(engine.scan(b"", None)) == rows
+
+
+def test_file_is_not_restored_into_the_last_free_space(tmp_path):
+    with closing(RocksEngine(tmp_path / "state", Config(), create=True)) as engine:
+        engine.write([(b"a", b"1")])
+        engine.compact(b"a", b"b")
+        (table,) = engine.path.glob("*.sst")
+        table.unlink()
+        with mock.patch.object(OsFileSystem, "free_bytes", return_value=1 << 20):
+            engine.restore_files()
+        assert not table.exists()
+        engine.restore_files()
+        assert table.exists()

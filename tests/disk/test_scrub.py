@@ -38,11 +38,10 @@ def test_entry_longer_than_a_step_is_read(tmp_path: Path, extents: Extents) -> N
     assert scrub(tmp_path, extents) > 2 * STEP_BYTES
 
 
-@pytest.mark.parametrize("pattern", [IDENTITY_NAME, "raft/**/*.seg"])
-def test_missing_file_is_corruption(tmp_path: Path, extents: Extents, pattern: str) -> None:
+@pytest.mark.parametrize("pattern", [IDENTITY_NAME, "raft/base", "raft/**/*.seg"])
+def test_missing_file_is_not_corruption(tmp_path: Path, extents: Extents, pattern: str) -> None:
     max(tmp_path.glob(pattern)).unlink()
-    with pytest.raises(CorruptLog, match="missing"):
-        scrub(tmp_path, extents)
+    scrub(tmp_path, extents)
 
 
 def test_truncated_segment_is_corruption(tmp_path: Path, extents: Extents) -> None:
@@ -50,11 +49,6 @@ def test_truncated_segment_is_corruption(tmp_path: Path, extents: Extents) -> No
     segment.write_bytes(segment.read_bytes()[:-SECTOR])
     with pytest.raises(CorruptLog, match="but its header says"):
         scrub(tmp_path, extents)
-
-
-def test_segment_that_is_compacted_meanwhile_is_ignored(tmp_path: Path, extents: Extents) -> None:
-    listings = iter([{f"{tmp_path}/raft/deleted.seg": 2 * SECTOR} | extents(), extents()])
-    assert scrub(tmp_path, listings.__next__) == scrub(tmp_path, extents)
 
 
 def test_frame_that_extends_past_the_synced_end_is_corruption(

@@ -6,9 +6,11 @@ import contextlib
 import shutil
 import struct
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
+from unittest import mock
 
-from kvnode.disk.rocks import file_check
+from kvnode.disk.rocks import file_check, options
 
 
 def newest_file(directory: Path, pattern: str) -> Path:
@@ -56,3 +58,8 @@ def record(content: bytes, kind: int = 1, checksum: int | None = None) -> bytes:
     if checksum is None:
         checksum = file_check._masked(file_check._crc32c(bytes([kind]) + content))
     return struct.pack("<IHB", checksum, len(content), kind) + content
+
+
+def appending_manifests() -> AbstractContextManager[object]:
+    """Let new engines append to their manifest, as those on the volumes of releases up to 0.9.0 did."""
+    return mock.patch.object(options, "MANIFEST_BYTES_MAX", 1 << 20)

@@ -1,8 +1,12 @@
-"""Repairs a deleted write-ahead log, and reports a data directory that a start could not open."""
+"""Restores the deleted files of a running node, and reports a data directory that a start could not open.
+
+Each component restores its own files, from memory or from its open descriptors (RC-82).
+"""
 
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
@@ -11,31 +15,47 @@ from typing import Final
 
 from kvnode.agent.tasks.metrics import engine_of
 from kvnode.conditions import Severity, declare
+from kvnode.disk.data_dir import DataDir
+from kvnode.disk.journal import ThreadJournal
 from kvnode.disk.restart_check import RestartCheck
-from kvnode.disk.scrub import Extents
+from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.errors import KvnodeError
+from kvnode.ports import Done
 from kvnode.replica.futures import wait_for
 from kvnode.replica.replica import Replica
 
+POLL_S: Final = 0.5
+"""How often the directories' modification times are read. A change starts an examination."""
 INTERVAL_S: Final = 10.0
+"""The longest time between two examinations, which also find changes of permissions and mounts."""
 
 _RESTART_WOULD_FAIL: Final = declare(
     "restart_would_fail",
     Severity.PROBLEM,
     meaning="The node runs on files that it has open, but could not open them again.",
-    remedy="Restart no node, and save a snapshot. Restore the directory's mount and permissions; if files "
-    "are missing, rebuild the node.",
+    remedy="Restart no node, and save a snapshot. Restore the directory's mount and permissions. If files "
+    "are missing, free space so that the node can restore them, or rebuild the node.",
 )
 
 
 class DirectoryMonitor:
-    """Examines the directory of one node at intervals."""
+    """Examines the directory of one node whenever its entries change, and at intervals."""
 
-    def __init__(self, path: str, extents: Extents, replica: Replica) -> None:
-        self._extents = extents
+    def __init__(
+        self,
+        data_dir: DataDir,
+        journal: ThreadJournal,
+        engines: RocksEngineFactory,
+        replica: Replica,
+    ) -> None:
+        self._data_dir = data_dir
+        self._journal = journal
+        self._engines = engines
         self._replica = replica
-        self._check = RestartCheck(path, self._live_files)
+        self._check = RestartCheck(data_dir.path, self._live_files)
         self._obstacle = ""
+        self._modified: list[int] = []
+        self._examined_at = 0.0
         replica.conditions.watch(
             _RESTART_WOULD_FAIL,
             lambda: self._obstacle and f"a restart would fail: {self._obstacle}",
@@ -43,18 +63,44 @@ class DirectoryMonitor:
 
     async def run(self) -> None:
         """Run until cancelled."""
+        # The worker also closes engines, so none is closed meanwhile.
+        submit = self._replica.node.worker.submit
         while True:
-            await asyncio.sleep(INTERVAL_S)
-            # The worker also closes engines, so none is closed meanwhile.
-            self._obstacle = await wait_for(
-                partial(self._replica.node.worker.submit, self._examine)
-            )
+            await asyncio.sleep(POLL_S)
+            obstacle = await wait_for(partial(submit, self._examine_if_due))
+            if obstacle:
+                await wait_for(self._restore_journal)
+                obstacle = await wait_for(partial(submit, self._check.obstacle))
+            if obstacle is not None:
+                self._obstacle = obstacle
 
-    def _examine(self) -> str:
-        with suppress(KvnodeError):  # the next flush of the engine stops the node
-            engine_of(self._replica).replace_lost_log()
+    def _restore_journal(self, done: Done[None]) -> None:
+        self._journal.restore_files(lambda _error: done(None, None))  # the next write reports it
+
+    def _examine_if_due(self) -> str | None:
+        """Restore all files but the journal's, and return the obstacle. Return None if nothing is due."""
+        modified, now = self._modification_times(), time.monotonic()
+        if modified == self._modified and now < self._examined_at + INTERVAL_S:
+            return None
+        self._modified, self._examined_at = modified, now
+        if self._check.is_same_directory():
+            # Other tasks stop the node after a takeover or a failure of the engine.
+            with suppress(KvnodeError):
+                self._data_dir.restore_files()
+                self._engines.restore_files()
+            with suppress(KvnodeError):
+                self._data_dir.watch_epoch()
+                engine_of(self._replica).restore_files()
         return self._check.obstacle()
 
+    def _modification_times(self) -> list[int]:
+        data_dir, times = self._data_dir, []
+        state = engine_of(self._replica).path
+        for path in (data_dir.path, data_dir.raft_path, data_dir.state_path, state):
+            with suppress(OSError):
+                times.append(Path(path).stat().st_mtime_ns)
+        return times
+
     def _live_files(self) -> Iterator[Path]:
-        yield from map(Path, self._extents())
+        yield from map(Path, self._journal.extents())
         yield from engine_of(self._replica).live_files()

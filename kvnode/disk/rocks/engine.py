@@ -41,6 +41,7 @@ from kvnode.disk.rocks.bursts import BLOB_BYTES_MIN, Bursts, blob_bytes
 from kvnode.disk.rocks.deleted_ranges import DeletedRanges
 from kvnode.disk.rocks.erasure import erase
 from kvnode.disk.rocks.errors import (
+    FILE_IS_MISSING,
     OnCorrupt,
     background_failures,
     check_background,
@@ -51,6 +52,7 @@ from kvnode.disk.rocks.errors import (
 from kvnode.disk.rocks.file_check import check_records, truncate_torn_manifests
 from kvnode.disk.rocks.iterators import read_rows, seek
 from kvnode.disk.rocks.lock import open_anywhere
+from kvnode.disk.rocks.lost_files import LostFiles, data_files, manifest_files
 from kvnode.disk.rocks.memory import spare_bytes
 from kvnode.disk.rocks.milestones import (
     HAS_PATCHES,
@@ -84,7 +86,7 @@ from kvnode.disk.rocks.row_cache import RowCache
 from kvnode.disk.rocks.scratch import ScratchFile
 from kvnode.disk.rocks.small_files import range_to_merge
 from kvnode.disk.rocks.table import SstFile
-from kvnode.errors import CorruptLog, InvariantBroken, MustStop
+from kvnode.errors import CorruptLog, DiskFailed, InvariantBroken, MustStop
 from kvnode.scheduling.steps import Job, Steps
 from kvnode.store.engine import Erasure, Obstacle, Rows, SortedWrites, StagedBatch, Write
 
@@ -263,6 +265,9 @@ class RocksEngine:
         self.row_cache = RowCache(spare_bytes(config.recent_keys_bytes))
         self._db: Any = _CLOSED
         self._bursts = Bursts(path, self._buffer_bytes)
+        self._lost_files = LostFiles(
+            path, f"{TABLE_NAME}-lost", _SWEEP_BUFFERS * self._buffer_bytes
+        )
         try:
             if not create:
                 check_records(path)
@@ -288,8 +293,20 @@ class RocksEngine:
         """Translate an error. Corruption also goes to ``on_corrupt``, in case the caller swallows it."""
         stop = translate(error, f"{what} (in {self.path})")
         if isinstance(stop, CorruptLog):
+            if FILE_IS_MISSING in str(error) and self._restore_before_stopping():
+                return DiskFailed(f"{stop}. All files that a start needs have been restored")
             self._on_corrupt(stop)
         return stop
+
+    def _restore_before_stopping(self) -> bool:
+        """Restore deleted files while their descriptors are open, and return whether none is missing now.
+
+        RocksDB stops if a file is deleted while it writes that file.
+        """
+        with suppress(Exception):  # RocksDB has failed already
+            self._lost_files.restore(self._db)
+            return all(path.exists() for path in self.live_files())
+        return False
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None if it does not exist."""
@@ -636,6 +653,8 @@ class RocksEngine:
         This is one ``fdatasync`` per unsynced log file, plus an ``fsync`` of the directory for new
         files. The GIL is released meanwhile. Flushing the write buffers to SST files would be no more
         durable, and a hundred times slower, so that is done only for writes that no log file holds.
+
+        Deleted files are restored too, because the caller may compact the Raft log.
         """
         with self._flushing, translating(self.failed, "synced"):
             is_logged = self._bursts.unlogged is None
@@ -643,6 +662,7 @@ class RocksEngine:
                 self._db.flush_wal(True)
             if not is_logged or self._has_lost_log():
                 self._db.flush()
+            self._lost_files.restore(self._db)
             check_background(self._db)
 
     def _has_lost_log(self) -> bool:
@@ -657,19 +677,18 @@ class RocksEngine:
             self._db.property_int_value("rocksdb.num-entries-active-mem-table")
         )
 
-    def replace_lost_log(self) -> None:
-        """Write the buffers to tables if their log file is lost, because the Raft log may be compacted."""
-        with suppress(DbClosedError):
-            if self._has_lost_log():
-                self.flush()
+    def restore_files(self) -> None:
+        """Restore the deleted files of an open engine. A lost write-ahead log is replaced with a table."""
+        with self._flushing, translating(self.failed, "written"):
+            if not self._closed:
+                if self.path.is_dir() and self._bursts.unlogged is None and self._has_lost_log():
+                    self._db.flush()
+                self._lost_files.restore(self._db)
 
     def live_files(self) -> list[Path]:
         """Return the files without which the engine could not be opened again; none if it is closed."""
         with suppress(DbClosedError):
-            names = ["CURRENT", *[file["name"].lstrip("/") for file in self._db.live_files()]]
-            with suppress(OSError):  # the caller finds that CURRENT is unusable
-                names.append((self.path / "CURRENT").read_text(errors="replace").strip())
-            return [self.path / name for name in names]
+            return [self.path / name for name in data_files(self._db) | manifest_files(self.path)]
         return []
 
     def reclaim(self, after: bytes, free: int) -> bytes | None:
@@ -784,6 +803,7 @@ class RocksEngine:
             return
         with self._reclaiming, self._flushing:
             self._closed = True
+            self._lost_files.close()
         for snapshot in list(self.snapshots):
             snapshot.close()
         self.row_cache.close()

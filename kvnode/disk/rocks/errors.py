@@ -18,6 +18,8 @@ from kvnode.errors import (
     MustStop,
 )
 
+FILE_IS_MISSING = "No such file or directory"
+
 Failed = Callable[[Exception, str], MustStop]
 """Like ``translate``, but for one engine."""
 OnCorrupt = Callable[[CorruptLog], None]
@@ -38,7 +40,7 @@ def translate(error: Exception, what: str) -> MustStop:
         return DiskFull(f"{what}: {text}")
     if text.startswith(("Corruption", "Invalid argument", "NotFound", "Not implemented")):
         return CorruptLog(f"{what}: {text}")
-    if "No such file or directory" in text:  # one of the engine's files has been lost (RC-73)
+    if FILE_IS_MISSING in text:  # one of the engine's files has been lost (RC-73)
         return CorruptLog(f"{what}: {text}")
     if isinstance(error, (DbClosedError, RuntimeError, TypeError, KeyError)):
         return InvariantBroken(f"{what}: {text}")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import shutil
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
+from threading import Lock
 from typing import Final
 
 from kvnode.config import Config
@@ -43,6 +44,7 @@ class RocksEngineFactory:
         self._current = 0
         self._next = 0
         self._retains_previous = False
+        self._switching = Lock()
 
     def open_current(self) -> RocksEngine:
         """Open the current generation, or create the first one in an empty directory.
@@ -87,11 +89,24 @@ class RocksEngineFactory:
     def switch_to_next(self) -> None:
         """Durably switch to the engine from ``create_next``. It must have been flushed."""
         assert self._next, "call create_next first"
-        try:
-            self._write_current(self._next)
-        except OSError as error:
-            raise DiskFailed(f"{self._directory} could not switch its state: {error}") from error
-        self._current, self._next = self._next, 0
+        with self._switching:
+            try:
+                self._write_current(self._next)
+            except OSError as error:
+                raise DiskFailed(
+                    f"{self._directory} could not switch its state: {error}"
+                ) from error
+            self._current, self._next = self._next, 0
+
+    def restore_files(self) -> None:
+        """Create ``CURRENT`` and the current generation's directory again, if they were deleted."""
+        with self._switching, suppress(OSError):
+            for path in (self._directory, self._path(self._current)):
+                if not path.exists():
+                    path.mkdir(mode=0o700)
+                    sync_path(path.parent)
+            if not (self._directory / _CURRENT).exists():
+                self._write_current(self._current)
 
     def adopt_next(self) -> None:
         """Switch to the next generation if an earlier process has left one; see ``EngineFactory``."""

@@ -12,6 +12,10 @@ from kvnode.disk.rocks.reclaim import COMPACTION_FILES
 
 WRITE_BUFFER_BYTES_MIN: Final = 64 * 1024
 """RocksDB raises any smaller write buffer size to this."""
+MANIFEST_BYTES_MAX: Final = 1
+"""Every flush and compaction writes a new manifest, about 100 bytes per table, instead of appending. RocksDB
+would keep appending to a deleted manifest, and delete the files that its lost records replace.
+"""
 TABLE_BLOCK_BYTES: Final = 16 * 1024
 """The block size of the SST files of large batches. Their block index is written in one step that holds
 the GIL, for 4 ms with two million rows. So until they are compacted, they have larger blocks and no bloom
@@ -68,9 +72,8 @@ def engine_options(config: Config, *, create: bool) -> Options:
     options.set_blob_gc_age_cutoff(1.0)
     options.set_blob_gc_force_threshold(0.0)
     # RocksDB's own log files and preallocations would fill a tiny volume.
-    options.set_manifest_preallocation_size(min(buffer // 4, 4 * 1024 * 1024))
-    # Every flush and compaction appends to the manifest, which by default is rewritten only at 1 GiB.
-    options.set_max_manifest_file_size(file_bytes(config))
+    options.set_manifest_preallocation_size(0)
+    options.set_max_manifest_file_size(MANIFEST_BYTES_MAX)
     options.set_max_log_file_size(min(max(buffer // 4, 32 * 1024), 1024 * 1024))
     options.set_keep_log_file_num(2)
     options.set_stats_dump_period_sec(0)

@@ -182,7 +182,7 @@ def test_compaction_removes_an_overwritten_value_from_every_file(engine: RocksEn
 @pytest.mark.parametrize("fault", ["flipped bit", "missing"])
 def test_corrupt_blob_file_is_reported(engine: RocksEngine, fault: str) -> None:
     write(engine, range(30))
-    engine.flush()
+    engine._db.flush()  # ``flush`` would open the file, so that it could be restored
     path = newest_file(engine.path, "*.blob")
     if fault == "missing":
         path.unlink()

@@ -67,7 +67,7 @@ def test_compaction_and_closing_during_a_pass_are_not_corruption(engine: RocksEn
         engine.close()
 
 
-@pytest.mark.parametrize("repair", [RocksEngine.flush, RocksEngine.replace_lost_log])
+@pytest.mark.parametrize("repair", [RocksEngine.flush, RocksEngine.restore_files])
 @pytest.mark.parametrize("cleanup", ["delete", "rotate", "truncate"])
 def test_rows_of_a_lost_log_survive_a_kill(
     engine: RocksEngine, tmp_path_factory, repair, cleanup
@@ -87,5 +87,5 @@ def test_rows_of_a_lost_log_survive_a_kill(
 def test_flush_with_an_intact_log_writes_no_table(engine: RocksEngine) -> None:
     tables = set(engine.path.glob("*.sst"))
     engine.flush()
-    engine.replace_lost_log()
+    engine.restore_files()
     assert set(engine.path.glob("*.sst")) == tables

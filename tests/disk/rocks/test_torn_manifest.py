@@ -11,7 +11,7 @@ from kvnode.disk.files import SECTOR
 from kvnode.disk.rocks import RocksEngineFactory
 from kvnode.disk.rocks.file_check import truncate_torn_manifests
 from kvnode.errors import CorruptLog
-from tests.support.engine_files import copy_open, newest_file, record
+from tests.support.engine_files import appending_manifests, copy_open, newest_file, record
 
 BLOCK = 32 * 1024
 
@@ -66,7 +66,10 @@ def test_engine_opens_after_a_power_failure_during_a_flush(tmp_path, lost_from):
     rows = [
         (b"k" * 40_000, b"value")
     ]  # the flush's record contains the key, so it spans two blocks
-    with closing(RocksEngineFactory(tmp_path / "state").open_current()) as engine:
+    with (
+        appending_manifests(),
+        closing(RocksEngineFactory(tmp_path / "state").open_current()) as engine,
+    ):
         engine.write(rows)
         engine.flush()
         copy_open(tmp_path / "state", tmp_path / "crashed")
@@ -83,7 +86,10 @@ def test_engine_opens_after_a_power_failure_during_a_flush(tmp_path, lost_from):
 
 @pytest.mark.slow
 def test_loss_of_a_synced_record_is_still_detected(tmp_path):
-    with closing(RocksEngineFactory(tmp_path / "state").open_current()) as engine:
+    with (
+        appending_manifests(),
+        closing(RocksEngineFactory(tmp_path / "state").open_current()) as engine,
+    ):
         engine.write([(b"k" * 4 * SECTOR, b"flushed")])
         engine._db.flush()
         engine.write([(b"later", b"in the next write-ahead log")])

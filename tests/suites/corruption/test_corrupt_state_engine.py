@@ -23,7 +23,7 @@ from kvnode.disk.rocks import engine as rocks_engine
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.store.commands.kv import KvSet
 from kvnode.store.store import Store
-from tests.support.engine_files import copy_open, newest_file
+from tests.support.engine_files import appending_manifests, copy_open, newest_file
 from tests.support.seeds import BASE_SEED
 from tests.support.store.checks import check
 from tests.support.store.reads import list_pairs
@@ -133,7 +133,8 @@ def test_ingested_table_missing_from_the_manifest_is_detected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An ingested batch and the writes after it have separate milestones."""
-    engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
+    with appending_manifests():
+        engine = RocksEngineFactory(tmp_path / "state", SMALL).open_current()
     engine.write([(b"a", b"1")])
     manifest = newest_file(engine.path, "MANIFEST-*")
     monkeypatch.setattr(rocks_engine, "TABLE_BYTES", 0)
