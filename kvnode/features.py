@@ -101,3 +101,5 @@ class Feature(Enum):
     """The history erases a value ``history_keep_s`` after it was replaced or deleted."""
     MOVED_PURGE = 8
     """A purge also erases values under the other names of moved keys."""
+    ADMIN_LOG = 8
+    """Administrative changes are recorded with their authors."""

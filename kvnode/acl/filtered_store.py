@@ -11,6 +11,7 @@ return. Code that computes a status or skips a write must authorize the request 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from functools import partial
@@ -22,6 +23,7 @@ from kvnode.acl.permissions import Permission, authorize_operations, visible, wi
 from kvnode.acl.rules import Access
 from kvnode.errors import PermissionDenied
 from kvnode.scheduling.steps import Steps
+from kvnode.store import admin_log
 from kvnode.store.catalog_reads import CatalogReader, EachRow
 from kvnode.store.commands.cluster import UserEvent, decode_event
 from kvnode.store.commands.history import Changes, Position, changes
@@ -106,9 +108,12 @@ def _by_name(resource: str, decode: Callable[[bytes, bytes], Any]) -> RowFilter:
 
 def _check(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
     check = decode_check(raw, record)
-    return authorizer.allows("node", Access.READ, check.node.encode()) and (
-        not check.service_name
-        or authorizer.allows("service", Access.READ, check.service_name.encode())
+    return _reads_check(authorizer, check.node, check.service_name)
+
+
+def _reads_check(authorizer: Authorizer, node: str, service: str) -> bool:
+    return authorizer.allows("node", Access.READ, node.encode()) and (
+        not service or authorizer.allows("service", Access.READ, service.encode())
     )
 
 
@@ -121,6 +126,18 @@ def _index(authorizer: Authorizer, raw: bytes, _: bytes) -> bool:
 
 def _operator(authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
     return authorizer.allows("operator", Access.READ)
+
+
+def _admin_change(authorizer: Authorizer, raw: bytes, record: bytes) -> bool:
+    """A change is as visible as its object. The bounds of a ring only count the changes."""
+    kind = admin_log.kind_of(raw)
+    if kind != admin_log.MAINTENANCE_KIND:
+        return authorizer.allows("acl" if kind in admin_log.ACL_KINDS else "operator", Access.READ)
+    if not admin_log.is_change(raw):
+        return True
+    change = admin_log.decode_change(raw, record).change
+    fields = json.loads(change.new or change.old)
+    return _reads_check(authorizer, fields["Node"], fields.get("Service", ""))
 
 
 def _always(_authorizer: Authorizer, _raw: bytes, _record: bytes) -> bool:
@@ -152,6 +169,7 @@ _FILTERS: Final[dict[int, RowFilter]] = {
         records.INDEXES: _index,
         records.QUOTAS: _operator,  # their usage includes hidden keys
         records.CLIENT_LIMITS: _operator,
+        records.ADMIN_LOG: _admin_change,
         # These rows only refer to rows of the tables above, or contain no user data.
         records.BY_NAME: _always,
         records.BY_SERVICE: _always,
@@ -439,6 +457,26 @@ def unfiltered_store(store: ReadableStore) -> ReadableStore:
 def unfiltered(view: View) -> View:
     """Return the view behind a filtered one. The caller must authorize what it reveals."""
     return view.unfiltered() if isinstance(view, _FilteredView) else view
+
+
+def hidden_kinds(store: ReadableStore) -> set[str]:
+    """Return the kinds of administrative changes that the token behind a store may not read completely."""
+    if not isinstance(store, AclFilteredStore):
+        return set()
+    needs = {
+        admin_log.ACL_KINDS: [Permission("acl", Access.READ)],
+        admin_log.OPERATOR_KINDS: [Permission("operator", Access.READ)],
+        (admin_log.MAINTENANCE_KIND,): [
+            Permission(resource, Access.READ, below=True) for resource in ("node", "service")
+        ],
+    }
+    hidden: set[str] = set()
+    for kinds, permissions in needs.items():
+        try:
+            require_permissions(store, permissions)
+        except PermissionDenied:
+            hidden.update(kinds)
+    return hidden
 
 
 def require_permissions(store: ReadableStore, needs: Iterable[Permission]) -> None:

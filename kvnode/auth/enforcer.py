@@ -29,6 +29,7 @@ from kvnode.acl.permissions import (
 )
 from kvnode.acl.session_protection import authorize_sessions
 from kvnode.acl.shared_rules import RuleSet, SharedRules
+from kvnode.auth.acl_changes import author_of, with_changes
 from kvnode.auth.agent_tokens import DEFAULT, DNS, AgentTokens
 from kvnode.auth.audit import AuditLog, Caller
 from kvnode.auth.denials import Denials
@@ -44,6 +45,7 @@ from kvnode.net.addresses import canonical_ip
 from kvnode.ports import Done
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.member_reports import DenialsQuery, NodeDenials
+from kvnode.store.admin_log import NOBODY, Author
 from kvnode.store.commands.acl import AclWrite, Permitted, read_acl_index
 from kvnode.store.commands.base import DECLARATIONS, Command, unwrap
 from kvnode.store.commands.catalog import Register
@@ -480,6 +482,8 @@ class AccessControl:
         if audit is not None:
             accessor, engine = self.accessor(caller.secret), self._replica.store.engine
             done = self.audit.on_outcome(caller, accessor, audit(inner, engine), engine, done)
+            if isinstance(command, AclWrite):
+                command = with_changes(command, engine, requester(self, caller.secret))
         self._replica.write(command, done)
 
     def refused(self, caller: Caller, denied: PermissionDenied) -> None:
@@ -515,6 +519,12 @@ class AccessControl:
         except PermissionDenied:  # one of its templates is missing
             merged = ()
         return Authorizer(merged, default_allow=False)
+
+
+def requester(access: AccessControl | None, secret: str) -> Author:
+    """Return the author under which an administrative request is recorded."""
+    token = None if access is None else access.find_token(secret)
+    return NOBODY if token is None else author_of(token)
 
 
 def enforced(access: AccessControl | None) -> AccessControl | None:

@@ -6,6 +6,7 @@ from typing import Final, Literal, NamedTuple
 
 from kvnode.backup.archive.omissions import Omission
 from kvnode.errors import KvnodeError
+from kvnode.store.admin_log import NOBODY, Author
 from kvnode.store.migration import MIGRATION_KEY, MIGRATION_VALUE
 from kvnode.store.view import View
 
@@ -32,6 +33,7 @@ class RestoreOptions(NamedTuple):
     """Restore only if the cluster has no keys. ``once`` implies this."""
     merge_namespaces: bool = False
     """Accept an archive of Consul Enterprise, although that widens its ACL rules to all data."""
+    author: Author = NOBODY
 
     @property
     def requires_no_keys(self) -> bool:

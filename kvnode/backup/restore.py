@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
+from datetime import UTC, datetime
 from functools import partial
 from itertools import chain
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import structlog
 
@@ -29,6 +30,7 @@ from kvnode.errors import BadRequest, Overloaded
 from kvnode.feature_levels import LEVEL, level_of
 from kvnode.features import Feature
 from kvnode.replica.facade import ReplicaFacade
+from kvnode.store.admin_log import AdminChange, Author, as_document
 from kvnode.store.commands.acl import (
     RULES_CHANGED,
     AclPut,
@@ -48,6 +50,7 @@ from kvnode.store.view import View
 
 _LOG = structlog.get_logger("kvnode.backup")
 
+_ID_CHARACTERS_MAX: Final = 100
 _FINISH_ATTEMPTS: Final = 50
 """How often the final entry is proposed while other clients keep changing the ACLs."""
 _ACL_OUTCOMES: Final[dict[AclMode, AclOutcome]] = {
@@ -86,9 +89,7 @@ async def restore(
                 meta, members, replica.store.data_index, replica.wall_clock.time()
             )
             options = options._replace(bump_index=skipped)
-        report = await _stage_and_finish(
-            staging, loaded, options, _deadlines(replica, meta, loaded)
-        )
+        report = await _stage_and_finish(replica, staging, meta, loaded, options)
     if report.acls in ("restored", "replaced"):
         report = report._replace(
             skipped=report.skipped + loaded.acls.omissions,
@@ -120,16 +121,23 @@ class _Plan(NamedTuple):
 
 
 async def _stage_and_finish(
-    staging: Staging, loaded: LoadedArchive, options: RestoreOptions, deadlines: Iterable[Row]
+    replica: ReplicaFacade,
+    staging: Staging,
+    meta: ArchiveMeta,
+    loaded: LoadedArchive,
+    options: RestoreOptions,
 ) -> RestoreReport:
     omissions = Omissions(loaded.omissions)
     plan = await staging.read(partial(_plan, loaded, options, omissions))
     highest = loaded.highest_index + options.bump_index
-    rows = chain(_rows(highest, plan, loaded), deadlines)
+    rows = chain(_rows(highest, plan, loaded), _deadlines(replica, meta, loaded))
     await staging.stage(loaded.pieces(highest, *options.marker, before=rows))
     await staging.await_staged()
     await staging.read(partial(report_ended_sessions, loaded, plan.catalog, omissions))
-    index, acl_mode = await _finish(staging, plan.acl_mode, if_no_keys=options.requires_no_keys)
+    record = partial(_record, replica, meta, loaded, options.author)
+    index, acl_mode = await _finish(
+        staging, plan.acl_mode, record, if_no_keys=options.requires_no_keys
+    )
     acls = _ACL_OUTCOMES[acl_mode] if loaded.acls.records or loaded.acls.omissions else "none"
     return RestoreReport(index, acls, omissions.all(), ())
 
@@ -210,7 +218,31 @@ def _rows(highest: int, plan: _Plan, loaded: LoadedArchive) -> Iterator[Row]:
             yield raw, encode_record(raw, record)
 
 
-async def _finish(staging: Staging, mode: AclMode, *, if_no_keys: bool) -> tuple[int, AclMode]:
+def _record(
+    replica: ReplicaFacade, meta: ArchiveMeta, loaded: LoadedArchive, author: Author, mode: AclMode
+) -> dict[str, Any]:
+    """Return the fields of ``RestoreFinish`` that add it to the record of administrative changes."""
+    if replica.store.level() < Feature.ADMIN_LOG.level:
+        return {}
+    saved = meta.saved_at and datetime.fromtimestamp(meta.saved_at, UTC).isoformat(
+        timespec="seconds"
+    )
+    old = as_document({"Keys": replica.store.count()})
+    acls = _ACL_OUTCOMES[mode] if loaded.acls.records else "none"
+    new = as_document({"Keys": loaded.keys, "SavedAt": saved, "ACLs": acls})
+    change = AdminChange(
+        "restore", "apply", meta.snapshot_id[:_ID_CHARACTERS_MAX], "", old, new, author
+    )
+    return {"changes": (change,), "time_us": int(replica.wall_clock.time() * 1e6)}
+
+
+async def _finish(
+    staging: Staging,
+    mode: AclMode,
+    record: Callable[[AclMode], dict[str, Any]],
+    *,
+    if_no_keys: bool,
+) -> tuple[int, AclMode]:
     """Propose the final entry; return its index, and the ACL mode that it applied.
 
     ACLs are added only to a cluster that has none of its own. The entry is rejected if the ACLs changed after
@@ -223,7 +255,9 @@ async def _finish(staging: Staging, mode: AclMode, *, if_no_keys: bool) -> tuple
                 lambda view: (read_acl_index(view.get), has_rules(view))
             )
             mode = AclMode.KEEP if has_acls else mode
-        outcome = await staging.finish(acls=int(mode), acls_as_of=as_of, if_no_keys=if_no_keys)
+        outcome = await staging.finish(
+            acls=int(mode), acls_as_of=as_of, if_no_keys=if_no_keys, **record(mode)
+        )
         if not isinstance(outcome, Refused):
             return outcome, mode
         if outcome.reason != RULES_CHANGED:

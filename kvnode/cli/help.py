@@ -22,7 +22,7 @@ SECTIONS: Final = {
         "Locks and events": "lock session event",
         "Service discovery": "services catalog health maint",
         "Access control": "login logout acl quota limit",
-        "Inspect the cluster": "status members usage info monitor debug",
+        "Inspect the cluster": "status changes members usage info monitor debug",
         "Operate the cluster": "snapshot migrate operator join leave force-leave reload",
         "Tools": "bench bench-report bench-clean completion version",
         "Internal": "kubernetes",

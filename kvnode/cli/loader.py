@@ -70,6 +70,7 @@ _PARTS: Final = {
     "leave": "node:leave",
     "force-leave": "node:force_leave",
     "status": "status:status",
+    "changes": "admin_changes:changes",
     "debug": "debug:debug",
     "validate": "validate:validate",
     "tls": "tls:app",

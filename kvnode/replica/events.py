@@ -10,6 +10,7 @@ from collections.abc import Callable
 
 from kvnode.raft.messages import InstallSnapshot
 from kvnode.raft.types import NodeId, SnapshotMeta
+from kvnode.store.admin_log import AdminChange
 from kvnode.store.commands.base import Command
 
 
@@ -33,6 +34,8 @@ class NodeEvents:
         """This leader has appended a command, given without its wrappers, that may change a health check.
         The second argument is its log index.
         """
+        self.member_removal_appended: list[Callable[[AdminChange], None]] = []
+        """This leader has appended a membership that lacks a member."""
         self.applying_membership: list[Callable[[], None]] = []
         """A batch that contains a membership entry is about to be applied."""
         self.applied: list[Callable[[bool], None]] = []

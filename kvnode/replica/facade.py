@@ -26,6 +26,7 @@ from kvnode.replica.member_query import MemberQuery
 from kvnode.replica.member_reports import DenialsQuery, NodeDenials, NodeUsage, UsageQuery
 from kvnode.replica.probing import Probing
 from kvnode.replica.watches import Watches
+from kvnode.store.admin_log import NOBODY, Author
 from kvnode.store.commands.base import Command
 from kvnode.store.commands.cluster import AutopilotConfiguration
 from kvnode.store.encoding.records import Session
@@ -408,7 +409,9 @@ class ReplicaFacade(Protocol):
         """Query the local value of a key on each node that ``pods`` finds. Takes at most 3 s."""
         ...
 
-    def remove_member(self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0) -> None:
+    def remove_member(
+        self, node_id: NodeId, done: Done[Any], *, readmit_s: float = 0, author: Author = NOBODY
+    ) -> None:
         """Remove a member through the leader. Fails like ``write``, or with ``MembershipRefused``.
 
         ``readmit_s`` (at most an hour) bars nodes with the same name from joining for that long. Use it
@@ -440,7 +443,7 @@ class ReplicaFacade(Protocol):
         """
         ...
 
-    def force_leave(self, name: str, done: Done[bool]) -> None:
+    def force_leave(self, name: str, done: Done[bool], *, author: Author = NOBODY) -> None:
         """Remove the unreachable members with this name or ID. The result is False if no member has it.
 
         Errors: ``NoLeader``, ``MembershipRefused``.

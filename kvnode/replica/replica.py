@@ -14,6 +14,7 @@ from typing import Any
 from kvnode.catalog.check_changes import CheckChanges
 from kvnode.catalog.removals import RecentRemovals
 from kvnode.errors import MustStop
+from kvnode.features import Feature
 from kvnode.ports import (
     Done,
     IdentityStore,
@@ -53,6 +54,7 @@ from kvnode.replica.subsystems.timers import Timers
 from kvnode.replica.subsystems.watchers import Watchers
 from kvnode.space.policy import SpaceState
 from kvnode.space.volume import Volume
+from kvnode.store.admin_log import AdminChange
 from kvnode.store.changes import (
     CheckChange,
     Deregistered,
@@ -66,6 +68,7 @@ from kvnode.store.changes import (
     StatusChange,
     TtlChange,
 )
+from kvnode.store.commands.admin_changes import RecordChange
 from kvnode.store.encoding.catalog import Check
 from kvnode.store.encoding.records import Session
 from kvnode.store.engine import EngineFactory
@@ -187,6 +190,7 @@ class Replica:
             self.members.snapshot_accepted,
         ]
         events.check_update_appended = [self.timers.unapplied_checks.appended]
+        events.member_removal_appended = [self._record_change]
         events.applying_membership = [self.timers.sessions.members_changed]
         events.applied = [self._applied]
         events.service_ended = [
@@ -302,6 +306,10 @@ class Replica:
             self.wall_clock.run(now)
 
     # -- events that involve several subsystems -----------------------------------------------------
+
+    def _record_change(self, change: AdminChange) -> None:
+        if self.node.store.level() >= Feature.ADMIN_LOG.level:
+            self.dispatch.dispatcher.propose_now(RecordChange(change), lambda _result, _error: None)
 
     def _session_changed(self, index: int, session_id: str, session: Session | None) -> None:
         self.watchers.session_changed(index, session_id, session)

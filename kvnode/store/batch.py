@@ -16,10 +16,12 @@ from struct import Struct
 from typing import Any, Final
 
 from kvnode.scheduling.steps import Steps, finish
+from kvnode.store.admin_log import AdminChange, Author, appended
 from kvnode.store.changes import Change, KeyChange, TtlChange
 from kvnode.store.encoding.history import (
     CHANGE_OVERHEAD,
     REVISION_HEAD,
+    Stamp,
     change_bytes,
     decode_change,
     decode_inline,
@@ -28,6 +30,7 @@ from kvnode.store.encoding.history import (
     encode_revision,
     encode_stamp_row,
     is_inline,
+    parse_stamp,
     stamp_key,
 )
 from kvnode.store.encoding.records import (
@@ -156,6 +159,7 @@ class Batch:
         "_measured_bytes",
         "_measured_rows",
         "_sorted",
+        "admin_changes",
         "changes",
         "changes_client_limits",
         "cleared",
@@ -220,6 +224,8 @@ class Batch:
         ) = meta
         self._history_bytes_max = 2 * self.history_limit
         self.changes: list[Change] = []
+        self.admin_changes: list[AdminChange] = []
+        """The current entry's administrative changes, which ``end_entry`` records."""
         self.emptied: tuple[tuple[bytes, bytes], ...] = ()
         """Large deleted ranges of raw keys. They contain only the rows that ``overlay`` holds."""
         self.cleared: tuple[tuple[bytes, bytes], ...] = ()
@@ -305,11 +311,27 @@ class Batch:
                 raw, record = self.quota(prefix).plus(keys, size).row()
                 self.put(raw, record, self.get(raw))
         self._drop_fork()
+        if self.admin_changes:
+            self._record_admin_changes(index)
         if self.stamp and self.history_rows - self.inlined > self._indexed_before:
             raw = stamp_key(index)
             self.overlay[raw] = encode_stamp_row(raw, self.stamp)
         if self.history_floor != self._floor_before:
             self.overlay.update(unrecorded_rows(self.get, self._floor_before, index, self.deleted))
+
+    def _record_admin_changes(self, index: int) -> None:
+        time_us, accessor, person = parse_stamp(self.stamp) or Stamp(0, "")
+        changes = [
+            change if any(change.author) else change._replace(author=Author(accessor, person))
+            for change in self.admin_changes
+        ]
+        self.admin_changes = []
+        for raw, record in appended(self.get, index, time_us, changes).items():
+            old = self.get(raw)
+            if record is not None:
+                self.put(raw, record, old)
+            elif old is not None:
+                self.remove(raw, old)
 
     def quota(self, prefix: bytes) -> Quota:
         """Return an existing quota, with its usage before the current entry."""
@@ -364,6 +386,7 @@ class Batch:
         if part.deleted is not None:
             self._note_deleted(part.deleted)
         self.changes += part.changes
+        self.admin_changes += part.admin_changes
         self._add_usage(part.usage)
         self.emptied += part.emptied
         if part.staged_rows is not None:
@@ -390,6 +413,7 @@ class Batch:
             if getattr(written, name) != getattr(before, name):
                 setattr(self, name, getattr(written, name))
         self.changes += written.changes
+        self.admin_changes += written.admin_changes
         self._add_usage(written.usage)
 
     def apply_precomputed(self, index: int, command: object) -> Steps[Result | None]:

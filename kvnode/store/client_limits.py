@@ -47,11 +47,12 @@ class ClientLimit(NamedTuple):
 
 def read_client_limits(source: RowSource) -> dict[str, ClientLimit]:
     """Return all limits by client. Raises ``CorruptLog`` if a record has an unknown format."""
-    limits = [_decode(*row) for row in source.scan(*key_range(CLIENT_LIMITS, b""))]
+    limits = [decode_client_limit(*row) for row in source.scan(*key_range(CLIENT_LIMITS, b""))]
     return {limit.client: limit for limit in limits}
 
 
-def _decode(raw: bytes, record: bytes) -> ClientLimit:
+def decode_client_limit(raw: bytes, record: bytes) -> ClientLimit:
+    """Decode a row. Raises ``CorruptLog`` if it has an unknown format."""
     accessor_at = MARK_BYTES + _HEAD.size
     if len(record) < accessor_at or record[MARK_BYTES] != _VERSION:
         raise CorruptLog(f"the client limit {raw!r} has an unknown format")

@@ -13,6 +13,7 @@ from typing import Final
 
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.features import Feature
+from kvnode.store import admin_log
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.commands.restore import (
     COUNTDOWN,
@@ -32,6 +33,7 @@ from kvnode.store.commands.restore_catalog import AclMode, CatalogMerge
 from kvnode.store.encoding.catalog import CRITICAL, bound_keys, checks_of, decode_check, fold
 from kvnode.store.encoding.records import (
     ACL,
+    ADMIN_LOG,
     BY_NAME,
     BY_SERVICE,
     CHECKS,
@@ -231,6 +233,7 @@ class Rebuild:
             self._former = decode_meta(next(rows)[1])
         self._index = max(index + self._former.index_offset, (self._highest or 0) + 1)
         self._copy_tables(source, KEPT)
+        self._continue_admin_log(source, command)
         if self._highest is None:
             self._copy_tables(source, _KEPT_WITHOUT_HEADER)
         else:
@@ -272,6 +275,17 @@ class Rebuild:
                         if check.status == CRITICAL:
                             self._critical.add(fold(check.node, check.check_id))
                     self._put(raw, record)
+
+    def _continue_admin_log(self, source: EngineSnapshot, command: RestoreFinish) -> None:
+        """Copy the record of administrative changes, and add the restore to it."""
+        added = admin_log.appended(source.get, self._index, command.time_us, command.changes)
+        with closing(source.scan(*key_range(ADMIN_LOG, b""))) as rows:
+            for raw, record in rows:
+                if raw not in added:
+                    self._put(raw, record)
+        for raw, new in added.items():
+            if new is not None:
+                self._put(raw, new)
 
     def _check(self, raw: bytes, record: bytes) -> None:
         """Check the table, the order and the checksum of a row.

@@ -124,6 +124,7 @@ async def test_lock_queue_creates_no_cycles(node: HttpNode) -> None:
         await node.request_json("GET", "/v1/session/locks?waiters")
         await node.request_json("GET", "/v1/session/locks?held")
         await node.request_json("GET", "/v1/health/changes")
+        await node.request_json("GET", "/v1/changes")
         await node.request_json("GET", "/v1/session/creators")
         for session in sessions:
             await node.request_json("PUT", f"/v1/session/destroy/{session}")

@@ -54,6 +54,7 @@ PATHS = (
     "/v1/session/locks",
     "/v1/session/locks?held",
     "/v1/health/changes",
+    "/v1/changes",
     "/v1/session/creators",
     "/v1/kv/?keys",
     "/v1/kv/?recurse&pretty",

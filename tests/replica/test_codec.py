@@ -12,7 +12,9 @@ from hypothesis import strategies as st
 from kvnode.errors import BadRequest, RemoteProtocolError, VersionTooOld
 from kvnode.replica.codec import decode, decode_foreign, decoding_result, encode, encode_result
 from kvnode.scheduling.steps import finish
+from kvnode.store.admin_log import AdminChange, Author
 from kvnode.store.commands.acl import AclPut, AclWrite, Permitted
+from kvnode.store.commands.admin_changes import RecordChange
 from kvnode.store.commands.base import (
     DECLARATIONS,
     WRAPPERS,
@@ -103,6 +105,7 @@ COMMANDS: list[Command] = [
     KvPut(b"k", b"v", 3, 0, ID, PutMode.LOCK, True, 30 * 10**9, 12),
     KvAdd(b"k", -(2**63), 7, 10**9),
     KvExpire(((b"k", 7), (b"l", 8))),
+    RecordChange(AdminChange("member", "remove", "n", "id", b"{}", b"", Author("a", "ç"))),
     KvCountdowns(10**15, ((b"k", 7, 10**9),)),
     KvBatch((KeyWrite(b"k", 0, b"v", 2**64 - 1, 10**9), KeyWrite(b"l", 7, None))),
     KvCopy(b"a/", b"b/", True, True, False, None, 10, 2**20, 4096),
@@ -186,6 +189,7 @@ def test_command_numbers_are_never_reused() -> None:
         34: "Idempotent",
         35: "ReapIdempotencyKeys",
         36: "KvBatch",
+        52: "RecordChange",
         37: "KvCountdowns",
         11: "Register",
         12: "Deregister",
@@ -361,5 +365,5 @@ def test_every_command_of_a_client_requires_a_write_permission() -> None:
     assert DECLARATIONS.keys() - protected - WRAPPERS.keys() == {
         *(ReapTombstones, ReapLockDelays, ReapIdempotencyKeys, TrimHistory, KvExpire),
         *(RaiseLevel, RecordBackup, RecordUse, RestorePiece, RestoreFinish, RestoreDrop),
-        *(SetProbers, ReportProbe, HandOver, KvCountdowns, ExpireValues),
+        *(SetProbers, ReportProbe, HandOver, KvCountdowns, RecordChange, ExpireValues),
     }, "only nodes propose these"

@@ -13,13 +13,14 @@ from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
+from kvnode.acl import serializers
 from kvnode.acl.models import AuthMethod, Document, Policy, Role, Template, Token, put
 from kvnode.auth.method_config import without_credentials
 from kvnode.cli.acl.objects import id_of, replacing
 from kvnode.cli.acl.text import Item
 from kvnode.client.acl import AclKind
 from kvnode.gocompat.go_json import JsonFields
-from kvnode.http.routes.access import acl_requests, acl_serializers, login
+from kvnode.http.routes.access import acl_requests, login
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import encode_acl_row
 from kvnode.store.engine import Rows
@@ -96,24 +97,24 @@ class DryRun:
             case "policy":
                 policy = acl_requests.read_policy(body, self, row_id)
                 self._store(policy)
-                return acl_serializers.policy_json(policy)
+                return serializers.policy_json(policy)
             case "templated-policy":
                 name = acl_requests.own_template_name(body.text("TemplateName"))
                 template = acl_requests.read_template(body, name)
                 self._store(template)
-                return acl_serializers.template_json(template)
+                return serializers.template_json(template)
             case "role":
                 role = acl_requests.read_role(body, self, row_id)
                 self._store(role)
-                return acl_serializers.role_json(self, role)
+                return serializers.role_json(self, role)
             case "token":
-                return acl_serializers.token_json(self, self._token(body, row_id, existing))
+                return serializers.token_json(self, self._token(body, row_id, existing))
             case "auth-method":
                 method = login.read_method(body, self, row_id if existing else "")
                 self._store(method)
-                return acl_serializers.method_json(method)
+                return serializers.method_json(method)
             case "binding-rule":
-                return acl_serializers.binding_rule_json(login.read_rule(body, self, row_id))
+                return serializers.binding_rule_json(login.read_rule(body, self, row_id))
 
     def _token(self, body: JsonFields, accessor: str, existing: Item | None) -> Token:
         if existing is None:

@@ -484,7 +484,7 @@ def _check_export(origin: str, names: Set[str], prefix: str, plan: Plan, *, dry_
         )
         require_force([problem], dry_run=dry_run)
     elif prefix and names and all(name.startswith(prefix) for name in names):
-        command = command_line("import", "--from", f"{origin}#{prefix}")
+        command = command_line("kv import", "--from", f"{origin}#{prefix}")
         warn(
             f"the keys of an export have their prefix already, so this writes {prefix}{min(names)}; "
             f"to keep their names, run: {command}"
@@ -492,7 +492,7 @@ def _check_export(origin: str, names: Set[str], prefix: str, plan: Plan, *, dry_
 
 
 def _advice_on_pruning(origin: str, folder: str) -> str:
-    command = command_line("import", "--from", f"{origin}#{folder}", "--prune")
+    command = command_line("kv import", "--from", f"{origin}#{folder}", "--prune")
     return f"to make {folder} equal to the export, run: {command}"
 
 

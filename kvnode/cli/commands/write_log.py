@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Mapping
 from dataclasses import asdict
 from datetime import datetime
 from functools import partial
@@ -12,6 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
+from kvnode.cli.authors import accessor_of, author_label, author_names
 from kvnode.cli.connection import ClusterAccess
 from kvnode.cli.keys.moments import (
     describe_reach,
@@ -27,7 +27,6 @@ from kvnode.cli.output import (
     print_message,
 )
 from kvnode.client import KvnodeClient, Write, WriteLog
-from kvnode.errors import BadRequest
 
 Prefix = Annotated[str, typer.Argument(help="Key prefix. Default: all keys.")]
 
@@ -87,20 +86,20 @@ def log(
             limit=limit,
         )
         result = await query(author=author)
-        if author and not result.writes and (accessor := await _accessor_of(kv, author)):
+        if author and not result.writes and (accessor := await accessor_of(kv, author)):
             return await query(author=accessor)
         return result
 
     found = cluster.call(read)
     authors = {write.author for write in found.writes if not write.author_name} - {""}
-    names = cluster.call(lambda kv: _author_names(kv, authors)) if authors else {}
+    names = cluster.call(lambda kv: author_names(kv, authors)) if authors else {}
     if output is Output.json:
         writes = [_document(write, names.get(write.author)) for write in found.writes]
         times = {"oldest": _utc(found.oldest), "all_since": _utc(found.all_since)}
         emit_json(asdict(found) | times | {"writes": writes})
         return
     if found.writes:
-        rows = (_row(write, names.get(write.author) or write.author) for write in found.writes)
+        rows = (_row(write, names) for write in found.writes)
         emit_table(("index", "time", "author", "by", "effect", "keys"), rows)
     else:
         print_message("no writes found")
@@ -141,38 +140,7 @@ def _utc(time: datetime | None) -> str | None:
     return time.isoformat(timespec="milliseconds").replace("+00:00", "Z") if time else None
 
 
-async def _author_names(kv: KvnodeClient, accessors: Iterable[str]) -> dict[str, str]:
-    """Return the descriptions of the tokens that exist and that the caller may read."""
-    tokens = []
-    with suppress(BadRequest):
-        tokens.append(await kv.acl_self())
-    for accessor in set(accessors) - {token.get("AccessorID") for token in tokens}:
-        with suppress(BadRequest):
-            tokens.append(await kv.acl_get("token", accessor) or {})
-    return {
-        token["AccessorID"]: token["Description"] for token in tokens if token.get("Description")
-    }
-
-
-async def _accessor_of(kv: KvnodeClient, description: str) -> str:
-    """Find a token by its description, which the table shows but the history does not have."""
-    tokens = []
-    with suppress(BadRequest):
-        tokens.append(await kv.acl_self())
-        tokens += await kv.acl_list("token")
-    accessors: set[str] = {
-        token["AccessorID"]
-        for token in tokens
-        if token.get("Description", "").casefold() == description.casefold()
-    }
-    if len(accessors) > 1:
-        raise BadRequest(
-            f"several tokens have the description {description!r}; pass an accessor ID instead"
-        )
-    return min(accessors, default="")
-
-
-def _row(write: Write, author: str) -> tuple[object, ...]:
+def _row(write: Write, names: Mapping[str, str]) -> tuple[object, ...]:
     counts = {"created": write.created, "changed": write.changed, "deleted": write.deleted}
     effect = ", ".join(f"{name} {count}" for name, count in counts.items() if count)
     is_whole = sum(counts.values()) == len(write.names)
@@ -190,7 +158,7 @@ def _row(write: Write, author: str) -> tuple[object, ...]:
     return (
         write.index,
         local_time(write.time),
-        f"{write.author_name} ({write.author[:8]})" if write.author_name else author or "-",
+        author_label(write.author, write.author_name or "", names) or "-",
         ",".join(write.by) or "?",
         effect,
         keys,

@@ -28,8 +28,8 @@ def common_folder(names: Iterable[str]) -> str:
 
 
 def command_line(name: str, *words: str) -> str:
-    """Return a ``kvnode kv`` command for the cluster that this command uses."""
-    return shlex.join(["kvnode", "kv", name, *_address_options(sys.argv[1:]), *words])
+    """Return a command, such as ``kv undo``, for the cluster that this command uses."""
+    return shlex.join(["kvnode", *name.split(), *_address_options(sys.argv[1:]), *words])
 
 
 def undo_command(writes: str, prefix: str) -> str:
@@ -37,7 +37,7 @@ def undo_command(writes: str, prefix: str) -> str:
     words = [writes]
     if prefix:
         words += ["--", prefix] if prefix.startswith("-") else [prefix]
-    return command_line("undo", *words)
+    return command_line("kv undo", *words)
 
 
 def _address_options(arguments: Sequence[str]) -> list[str]:

@@ -14,7 +14,7 @@ from kvnode.http.router import Route, declare
 from kvnode.http.routes import unsupported
 from kvnode.http.routes.access import agent_token
 from kvnode.http.routes.access.acl import AclRoutes
-from kvnode.http.routes.history import purge, times, write_log
+from kvnode.http.routes.history import admin_changes, purge, times, write_log
 from kvnode.http.routes.history.feed import Feeds
 from kvnode.http.routes.keys import quotas, search
 from kvnode.http.routes.keys.batch import BatchRoutes
@@ -64,15 +64,16 @@ def build_routes(
         *AgentReadRoutes(settings, context.local_health, agent).routes(),
         *QueryRoutes(replica, access, settings).routes(),
         *EventRoutes(settings).routes(),
-        *SnapshotRoutes(context, registry).routes(),
-        *AgentRoutes(context, registry).routes(),
+        *SnapshotRoutes(context, registry, access).routes(),
+        *AgentRoutes(context, registry, access).routes(),
         *agent_token.routes(settings.node_name, access),
-        *OperatorRoutes(replica, settings).routes(),
+        *OperatorRoutes(replica, settings, access).routes(),
         *declare(pods.routes(context), before_acls=True),
         *member_settings.routes(),
         *quotas.routes(settings),
         *ClientLimitRoutes(replica, access).routes(),
         *usage.routes(context, admission, access),
+        *admin_changes.routes(),
         *purge.routes(settings),
         *write_log.routes(settings, access),
         *search.routes(settings),

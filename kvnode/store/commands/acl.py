@@ -17,6 +17,7 @@ from kvnode.errors import CorruptLog
 from kvnode.feature_levels import since
 from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
+from kvnode.store.admin_log import AdminChange
 from kvnode.store.batch import Batch
 from kvnode.store.commands.base import (
     DECLARATIONS,
@@ -87,7 +88,7 @@ class AclPut(NamedTuple):
     document: bytes
 
 
-@since(Feature.ACLS)
+@since(Feature.ACLS, changes=Feature.ADMIN_LOG)
 class AclWrite(NamedTuple):
     """Write and remove ACL rows atomically. Result: True, or ``Refused`` if any row changed after
     ``as_of``.
@@ -97,6 +98,8 @@ class AclWrite(NamedTuple):
     puts: tuple[AclPut, ...]
     removals: tuple[tuple[Name, Name], ...] = ()
     """The kind and ID of each row to remove."""
+    changes: tuple[AdminChange, ...] = ()
+    """What to record about these rows, which the store cannot read."""
 
 
 def _changed_rows(command: AclWrite, source: RowSource) -> Iterator[AuditRecord]:
@@ -135,6 +138,7 @@ def write_acl(batch: Batch, index: int, command: AclWrite) -> Steps[Result]:
         if old is not None:
             batch.remove(raw, old)
         yield
+    batch.admin_changes += command.changes
     advance_index(batch, index, QUERY_INDEX if is_query else ACL_INDEX)
     return Result(True, index, index)
 

@@ -24,6 +24,7 @@ from kvnode.store.changes import (
     StatusChange,
 )
 from kvnode.store.commands import shared_ids
+from kvnode.store.commands.admin_changes import note_maintenance
 from kvnode.store.commands.base import ANY_SESSION, Extent, applies
 from kvnode.store.commands.catalog import (
     SHARED_CHECK_ID,
@@ -52,6 +53,7 @@ from kvnode.store.encoding.catalog import (
     CLUSTER_NODE,
     CRITICAL,
     EXTINCTION_INDEX,
+    MAINTENANCE,
     MEMBER_CHECK,
     NODE_INDEX,
     PASSING,
@@ -608,6 +610,8 @@ def set_check(
     batch.changes.append(CheckChange(check))
     if found is not None and is_unchanged(check, found):
         return
+    if check.type == MAINTENANCE or (found is not None and found.type == MAINTENANCE):
+        note_maintenance(batch, found, check)
     create = index if found is None else found.create_index
     raw = check_key(check.node, check.check_id)
     put_record(batch, raw, with_indexes(check, create, index))
@@ -667,6 +671,8 @@ def remove_check(batch: Batch, index: int, check: Check) -> Steps[None]:
     yield from _check_left(batch, index, check)
     if _is_inherited(batch, check):
         advance_index(batch, index, SERVICE_INDEX)
+    if check.type == MAINTENANCE:
+        note_maintenance(batch, check, None)
     _drop(batch, check_key(check.node, check.check_id))
     batch.overlay[by_service_key(check)] = None
     batch.changes.append(CheckChange(check._replace(status="", is_local=False)))

@@ -6,8 +6,15 @@ from typing import Final, NamedTuple
 
 from kvnode.feature_levels import since
 from kvnode.features import Feature
+from kvnode.store.admin_log import as_document, difference
 from kvnode.store.batch import Batch
-from kvnode.store.client_limits import CLIENT_LIMITS_MAX, ClientLimit, read_client_limits
+from kvnode.store.client_limits import (
+    CLIENT_LIMITS_MAX,
+    ClientLimit,
+    decode_client_limit,
+    read_client_limits,
+)
+from kvnode.store.commands.admin_changes import note_change
 from kvnode.store.commands.base import AuditRecord, applies
 from kvnode.store.commands.permissions import write
 from kvnode.store.encoding.validation import Int63
@@ -41,6 +48,7 @@ def set_client_limit(batch: Batch, index: int, command: SetClientLimit) -> Resul
     """Store or remove the record of a limit."""
     raw, record = ClientLimit(*command).row()
     old = batch.get(raw)
+    former, wanted = None if old is None else decode_client_limit(raw, old), ClientLimit(*command)
     if not command.scaled_rate:
         if old is None:
             return Result(False, index)
@@ -52,4 +60,10 @@ def set_client_limit(batch: Batch, index: int, command: SetClientLimit) -> Resul
     else:
         batch.put(raw, record, old)
     batch.changes_client_limits = True
+    name = (former or wanted).name
+    note_change(batch, difference("limit", name, _rate(former), _rate(wanted)))
     return Result(True, index)
+
+
+def _rate(limit: ClientLimit | None) -> bytes:
+    return as_document({"Rate": limit.rate} if limit and limit.scaled_rate else None)

@@ -8,7 +8,9 @@ from typing import NamedTuple
 from kvnode.feature_levels import since
 from kvnode.features import Feature
 from kvnode.scheduling.steps import Steps
+from kvnode.store.admin_log import as_document, difference
 from kvnode.store.batch import Batch
+from kvnode.store.commands.admin_changes import note_change
 from kvnode.store.commands.base import AuditRecord, applies
 from kvnode.store.commands.permissions import write
 from kvnode.store.encoding.records import KV, QUOTAS, key_range, stored_bytes
@@ -65,4 +67,11 @@ def set_quota(batch: Batch, index: int, command: SetQuota) -> Steps[Result]:
                 yield
         batch.put(*Quota(*command, keys, size).row(), None)
     batch.quotas = read_prefixes(batch)
+    name = command.prefix.decode(errors="replace")
+    note_change(batch, difference("quota", name, _limits(raw, old), _limits(raw, batch.get(raw))))
     return Result(True, index)
+
+
+def _limits(raw: bytes, record: bytes | None) -> bytes:
+    quota = None if record is None else decode_quota(raw, record)
+    return as_document(quota and {"KeysMax": quota.keys_max, "BytesMax": quota.bytes_max})

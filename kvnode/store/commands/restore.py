@@ -11,8 +11,8 @@ before that step leaves the old engine, and the entry is applied again.
 
 Pieces hold rows of the tables in ``rebuild.ORDER``, each in byte order. Every node computes the derived ones.
 Quotas are replaced together with the keys, and their usage is counted again. Client limits are replaced too.
-Cluster parameters, events and idempotency keys are never replaced, and the history of keys starts
-again.
+Cluster parameters, events, idempotency keys and the record of administrative changes are never replaced, and
+the history of keys starts again.
 
 There are two kinds of restore:
 
@@ -36,6 +36,7 @@ from typing import Annotated, Final, NamedTuple
 from kvnode.errors import CorruptLog, InvariantBroken
 from kvnode.feature_levels import since
 from kvnode.features import Feature
+from kvnode.store.admin_log import AdminChange
 from kvnode.store.batch import Batch
 from kvnode.store.changes import StagingChange
 from kvnode.store.commands.acl import RULES_CHANGED, read_acl_index
@@ -48,7 +49,7 @@ from kvnode.store.encoding.records import (
     NumbersRecord,
 )
 from kvnode.store.encoding.ttls import Countdown
-from kvnode.store.encoding.validation import SessionId, one_of
+from kvnode.store.encoding.validation import Int63, SessionId, one_of
 from kvnode.store.engine import Row
 from kvnode.store.results import RefusalReason, Refused, Result
 
@@ -161,6 +162,8 @@ def stage(batch: Batch, index: int, command: RestorePiece) -> Result:
     acls=Feature.ATOMIC_RESTORE,
     acls_as_of=Feature.ATOMIC_RESTORE,
     if_no_keys=Feature.ATOMIC_RESTORE,
+    changes=Feature.ADMIN_LOG,
+    time_us=Feature.ADMIN_LOG,
 )
 class RestoreFinish(NamedTuple):
     """Switch to the staged state at this entry.
@@ -179,6 +182,9 @@ class RestoreFinish(NamedTuple):
     change the result is ``RULES_CHANGED``, and the pieces stay staged so that the proposer can try again."""
     if_no_keys: bool = False
     """If there are keys, drop the pieces; the result is ``TARGET_EXISTS`` with the number of keys."""
+    changes: tuple[AdminChange, ...] = ()
+    time_us: Int63 = 0
+    """What to record about the restore, and its time."""
 
 
 @applies(

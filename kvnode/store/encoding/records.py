@@ -107,6 +107,9 @@ QUOTAS: Final = b"l"
 CLIENT_LIMITS: Final = b"L"
 """Rate limits: ``L`` + client -> rate and accessor ID (see ``store.client_limits``)."""
 
+ADMIN_LOG: Final = b"H"
+"""Administrative changes: ``H`` + kind + NUL + number -> change (see ``store.admin_log``)."""
+
 RESTORE: Final = b"w"
 """Staged restore data and the last completed restore (see ``commands.restore``). These rows have no
 marks.
@@ -125,7 +128,7 @@ MARKED: Final = frozenset(
         IDEMPOTENCY_KEYS,
         IDEMPOTENCY_COUNT,
     }
-    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS, CLIENT_LIMITS}
+    | {NODES, SERVICES, CHECKS, INDEXES, ACL, QUOTAS, CLIENT_LIMITS, ADMIN_LOG}
 )
 """Tables whose records start with a mark and are part of the digest."""
 TABLES: Final = (

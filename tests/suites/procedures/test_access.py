@@ -22,7 +22,7 @@ def secret_in(output: str) -> str:
 def test_tokens_are_created_and_replaced(terminal: Terminal) -> None:
     with Page("docs/operations/acls.md") as page:
         page.next("dev --secure")
-        cluster = terminal.start_secure_cluster()
+        terminal.start_secure_cluster()
         created = terminal.follow(*page.before("token clone"))
         (accessor,) = re.findall(r"AccessorID: +(\S+)", created)
         put = f"kvnode kv put --token {secret_in(created)}"
@@ -35,11 +35,9 @@ def test_tokens_are_created_and_replaced(terminal: Terminal) -> None:
             terminal.fail(f"{put} billing/rate 2")
             terminal.run(f"kvnode kv put --token {secret_in(replaced)} billing/rate 2")
 
-            cluster.expect(r"object_changed.*delete")
-            again = page.next("object_changed").edited("ACCESSOR_ID", accessor)
-            again = again.edited("*.log", str(cluster.output))
+            again = page.next("kvnode changes").edited("ACCESSOR_ID", accessor)
             assert re.search(
-                '"policies": "billing"',
+                r"delete token(.|\n)*-Policies:\s+-  billing",
                 terminal.follow(again.edited("SECRET_ID", secret_in(created))),
             )
             terminal.run(f"{put} billing/rate 3")

@@ -33,6 +33,7 @@ from kvnode.store.encoding.history import (
 )
 from kvnode.store.encoding.records import (
     ACL,
+    ADMIN_LOG,
     BOUND,
     BY_NAME,
     BY_SERVICE,
@@ -221,7 +222,7 @@ class _Audit:
         elif table == RESTORE:
             self._restore[raw] = record
         # ACL rows are opaque, ``check`` counts quotas, and limits refer to no other row.
-        elif table not in (ACL, QUOTAS, CLIENT_LIMITS):
+        elif table not in (ACL, QUOTAS, CLIENT_LIMITS, ADMIN_LOG):
             index, ordered = decode_order_key(raw)
             (self._order if table == TOMBSTONE_ORDER else self._delay_order)[ordered] = index
 

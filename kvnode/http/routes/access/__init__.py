@@ -10,5 +10,5 @@
 ``agent_token``         ``/v1/agent/token``
 ======================  ==========================================================
 
-They share ``acl_requests`` for parsing, ``acl_crud`` for operations and ``acl_serializers`` for JSON.
+They share ``acl_requests`` for parsing and ``acl_crud`` for operations.
 """

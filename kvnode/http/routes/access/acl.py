@@ -40,6 +40,12 @@ from kvnode.acl.models import (
     hashed,
     token_rows,
 )
+from kvnode.acl.serializers import (
+    expansion_json,
+    policy_json,
+    role_json,
+    token_json,
+)
 from kvnode.auth.enforcer import AccessControl
 from kvnode.errors import PermissionDenied, Reason
 from kvnode.gocompat.go_json import JsonFields
@@ -63,12 +69,6 @@ from kvnode.http.routes.access.acl_crud import (
     with_indexes,
     with_warning,
     within_limits,
-)
-from kvnode.http.routes.access.acl_serializers import (
-    expansion_json,
-    policy_json,
-    role_json,
-    token_json,
 )
 from kvnode.http.routes.access.login import LoginRoutes
 from kvnode.http.routes.access.templated_policies import TemplateRoutes

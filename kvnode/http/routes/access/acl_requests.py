@@ -14,6 +14,7 @@ from kvnode.acl import sizes
 from kvnode.acl.lookup import NameIndex, built_in_policies, find_named, find_template, read_rules
 from kvnode.acl.models import HIDDEN, KINDS, RESERVED, Grants, Policy, Role, Template, Token, hashed
 from kvnode.acl.rules import Rule
+from kvnode.acl.serializers import token_json
 from kvnode.acl.templates import (
     ALLOWED_CHARACTERS,
     TEMPLATES,
@@ -26,7 +27,6 @@ from kvnode.acl.templates import (
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
 from kvnode.http.operations import Request
-from kvnode.http.routes.access.acl_serializers import token_json
 from kvnode.net.api_error import ApiError
 from kvnode.store.commands.acl import read_acl_row
 from kvnode.store.engine import RowSource

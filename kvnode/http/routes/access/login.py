@@ -20,6 +20,7 @@ from kvnode.acl.models import (
     AuthMethod,
     BindingRule,
 )
+from kvnode.acl.serializers import binding_rule_json, method_json
 from kvnode.auth import bindings
 from kvnode.auth.authenticator import config_of
 from kvnode.auth.enforcer import AccessControl
@@ -49,7 +50,6 @@ from kvnode.http.routes.access.acl_crud import (
     plan_put,
     rows_of,
 )
-from kvnode.http.routes.access.acl_serializers import binding_rule_json, method_json
 from kvnode.http.routes.access.login_diagnosis import LoginDiagnosisRoutes
 from kvnode.http.routes.access.oidc import OidcRoutes
 from kvnode.http.routes.access.token_issuer import TokenIssuer, VerifiedClient, login_description

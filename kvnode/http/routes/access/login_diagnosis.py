@@ -8,6 +8,7 @@ from functools import partial
 from kvnode import limits
 from kvnode.acl.lookup import find
 from kvnode.acl.models import AuthMethod, Token
+from kvnode.acl.serializers import binding_rule_json
 from kvnode.auth import bindings, jwts
 from kvnode.auth.authenticator import config_of
 from kvnode.auth.fetch import FetchError
@@ -22,7 +23,6 @@ from kvnode.http.parameters import WRITING
 from kvnode.http.route_permissions import ACL_READ, ACL_WRITE
 from kvnode.http.router import Route
 from kvnode.http.routes.access import acl_requests
-from kvnode.http.routes.access.acl_serializers import binding_rule_json
 from kvnode.http.routes.access.token_issuer import EvaluatedLogin, TokenIssuer
 from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import LoginExplanationJson, LoginVerdictJson, RuleOutcomeJson

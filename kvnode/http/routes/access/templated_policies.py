@@ -11,6 +11,7 @@ from typing import Any
 from kvnode import limits
 from kvnode.acl.lookup import find, find_all, find_template
 from kvnode.acl.models import KINDS, Template
+from kvnode.acl.serializers import policy_json, synthetic_policy, template_json
 from kvnode.acl.templates import TEMPLATES
 from kvnode.gocompat.go_text import quote
 from kvnode.http.messages import Response
@@ -27,7 +28,6 @@ from kvnode.http.routes.access.acl_crud import (
     with_warning,
     within_limits,
 )
-from kvnode.http.routes.access.acl_serializers import policy_json, synthetic_policy, template_json
 from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import PolicyJson, TemplateJson
 from kvnode.replica.facade import ReplicaFacade

@@ -21,6 +21,7 @@ from kvnode.acl.authorizer import Authorizer
 from kvnode.acl.errors import acl_not_found
 from kvnode.acl.lookup import binding_rule_rows, find, rules_of
 from kvnode.acl.models import AuthMethod, BindingRule, Grants, Person, Token, from_row
+from kvnode.acl.serializers import token_json
 from kvnode.auth import bindings, explanation
 from kvnode.auth.authenticator import Authenticator
 from kvnode.auth.enforcer import AccessControl
@@ -34,7 +35,6 @@ from kvnode.http.messages import Response, json_response
 from kvnode.http.operations import Request
 from kvnode.http.routes.access import acl_requests
 from kvnode.http.routes.access.acl_crud import new_token
-from kvnode.http.routes.access.acl_serializers import token_json
 from kvnode.http.routes.access.token_writer import TokenWriter
 from kvnode.net.api_error import ApiError
 from kvnode.net.documents.acl import TokenJson

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvnode.acl.models import Token, token_rows
+from kvnode.auth.acl_changes import with_changes
 from kvnode.http.routes.access.acl_crud import expired_token_rows, with_indexes
 from kvnode.replica.facade import ReplicaFacade
 from kvnode.replica.futures import catch_up, wait_for
@@ -112,6 +113,7 @@ class TokenWriter:
         engine = self._replica.store.engine
         removals = expired_token_rows(engine, self._replica.wall_clock, batch[0][1].row_id)
         command = AclWrite(read_acl_index(engine.get), tuple(rows), tuple(removals))
+        command = with_changes(command, engine, None)
         result: Result = await wait_for(partial(self._replica.write, command))
         if isinstance(result.value, Refused):
             await catch_up(self._replica)

@@ -20,6 +20,7 @@ from kvnode import __version__
 from kvnode.acl.filtered_store import has_permission, unfiltered_catalog
 from kvnode.acl.permissions import Permission
 from kvnode.acl.rules import Access
+from kvnode.auth.enforcer import AccessControl, requester
 from kvnode.catalog.filter_fields import MEMBER
 from kvnode.catalog.filters import parse_filter
 from kvnode.catalog.serializers import node_meta
@@ -88,7 +89,10 @@ def _host_port(address: str) -> tuple[str, int]:
 class AgentRoutes:
     """The handlers for ``/v1/status``, ``/metrics`` and the agent's own routes."""
 
-    def __init__(self, context: HttpContext, registry: CollectorRegistry) -> None:
+    def __init__(
+        self, context: HttpContext, registry: CollectorRegistry, access: AccessControl | None
+    ) -> None:
+        self._access = access
         self._replica = context.replica
         self._settings = context.settings
         self._registry = registry
@@ -277,8 +281,11 @@ class AgentRoutes:
                 raise ApiError(500, f"agent: No node found with name '{name}'")
             return Response(200, VARY)
 
+        author = requester(self._access, request.secret)
         return ReplicaCall(
-            lambda replica, done: replica.force_leave(local, done), respond, writes=True
+            lambda replica, done: replica.force_leave(local, done, author=author),
+            respond,
+            writes=True,
         )
 
     def version(self, request: Request) -> Response:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from kvnode.acl.filtered_store import unfiltered_catalog
 from kvnode.acl.rules import Access
+from kvnode.auth.enforcer import AccessControl, requester
 from kvnode.errors import BadRequest, Reason
 from kvnode.gocompat.go_json import JsonFields, load
 from kvnode.gocompat.go_text import INT64_MAX, format_duration, parse_duration_ns, quote
@@ -88,7 +89,10 @@ _PEER: Final = (
 class OperatorRoutes:
     """The handlers for ``/v1/operator`` and ``/upgrade``."""
 
-    def __init__(self, replica: ReplicaFacade, settings: HttpSettings) -> None:
+    def __init__(
+        self, replica: ReplicaFacade, settings: HttpSettings, access: AccessControl | None
+    ) -> None:
+        self._access = access
         self._replica = replica
         self._settings = settings
 
@@ -165,8 +169,11 @@ class OperatorRoutes:
         readmit_s = (_READMIT_AFTER.parse(options) or 0) / 1e9
         if not 0 <= readmit_s <= READMIT_S_MAX:
             raise ApiError(400, f"readmit-after must be between 0s and {READMIT_S_MAX}s")
+        author = requester(self._access, request.secret)
         return ReplicaCall(
-            lambda replica, done: replica.remove_member(node_id, done, readmit_s=readmit_s),
+            lambda replica, done: replica.remove_member(
+                node_id, done, readmit_s=readmit_s, author=author
+            ),
             lambda _: Response(200, VARY),
             writes=True,
         )

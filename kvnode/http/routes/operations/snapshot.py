@@ -21,6 +21,7 @@ import structlog
 from prometheus_client import CollectorRegistry
 
 from kvnode.acl.filtered_store import require_permissions
+from kvnode.auth.enforcer import AccessControl, requester
 from kvnode.backup.archive import (
     ArchiveMeta,
     LoadedArchive,
@@ -127,7 +128,10 @@ T = TypeVar("T")
 class SnapshotRoutes:
     """The handlers that save and restore snapshot archives."""
 
-    def __init__(self, context: HttpContext, registry: CollectorRegistry) -> None:
+    def __init__(
+        self, context: HttpContext, registry: CollectorRegistry, access: AccessControl | None
+    ) -> None:
+        self._access = access
         self._replica = context.replica
         self._settings = context.settings
         self._restrictions = context.restrictions
@@ -312,6 +316,7 @@ class SnapshotRoutes:
         return await self._restore(request, options)
 
     async def _restore(self, request: Request, options: RestoreOptions) -> Response:
+        options = options._replace(author=requester(self._access, request.secret))
         options = options._replace(merge_namespaces=_is_chosen(_NAMESPACES, request.options))
         self._require_leader()
         upload = request.upload

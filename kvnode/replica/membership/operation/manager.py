@@ -11,6 +11,8 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from kvnode.errors import KvnodeError, MembershipRefused, NotLeader
+from kvnode.feature_levels import since
+from kvnode.features import Feature
 from kvnode.ports import Done, Hello
 from kvnode.raft.quorum import has_majority
 from kvnode.raft.types import LogId, Member, Membership, NodeId, Role
@@ -20,6 +22,7 @@ from kvnode.replica.membership.operation.parameters import NS, autopilot_configu
 from kvnode.replica.membership.operation.promotion import LearnerProgress
 from kvnode.replica.methods import Audience, PeerMethod
 from kvnode.replica.node import NodeContext
+from kvnode.store.admin_log import NOBODY, AdminChange, Author, as_document
 
 CHANGE_TIMEOUT_S = 5.0
 READMIT_S_MAX = 3600.0
@@ -30,8 +33,35 @@ class _TemporaryRemoval(NamedTuple):
     readmit_s: int
 
 
-REMOVE: Final = PeerMethod("remove", Audience.MEMBERS, str | _TemporaryRemoval, NodeId | None)
-FORCE_LEAVE: Final = PeerMethod("force_leave", Audience.MEMBERS_OF_LEADER, str, bool | None)
+@since(Feature.ADMIN_LOG)
+class _RequestedRemoval(NamedTuple):
+    member: str
+    readmit_s: int
+    author: Author
+
+
+REMOVE: Final = PeerMethod(
+    "remove", Audience.MEMBERS, str | _TemporaryRemoval | _RequestedRemoval, NodeId | None
+)
+FORCE_LEAVE: Final = PeerMethod(
+    "force_leave", Audience.MEMBERS_OF_LEADER, str | _RequestedRemoval, bool | None
+)
+
+
+class _Cause(NamedTuple):
+    """Why a member is removed, for the record of administrative changes."""
+
+    reason: str
+    author: Author = NOBODY
+
+
+_ON_REQUEST: Final = _Cause("removed on request")
+_REASONS: Final = {
+    "dead_member_removed": "removed by the autopilot",
+    "read_replica_removed": "lost",
+    "scaled_away_member_removed": "scaled down",
+}
+"""The reasons for the leader's own removals, by event. It otherwise removes only replaced members."""
 
 
 class MembershipManager:
@@ -46,7 +76,7 @@ class MembershipManager:
         self._banned_since: dict[str, float] = {}
         """For each banned name, when this node learned of the ban."""
         node.serve(REMOVE, self.serve_remove)
-        node.serve(FORCE_LEAVE, lambda _sender, name, done: self.force_leave(name, done))
+        node.serve(FORCE_LEAVE, self._serve_force_leave)
 
     # -- periodic work ----------------------------------------------------------------------------
 
@@ -182,13 +212,19 @@ class MembershipManager:
         event = "read_replica_added" if read_replica else "learner_added"
         self._change(event, member.node_id, wanted, done)
 
-    def remove(self, node_id: NodeId, done: Done[NodeId], *, readmit_s: float = 0) -> None:
+    def remove(
+        self, node_id: NodeId, done: Done[NodeId], *, readmit_s: float = 0, author: Author = NOBODY
+    ) -> None:
         """Remove a member, through the leader; see ``ReplicaFacade.remove_member``.
 
         A leader that removes itself transfers leadership first.
         """
         node = self._node
-        payload = _TemporaryRemoval(node_id, round(readmit_s)) if readmit_s else node_id
+        payload: str | _TemporaryRemoval | _RequestedRemoval = node_id
+        if self._is_recorded(author):
+            payload = _RequestedRemoval(node_id, round(readmit_s), author)
+        elif readmit_s:
+            payload = _TemporaryRemoval(node_id, round(readmit_s))
 
         def on_transferred(_successor: NodeId | None, error: KvnodeError | None) -> None:
             if error is not None:
@@ -201,16 +237,34 @@ class MembershipManager:
         elif node_id == node.raft.id and len(node.raft.membership.voters) > 1:
             self._leadership.transfer_here(None, on_transferred)
         else:
-            self.remove_here(node_id, done, readmit_s=readmit_s)
+            self.remove_here(
+                node_id, done, readmit_s=readmit_s, cause=_ON_REQUEST._replace(author=author)
+            )
+
+    def _is_recorded(self, author: Author) -> bool:
+        return any(author) and self._node.store.level() >= Feature.ADMIN_LOG.level
 
     def serve_remove(
-        self, _sender: Hello, request: str | _TemporaryRemoval, done: Done[NodeId]
+        self,
+        sender: Hello,
+        request: str | _TemporaryRemoval | _RequestedRemoval,
+        done: Done[NodeId],
     ) -> None:
         """Handle a member's request to remove the node with this ID."""
-        node_id, readmit_s = (NodeId(request), 0) if isinstance(request, str) else request
-        self.remove_here(node_id, done, readmit_s=readmit_s)
+        node_id, readmit_s = (request, 0) if isinstance(request, str) else request[:2]
+        cause = _Cause("left") if request == sender.node_id else _ON_REQUEST
+        if isinstance(request, _RequestedRemoval):
+            cause = _ON_REQUEST._replace(author=request.author)
+        self.remove_here(NodeId(node_id), done, readmit_s=readmit_s, cause=cause)
 
-    def remove_here(self, node_id: NodeId, done: Done[NodeId], *, readmit_s: float = 0) -> None:
+    def remove_here(
+        self,
+        node_id: NodeId,
+        done: Done[NodeId],
+        *,
+        cause: _Cause = _ON_REQUEST,
+        readmit_s: float = 0,
+    ) -> None:
         """Leader: remove a member, and call ``done`` on commit, or immediately if it was already
         removed.
 
@@ -226,10 +280,16 @@ class MembershipManager:
             done(None, MembershipRefused(f'id "{node_id}" was not found in the Raft configuration'))
         else:
             ban_s = round(max(0.0, min(readmit_s, READMIT_S_MAX)))
-            self._remove_when_safe(node_id, ban_s, raft.ticks, raft.log.commit_index, done)
+            self._remove_when_safe(node_id, cause, ban_s, raft.ticks, raft.log.commit_index, done)
 
     def _remove_when_safe(
-        self, node_id: NodeId, ban_s: int, queried_at: int, committed: int, done: Done[NodeId]
+        self,
+        node_id: NodeId,
+        cause: _Cause,
+        ban_s: int,
+        queried_at: int,
+        committed: int,
+        done: Done[NodeId],
     ) -> None:
         """Remove a member once a majority of the remaining voters has responded since tick
         ``queried_at``, and has the log up to ``committed`` (RC-80).
@@ -252,14 +312,14 @@ class MembershipManager:
         )
         # The core rejects the removal of the last voter.
         if unchanged or not remaining.voters or has_majority(remaining.voters, able):
-            self._change("member_removed", node_id, remaining, done)
+            self._change("member_removed", node_id, remaining, done, cause)
         elif raft.ticks - queried_at > node.settings.election_ticks:
             message = "a majority of the remaining voters is not responding"
             done(None, MembershipRefused(message))
         else:
             retry = self._remove_when_safe
             node.scheduler.call_later(
-                node.settings.tick_s, retry, node_id, ban_s, queried_at, committed, done
+                node.settings.tick_s, retry, node_id, cause, ban_s, queried_at, committed, done
             )
 
     def remove_lost(
@@ -276,9 +336,17 @@ class MembershipManager:
                 self._log_rejection(event, node_id, str(error))
             done(value, error)
 
-        self.remove_here(node_id, removed)
+        self.remove_here(node_id, removed, cause=_Cause(_REASONS[event]))
 
-    def force_leave(self, name: str, done: Done[bool]) -> None:
+    def _serve_force_leave(
+        self, _sender: Hello, request: str | _RequestedRemoval, done: Done[bool]
+    ) -> None:
+        name, author = (
+            (request, NOBODY) if isinstance(request, str) else (request.member, request.author)
+        )
+        self.force_leave(name, done, author=author)
+
+    def force_leave(self, name: str, done: Done[bool], *, author: Author = NOBODY) -> None:
         """Remove the unreachable members with this name or id, through the leader.
 
         A live member stays, as in Consul, where it would refute the leave. The result is whether any
@@ -286,32 +354,40 @@ class MembershipManager:
         """
         node, raft = self._node, self._node.raft
         if not node.is_leader:
-            self._leadership.request(FORCE_LEAVE, name, done)
+            payload = _RequestedRemoval(name, 0, author) if self._is_recorded(author) else name
+            self._leadership.request(FORCE_LEAVE, payload, done)
             return
         found = [m.node_id for m in raft.membership.members if name in (m.name, m.node_id)]
         unreachable = [node_id for node_id in found if not raft.is_reachable(node_id)]
         if unreachable:
-            self._remove_all(unreachable, done)
+            self._remove_all(unreachable, _ON_REQUEST._replace(author=author), done)
         else:
             node.scheduler.call_soon(done, bool(found), None)
 
-    def _remove_all(self, node_ids: list[NodeId], done: Done[bool]) -> None:
+    def _remove_all(self, node_ids: list[NodeId], cause: _Cause, done: Done[bool]) -> None:
         first, *rest = node_ids
 
         def removed(_value: NodeId | None, error: KvnodeError | None) -> None:
             if error is not None:
                 done(None, error)
             elif rest:
-                self._remove_all(rest, done)
+                self._remove_all(rest, cause, done)
             else:
                 done(True, None)
 
-        self.remove_here(first, removed)
+        self.remove_here(first, removed, cause=cause)
 
-    def _change(self, event: str, node_id: NodeId, wanted: Membership, done: Done[NodeId]) -> None:
+    def _change(
+        self,
+        event: str,
+        node_id: NodeId,
+        wanted: Membership,
+        done: Done[NodeId],
+        cause: _Cause | None = None,
+    ) -> None:
         """Propose a change, and call ``done`` with this leader's id once it is committed."""
         try:
-            position = self._propose(event, node_id, wanted)
+            position = self._propose(event, node_id, wanted, cause)
         except (MembershipRefused, NotLeader) as error:
             done(None, error)
             return
@@ -321,9 +397,24 @@ class MembershipManager:
 
         self._commits.wait(position, CHANGE_TIMEOUT_S, committed)
 
-    def _propose(self, event: str, node_id: NodeId, wanted: Membership) -> LogId:
+    def _propose(
+        self, event: str, node_id: NodeId, wanted: Membership, cause: _Cause | None = None
+    ) -> LogId:
+        before = self._node.raft.membership
         position = self._node.raft.propose_membership(wanted)
+        for member in before.members:
+            if wanted.member(member.node_id) is None:
+                self._record_removal(member, cause or _Cause(_REASONS.get(event, "replaced")))
         fields = {"term": position.term, "index": position.index, "member": node_id}
         self._node.trace(event, fields)
         self._node.wake()
         return position
+
+    def _record_removal(self, member: Member, cause: _Cause) -> None:
+        """Append the record directly after the change, so that it is committed only together with it."""
+        old, new = as_document({"Address": member.address}), as_document({"Reason": cause.reason})
+        change = AdminChange(
+            "member", "remove", member.name, member.node_id, old, new, cause.author
+        )
+        for listener in self._node.events.member_removal_appended:
+            listener(change)

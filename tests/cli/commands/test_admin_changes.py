@@ -1,0 +1,38 @@
+"""``kvnode changes`` names the author, shows the difference, and puts a policy back."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+
+pytestmark = pytest.mark.integration
+BEFORE = '# für den Laden\nkey_prefix "traced/" { policy = "write" }\n'
+AFTER = BEFORE.replace("write", "read")
+
+
+def test_edited_policy_is_traced_and_put_back(admin):
+    admin("acl policy create --name traced --rules -", stdin=BEFORE)
+    editor = admin("acl token create --description tracer --policy-name global-management -o json")
+    secret = json.loads(editor.stdout)["SecretID"]
+    admin("acl policy update --name traced --rules -", stdin=AFTER, token=secret)
+
+    found = admin("changes --author tracer --since 1h")
+    assert re.match(r"\d+  \S+  update policy traced \(\S+\) by tracer\n", found.stdout)
+    assert '\n    -  key_prefix "traced/" { policy = "write" }\n' in found.stdout
+    assert '\n    +  key_prefix "traced/" { policy = "read" }\n' in found.stdout
+    show, write = re.search(r"traced: kvnode (.*) \| kvnode (.*)", found.stderr).groups()
+    admin(write, stdin=admin(show).stdout)
+
+    listed = json.loads(admin("changes --kind policy --name traced -n 2 -o json").stdout)
+    assert [each["new"]["Rules"] for each in listed["changes"]] == [BEFORE, AFTER]
+    assert listed["changes"][1]["author_name"] == "tracer"
+    assert listed["has_more"]
+    admin("changes --old-rules 1", 1)
+
+
+def test_hidden_changes_are_not_reported_as_none(admin):
+    secret = json.loads(admin("acl token create --service-identity web -o json").stdout)["SecretID"]
+    assert "ACLs may hide changes" in admin("changes", token=secret).stderr
+    admin("changes --old-rules 5", 2, token=secret)
