@@ -98,7 +98,11 @@ def plan_purge(
     related = {key for _, key in trail.values}
     is_copy = any(purge.selects(key) or key in related for key in copies)
 
+    last_bytes = {fingerprint[-1:] for fingerprint in erased}
+
     def has_erased_value(key: bytes, record: bytes) -> bool:
+        if record[-1:] not in last_bytes:  # a record ends with its value, so most need no decoding
+            return False
         fingerprint = _fingerprint(key, record)
         if fingerprint not in erased or not may_read(key):
             return False
@@ -119,9 +123,11 @@ def plan_purge(
 
 
 def _fingerprint(key: bytes, record: bytes) -> bytes:
-    """Return the value of a record if it is short, and otherwise its hash."""
+    """Return the value of a record if it is short, and otherwise its hash and its last byte."""
     value = value_in(key, record)
-    return blake2b(value, digest_size=16).digest() if len(value) > _SHORT_BYTES_MAX else value
+    if len(value) <= _SHORT_BYTES_MAX:
+        return value
+    return blake2b(value, digest_size=16).digest() + value[-1:]
 
 
 class _Trail:
