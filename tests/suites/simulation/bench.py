@@ -136,7 +136,8 @@ class Bench:
         if isinstance(command, RestoreFinish) and self.oracle.is_restore_due(command):
             result = self._restored(entry.index, command)
         else:
-            result = self.oracle.apply_batch([(entry.index, command)])[0]
+            stamps = {} if command is None else {entry.index: stamp_of(entry.data)}
+            result = self.oracle.apply_batch([(entry.index, command)], stamps)[0]
         self._results[self.oracle.data_index] = result.value
         self.invariants.applied("oracle", entry.index, self.oracle.digest)  # type: ignore[arg-type]
         if command is not None:
