@@ -40,6 +40,7 @@ from kvnode.store.store import Store
 from tests.suites.simulation.bench import Bench, Client
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.workloads.base import Workload
+from tests.suites.simulation.workloads.handovers import ENDLESS_NS
 from tests.support.raft.checkers import Violation
 
 SERVICES = 3
@@ -226,7 +227,7 @@ class Catalog(Workload):
             is_server = any(node.name == check.node for node in self.bench.nodes)
             if check.check_id == MEMBER_CHECK and is_server and check.status != wanted:
                 return f"{check.node} as {wanted}"
-            if check.definition.ttl_ns and check.status != CRITICAL:
+            if 0 < check.definition.ttl_ns < ENDLESS_NS and check.status != CRITICAL:
                 return f"the expiry of {check.check_id} on {check.node}"
         return None
 

@@ -33,7 +33,8 @@ from tests.support.raft.checkers import Violation
 
 NAME = "shared"
 IDS = ("shared-0", "shared-1", "shared-2")
-_ENDLESS = CheckDefinition(ttl_ns=10**18)
+ENDLESS_NS = 10**18
+_ENDLESS = CheckDefinition(ttl_ns=ENDLESS_NS)
 """With such a check, an instance stays when another one takes its ID."""
 
 
