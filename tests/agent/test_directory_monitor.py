@@ -17,10 +17,12 @@ import pytest
 from kvnode.config import Config
 from kvnode.disk.data_dir import DataDir
 from kvnode.disk.files import OsFileSystem
+from kvnode.disk.journal import Roll, Save, open_journal
 from kvnode.disk.lock import DirectoryLock
 from kvnode.disk.restart_check import RestartCheck
 from kvnode.disk.rocks import RocksEngine
 from kvnode.errors import DirectoryInUse, DiskFailed
+from kvnode.raft.types import Entry, EntryKind, HardState
 from tests.support.chaos.machines import NamespaceMachine, lacks_machines
 from tests.support.engine_files import copy_open
 from tests.support.processes import Writers, check_no_write_lost, running_cluster
@@ -161,7 +163,9 @@ async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, patt
                     shutil.rmtree(path)
         if pattern == "raft":  # a write that creates a file needs its directory
             await cluster.until(lambda: all(map(could_start, cluster.nodes)), "the files are back")
-        async with Writers(cluster, 4, "after", value_bytes=1500) as after:
+        # Large values start flushes, but also a compaction that would replace the deleted tables.
+        value_bytes = 0 if pattern.endswith((".sst", "/*")) else 1500
+        async with Writers(cluster, 4, "after", value_bytes=value_bytes) as after:
             await cluster.compacted()
             await cluster.until(lambda: all(map(could_start, cluster.nodes)), "the files are back")
             await cluster.compacted()
@@ -240,6 +244,22 @@ def test_engine_that_loses_a_table_while_writing_it_restores_the_others_before_i
     assert not corruption
     with closing(RocksEngine(tmp_path / "killed", config, create=False)) as engine:
         assert dict(engine.scan(b"", None)).items() >= rows.items()
+
+
+def test_journal_restores_its_sealed_segments_and_continues_in_the_copies(tmp_path):
+    path = tmp_path / "raft"
+    entries = [Entry(index=n, term=1, kind=EntryKind.COMMAND, data=b"x") for n in range(1, 5)]
+    journal, _ = open_journal(OsFileSystem(), str(path), fresh=True)
+    with closing(journal):
+        journal.run([Save(HardState(1, None), entries[:1]), Roll(), Save(None, entries[1:2])])
+        journal.maintain()
+        for file in path.iterdir():
+            file.unlink()
+        journal.restore_if_modified()
+        journal.run([Save(HardState(2, "n"), entries[2:3]), Roll(), Save(None, entries[3:])])
+    journal, recovered = open_journal(OsFileSystem(), str(path), fresh=False)
+    journal.close()
+    assert (recovered.hard_state, recovered.entries) == (HardState(2, "n"), entries)
 
 
 def test_restored_lock_keeps_a_second_process_out(tmp_path):
