@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 import yaml
@@ -114,11 +113,9 @@ def test_copies_exit_and_the_original_keeps_serving(kv: Namespace, second: Names
     writer.stop(f"{SET}-1")
 
 
-def admit_successor(kv: Namespace, pod: str, data: Path, step: int) -> None:
+def admit_successor(kv: Namespace, pod: str, data: str, step: int) -> None:
     """Replace a pod, mark its directory as if its predecessor still ran, and follow a step of the manual."""
-    assert (data / "identity.json").exists()
-    (data / "COPY").write_text('{"original_address": "predecessor:8300"}')
-    (data / "COPY").chmod(0o666)
+    kv.sh(f"kubectl exec {pod} -- touch {data}/COPY")
     kv.sh(f"kubectl delete pod {pod}")
     commands = [
         block.replace(" -n kv", "")
@@ -129,7 +126,9 @@ def admit_successor(kv: Namespace, pod: str, data: Path, step: int) -> None:
         lambda: re.findall(r"whose ID is (\w+)", kv.sh(last_line, check=False)), "the marker's ID"
     )
     kv.sh(commands[step].replace("=ID", f"={marker_id}"))
-    until(lambda: not (data / "COPY").exists(), "the marker is cleared")
+    until(
+        lambda: "node_started" in kv.sh(f"kubectl logs {pod}", check=False), "the successor starts"
+    )
 
 
 def test_annotation_admits_a_successor_without_restarting_other_pods(kv: Namespace) -> None:
@@ -137,7 +136,7 @@ def test_annotation_admits_a_successor_without_restarting_other_pods(kv: Namespa
     kv.kvnode("kv put k v")
     others = restarts(kv)
     del others[kv.get(f"pod {SET}-1")["metadata"]["uid"]]
-    admit_successor(kv, f"{SET}-1", Path(volume_path(kv, f"{SET}-1")), 1)
+    admit_successor(kv, f"{SET}-1", "/data", 1)
     until(lambda: kv.kvnode("status", check=False).startswith("Healthy"), "a healthy cluster")
     assert restarts(kv).items() >= others.items()
 
@@ -154,9 +153,7 @@ def test_variable_admits_a_successor_of_consuls_manifest(kv: Namespace) -> None:
 
     until(is_healthy, "a healthy cluster")
     kv.sh("kubectl exec consul-1 -- consul kv put k v")
-    volume = kv.get(f"pv {kv.get('pvc consul')['spec']['volumeName']}")["spec"]
-    root = (volume.get("local") or volume["hostPath"])["path"]
-    admit_successor(kv, "consul-1", Path(root, "data/consul-1"), 2)
+    admit_successor(kv, "consul-1", "/consul/data", 2)
     kv.await_ready("consul")
     until(is_healthy, "a healthy cluster after the rollout")
     assert kv.sh("kubectl exec consul-1 -- consul kv get k").strip() == "v"
