@@ -178,7 +178,11 @@ class DataDir:
             self.path,
             self.warnings,
             lambda: open_journal(
-                self._fs, self.raft_path, fresh=self._fresh, check=self.check_epoch
+                self._fs,
+                self.raft_path,
+                fresh=self._fresh,
+                check=self.check_epoch,
+                check_path=self.watch_epoch,
             ),
         )
         if self._fresh:
@@ -194,7 +198,7 @@ class DataDir:
         return self._identity_file
 
     def restore_files(self) -> None:
-        """Create the lock file, the identity and the directories again if they were deleted.
+        """Create the lock file, the identity and the snapshots' directory again if they were deleted.
 
         Call this on the worker of ``identity_store``, and only while the path leads to the opened directory.
 
@@ -206,10 +210,9 @@ class DataDir:
         self._lock.restore()
         self._lock.recheck()
         self._identity_file.restore()
-        for path in (self.raft_path, self.snapshots_path):
-            if not self._fs.exists(path):
-                self._fs.mkdir(path)
-                self._fs.sync_dir(self.path)
+        if not self._fs.exists(self.snapshots_path):
+            self._fs.mkdir(self.snapshots_path)
+            self._fs.sync_dir(self.path)
 
     def free_bytes(self) -> int:
         """Return the free space on the volume, in bytes."""

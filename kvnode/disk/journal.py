@@ -30,7 +30,7 @@ REST_S = 1.0
 SLOW_GROUP_S = 0.1
 """After a group that took this long, the spare segment is not extended until the journal is idle."""
 DIRECTORY_POLL_S = 0.01
-"""Before a group is written, deleted files are restored, but the directory is polled at most this often."""
+"""Before a group is written, deleted files are restored. Groups of saves poll at most this often."""
 REST_FACTOR = 10
 REST_MAX_S = 10.0
 """On a slow disk, the idle time is ``REST_FACTOR`` times the last group's duration, up to this limit."""
@@ -105,6 +105,7 @@ class JournalCore:
         log: SegmentedLog,
         hard_state: HardStateFile,
         check: Callable[[], None],
+        check_path: Callable[[], None],
     ) -> None:
         """Use ``open_journal`` to create an instance.
 
@@ -115,7 +116,9 @@ class JournalCore:
             hard_state: The open hard state file.
             check: Called before each group is written. Raises if another process has taken over the
                 directory.
+            check_path: See ``open_journal``.
         """
+        self._check_path = check_path
         self._fs = fs
         self._directory = directory
         self._modified_at = 0.0
@@ -165,17 +168,22 @@ class JournalCore:
 
     def restore_if_modified(self) -> None:
         """Restore deleted files if the directory has changed. This never raises."""
-        with contextlib.suppress(KvnodeError):
-            modified_at = self._fs.modified_at(self._directory)
-            if self.failure is None and modified_at != self._modified_at:
-                self._modified_at = modified_at
-                with self._record_failure:
-                    self._restore_files()
+        with contextlib.suppress(DiskFailed):  # the directory itself may be missing
+            previous, self._modified_at = self._modified_at, self._fs.modified_at(self._directory)
+            if self._modified_at == previous:
+                return
+        if self.failure is None:
+            with contextlib.suppress(KvnodeError), self._record_failure:
+                self._restore_files()
 
     def _restore_files(self) -> None:
         """A failure does not stop the node, whose descriptors may hold the only copy of the log."""
         self._check()
         with contextlib.suppress(DiskFailed):
+            if not self._fs.exists(self._directory):
+                self._check_path()
+                self._fs.mkdir(self._directory)
+                self._fs.sync_dir(self._directory.rpartition("/")[0])
             names = self._fs.listdir(self._directory)
             with contextlib.suppress(DiskFailed):
                 self._hard_state.restore(self._fs, self._directory)
@@ -288,6 +296,7 @@ def open_journal(
     *,
     fresh: bool,
     check: Callable[[], None] = _no_check,
+    check_path: Callable[[], None] = _no_check,
 ) -> tuple[JournalCore, Recovered]:
     """Open the journal in ``directory``, or create it if the node is new.
 
@@ -300,6 +309,8 @@ def open_journal(
         fresh: Whether this node has never had a journal. If False, a missing directory is an error
             (RC-50).
         check: Raises if another process has taken over the directory.
+        check_path: Raises if the parent's path no longer leads to this node's data directory, so that a
+            missing ``directory`` must not be created again.
 
     Returns:
         The journal and its contents, all of which are durable.
@@ -322,7 +333,7 @@ def open_journal(
     except KvnodeError:
         hard_state.close()
         raise
-    core = JournalCore(fs, directory, log, hard_state, check)
+    core = JournalCore(fs, directory, log, hard_state, check, check_path)
     newest = entries[-1].id if entries else log.base.last
     if newest.term > hard_state.state.term:
         log.close()
@@ -521,7 +532,8 @@ class ThreadJournal:
             self._core.rest()
             return self._core.failure
         now = time.monotonic()
-        if now >= self._polled_at + DIRECTORY_POLL_S:
+        creates_file = any(not isinstance(operation, Save) for operation, _ in taken)
+        if creates_file or now >= self._polled_at + DIRECTORY_POLL_S:
             self._polled_at = now
             self._core.restore_if_modified()
         try:

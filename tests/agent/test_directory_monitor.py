@@ -160,9 +160,7 @@ async def test_files_that_are_deleted_on_all_servers_are_restored(tmp_path, patt
                 if not path.is_dir():
                     path.unlink(missing_ok=True)
                 elif pattern == path.name:
-                    shutil.rmtree(path)
-        if pattern == "raft":  # a write that creates a file needs its directory
-            await cluster.until(lambda: all(map(could_start, cluster.nodes)), "the files are back")
+                    shutil.rmtree(path.rename(tmp_path / "deleted"))  # not while it is refilled
         # Large values start flushes, but also a compaction that would replace the deleted tables.
         value_bytes = 0 if pattern.endswith((".sst", "/*")) else 1500
         async with Writers(cluster, 4, "after", value_bytes=value_bytes) as after:
@@ -197,6 +195,7 @@ async def test_directory_that_was_moved_away_is_reported_and_not_restored(tmp_pa
             return (await status(node))[0] == 0
 
         await cluster.until(is_reported, "the status names the directory")
+        assert not (node.data / "raft").exists()
         node.data.rmdir()
         (tmp_path / "aside").rename(node.data)
         await cluster.until(is_healthy, "the status is healthy again")
