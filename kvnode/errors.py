@@ -11,6 +11,8 @@
     │   │   └── TimeUnknown         the requested time precedes the history
     │   ├── TransactionFailed       a condition of a transaction was not met
     │   ├── Conflict                keys were changed again, so an undo or a plan was not applied
+    │   │   └── StalePlan           the target of a saved plan has changed
+    │   ├── BadPlan                 a plan cannot be saved, or its file is corrupt or for another cluster
     │   ├── PermissionDenied        the ACLs deny the request
     │   └── LevelTooLow             a member's version is too old for the feature
     ├── NotNow                      temporary; ``took_effect`` tells whether a retry is safe
@@ -244,6 +246,22 @@ class Conflict(BadRequest):
         more = f" and {len(keys) - 3} more" if len(keys) > 3 else ""
         super().__init__(f"changed again: {', '.join(keys[:3])}{more}")
         self.keys = keys
+
+
+class StalePlan(Conflict):
+    """The target of a saved plan has changed since the plan. Nothing was written.
+
+    Attributes:
+        in_place: Those of ``keys`` that already have the planned state.
+    """
+
+    def __init__(self, keys: list[str], in_place: list[str]) -> None:
+        super().__init__(keys)
+        self.in_place = in_place
+
+
+class BadPlan(BadRequest):
+    """A plan cannot be saved, or its file is corrupt or for another cluster. Nothing was changed."""
 
 
 class BadArchive(BadRequest):

@@ -127,6 +127,17 @@ def with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
     return command._replace(hidden=tuple(hidden)) if hidden else command
 
 
+def merged_ranges(ranges: list[tuple[bytes, bytes]]) -> tuple[tuple[bytes, bytes], ...]:
+    """Return ranges for ``Txn.hidden``: sorted and disjoint. An empty end means that a range has no end."""
+    merged: list[tuple[bytes, bytes]] = []
+    for start, end in sorted(ranges):
+        if not merged or b"" != merged[-1][1] < start:
+            merged.append((start, end))
+        elif merged[-1][1] and (not end or end > merged[-1][1]):
+            merged[-1] = (merged[-1][0], end)
+    return tuple(merged)
+
+
 def visible(authorizer: Authorizer, outcome: TxnOutcome) -> TxnOutcome:
     """Remove the results of a transaction that may not be read.
 

@@ -23,6 +23,7 @@ from kvnode.acl.models import ANONYMOUS, Grants, Person, Role, Token, hashed, pu
 from kvnode.acl.permissions import (
     authorize_ids,
     authorize_operations,
+    merged_ranges,
     result_if_absent,
     with_hidden_ranges,
     writable_owners,
@@ -533,11 +534,15 @@ def enforced(access: AccessControl | None) -> AccessControl | None:
 
 
 def _with_hidden_ranges(authorizer: Authorizer, command: Txn) -> Txn:
-    command = with_hidden_ranges(authorizer, command)
+    """Add the ranges that ACLs hide to those that the route has set, as ``/plan`` does."""
+    skipped = command.hidden
+    command = with_hidden_ranges(authorizer, command._replace(hidden=()) if skipped else command)
     if command.hidden:
         trees = sum(op.verb == Verb.GET_TREE for op in command.ops)
         try:
             HIDDEN_RANGES.check(trees * len(command.hidden))
         except LimitError as error:
             raise BadRequest(f"{error}; read longer prefixes") from error
+    if skipped:
+        return command._replace(hidden=merged_ranges([*skipped, *command.hidden]))
     return command

@@ -2,8 +2,8 @@
 
 Results go to stdout and messages to stderr, so every command works in a pipe. ``--output json`` prints
 one JSON document per command. The exit code is 0 for success, 1 for not found, rejected or unreachable,
-2 for a usage error, an invalid request or missing permissions, and 3 for a restore or an undo that skipped
-something.
+2 for a usage error, an invalid request or missing permissions, 3 for a restore or an undo that skipped
+something, and 4 for a saved plan whose target has changed.
 
 - ``main.py`` runs a command and turns errors into exit codes. ``loader.py`` imports only that command.
 - ``commands/`` has one module per command or group. Most are clients of a running node through

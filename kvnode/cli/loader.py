@@ -25,6 +25,7 @@ _PARTS: Final = {
     "kv export": "import_export:export",
     "kv grep": "grep:grep",
     "kv import": "import_export:import_",
+    "kv apply": "apply:apply",
     "kv txn": "txn:txn",
     "kv watch": "watch:watch",
     "bench": "bench:bench",

@@ -151,7 +151,7 @@ class PlanWriter:
         if not self._limits.takes(group[0]):
             return await self._send_one(group[0])
         if self._limits.is_batch:
-            body = json.dumps([_batch_item(change) for change in group]).encode()
+            body = json.dumps([batch_item(change) for change in group]).encode()
             return await request("PUT", "/batch", body=body, once=True)
         transaction = Transaction(lambda body: request("PUT", "/v1/txn", body=body, once=True))
         for key, old, new in group:
@@ -251,7 +251,8 @@ class PlanWriter:
             await callbacks.call(self._progress, self._applied(), len(self._pending))
 
 
-def _batch_item(change: Difference) -> dict[str, Any]:
+def batch_item(change: Difference) -> dict[str, Any]:
+    """Return a change as an item of ``/batch``."""
     key, old, new = change
     item = {"Key": key, "Index": old.modify_index if old else 0}
     if new is None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Set
+import os
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, TypeVar
 
 from kvnode.client.results import KVPair
 from kvnode.client.routes import raw_value
@@ -14,6 +15,7 @@ LOCK_FLAGS: Final = 3304740253564472344
 SEMAPHORE_FLAGS: Final = 16210313421097356768
 """The flags with which Consul's clients mark the keys of locks and semaphores."""
 
+_T = TypeVar("_T")
 OnConflict = Literal["fail", "skip", "overwrite"]
 CHANGED_AGAIN: Final = "it was changed again"
 EXPIRED: Final = "its TTL expired"
@@ -48,6 +50,44 @@ class Source:
             for item in items
         }  # fmt: skip
         return cls(prefix="", pairs=pairs, has_ttls=False)
+
+    @classmethod
+    def from_files(
+        cls,
+        *paths: str | os.PathLike[str],
+        file_format: str | None = None,
+        document: str = "",
+        variables: str | None = None,
+        ini_dialect: str | None = None,
+    ) -> Source:
+        """Read files and directories as ``kvnode kv import`` does. Later ones override earlier ones.
+
+        The keyword arguments are the options of that command, and its warnings become Python warnings.
+
+        Raises:
+            ValueError: A file is invalid or ambiguous.
+            OSError: A file cannot be read.
+        """
+        from kvnode.client.planning.files import read_files
+
+        return cls.of(read_files(paths, file_format, document, variables, ini_dialect))
+
+    def without(self, excluded: Sequence[str], prefix: str) -> Source:
+        """Return the source without some keys and folders, which are named as if it were at ``prefix``."""
+
+        def included(items: Mapping[str, _T]) -> dict[str, _T]:
+            return {
+                name: item
+                for name, item in items.items()
+                if not any(is_within(prefix + name, each) for each in excluded)
+            }
+
+        return replace(
+            self,
+            pairs=included(self.pairs),
+            missing=included(self.missing),
+            gaps=included(self.gaps),
+        )
 
     def unknown_reason(self, name: str) -> str:
         """Return why a key's state is unknown, or an empty string if it is known."""
@@ -98,6 +138,19 @@ class Move:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Basis:
+    """The scope of an import's plan, and the keys that it found equal. A saved plan depends on both."""
+
+    prefix: str
+    prune: bool
+    equal: tuple[KVPair, ...]
+    excluded: tuple[str, ...]
+    """The full names of the excluded keys and folders."""
+    unmatched: tuple[str, ...]
+    """The exclusions, as they were given, that select no key of the source or the target."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
     """The differences between two sources, in the order of their keys."""
 
@@ -116,6 +169,8 @@ class Plan:
     """The keys, such as ``app-prod/db``, that reverting ``app`` changes although ``app/`` exists."""
     moves: tuple[Move, ...] = ()
     """The moves that an undo or a rollback reverts. See ``split_moves``."""
+    basis: Basis | None = field(default=None, compare=False, repr=False)
+    """Internal: the data that ``save_plan`` needs."""
 
     @property
     def incomplete_prefixes(self) -> Mapping[str, str]:
@@ -199,6 +254,39 @@ def without_locks(plan: Plan) -> Plan:
         each.key: reason for each in plan.changes + plan.conflicts if (reason := lock_reason(each))
     }
     return _skipping(plan, locks)
+
+
+def plan_import(present: Source, source: Source, *, prune: bool, exclude: Iterable[str]) -> Plan:
+    """Return the changes that give ``present`` the keys of ``source``, except locks and excluded keys."""
+    prefix = present.prefix
+    keys = [prefix + name for name in (*present.pairs, *source.pairs, *source.missing)]
+    names, unmatched = set[str](), []
+    for name in exclude:
+        readings = _full_names(name, prefix, source.prefix)
+        matched = [full for full in readings if any(is_within(key, full) for key in keys)]
+        # Every reading that matches counts, because excluding too little could copy a wrong value.
+        names.update(readings[:1], matched)
+        if not matched:
+            unmatched.append(name)
+    excluded = tuple(sorted(names))
+    present, source = present.without(excluded, prefix), source.without(excluded, prefix)
+    plan = without_locks(compare(present, source, prune=prune))
+    differing = {change.key for change in plan.changes} | plan.skipped.keys()
+    equal = tuple(
+        pair
+        for name, pair in present.pairs.items()
+        if name in source.pairs and pair.key not in differing
+    )
+    basis = Basis(
+        prefix=prefix, prune=prune, equal=equal, excluded=excluded, unmatched=tuple(unmatched)
+    )
+    return replace(plan, basis=basis)
+
+
+def _full_names(name: str, prefix: str, source_prefix: str) -> list[str]:
+    """Return the readings of an exclusion, shortest first: under either prefix, or relative."""
+    relative = {name.lstrip("/").removeprefix(start) for start in ("", prefix, source_prefix)}
+    return sorted((prefix + each for each in relative), key=len)
 
 
 def keys_beside_folder(plan: Plan, prefix: str) -> tuple[str, ...]:

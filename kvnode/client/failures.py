@@ -147,7 +147,7 @@ def error_from_response(
 ) -> KvnodeError:
     """Translate an error response, other than the 404 of a missing key."""
     reply = Reply(status, headers, body)
-    is_rolled_back = status == 409 and url.path.endswith(("/batch", "/v1/txn"))
+    is_rolled_back = status == 409 and url.path.endswith(("/batch", "/plan", "/v1/txn"))
     if is_rolled_back and body.startswith(b"{") and not is_foreign_error(url, reply):
         return _transaction_failure(reply)
     reason = reason_of_response(headers, body, url.path)

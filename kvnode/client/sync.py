@@ -284,6 +284,8 @@ class SyncKvnodeClient:
     source = _blocking(KvnodeClient.source)
     plan = _blocking(KvnodeClient.plan)
     plan_roll_back = _blocking(KvnodeClient.plan_roll_back)
+    save_plan = _blocking(KvnodeClient.save_plan)
+    apply_saved = _blocking(KvnodeClient.apply_saved)
     plan_undo = _blocking(KvnodeClient.plan_undo)
     apply = _blocking(KvnodeClient.apply)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from os import PathLike
 from typing import TYPE_CHECKING
 
 from kvnode.client.durations import Moment, moment_parameter
@@ -15,7 +16,7 @@ if TYPE_CHECKING:  # most applications never need these modules
 
 
 class Undo:
-    """The base class of ``KvnodeClient`` with these methods. Only ``apply`` writes."""
+    """The base class of ``KvnodeClient`` with these methods. Only the ``apply`` methods write keys."""
 
     requester: Requester
 
@@ -56,17 +57,45 @@ class Undo:
 
         return await read_source(self.requester, prefix, as_of)
 
-    async def plan(self, source: Source, prefix: str, *, prune: bool = False) -> Plan:
+    async def plan(
+        self, source: Source, prefix: str, *, prune: bool = False, exclude: Iterable[str] = ()
+    ) -> Plan:
         """Plan the changes that give a prefix the keys of a source, which may be from another cluster.
 
-        ``prune`` also deletes the keys that the source is known not to have.
+        ``prune`` also deletes the keys that the source is known not to have. ``exclude`` has keys and folders
+        to leave alone, by their relative names or their full names in the source or the target.
         """
-        from kvnode.client.differences import compare, without_locks
+        from kvnode.client.differences import plan_import
         from kvnode.client.planning.sources import read_present
 
-        return without_locks(
-            compare(await read_present(self.requester, prefix), source, prune=prune)
-        )
+        excluded = [exclude] if isinstance(exclude, str) else exclude
+        present = await read_present(self.requester, prefix)
+        return plan_import(present, source, prune=prune, exclude=excluded)
+
+    async def save_plan(self, plan: Plan, path: str | PathLike[str]) -> str:
+        """Save a result of ``plan`` in a file that only its owner can read. Return its ID. Requires kvnode.
+
+        Raises:
+            BadPlan: The plan is too large to be atomic, or sets a TTL.
+            ValueTooLarge: It would exceed a quota.
+        """
+        from kvnode.client.planning.promoting import save_plan
+
+        return (await save_plan(self.requester, plan, path)).id
+
+    async def apply_saved(self, path: str | PathLike[str]) -> Applied:
+        """Apply a file from ``save_plan`` or ``kvnode kv import --out`` atomically. Requires kvnode.
+
+        If all changes are already in place, nothing is written, so repeat the call after a timeout.
+
+        Raises:
+            StalePlan: The target has changed since the plan.
+            BadPlan: The file was edited or truncated, or is for another cluster.
+        """
+        from kvnode.client.planning.promoting import SavedPlanWriter
+        from kvnode.client.planning.saved import SavedPlan
+
+        return await SavedPlanWriter(self.requester, SavedPlan.read(path)).run()
 
     async def plan_roll_back(
         self, prefix: str, as_of: Moment, *, exclude: Iterable[str] = ()

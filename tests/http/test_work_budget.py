@@ -49,6 +49,7 @@ EXAMPLES: dict[str, Any] = {
     "/v1/session/create": {"NodeChecks": ["serfHealth"], "ServiceChecks": [{"ID": "serfHealth"}]},
     "/v1/txn": [{"KV": {"Verb": "set", "Key": "k"}}],
     "/batch": [{"Key": "k", "Index": 0}],
+    "/plan": {"Writes": [{"Key": "k", "Index": 0}]},
     "/v1/catalog/register": {
         "Node": "n",
         "Address": "a",

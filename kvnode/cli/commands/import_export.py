@@ -15,7 +15,8 @@ from kvnode.cli.cluster.clients import fetch
 from kvnode.cli.commands.kv import consistency
 from kvnode.cli.connection import ClusterAccess, Stale
 from kvnode.cli.formatting import counted_keys
-from kvnode.cli.hints import collecting_hints, warn
+from kvnode.cli.hints import collecting_hints, hint, warn
+from kvnode.cli.inputs import path
 from kvnode.cli.keys.bulk import read_all, read_as_of, write_all
 from kvnode.cli.keys.effects import (
     DryRun,
@@ -35,6 +36,7 @@ from kvnode.cli.keys.plans import (
     omissions,
     print_dry_run,
     print_omissions,
+    print_saved,
     require_force,
     undo_of_applied,
 )
@@ -60,6 +62,7 @@ from kvnode.cli.output import (
 from kvnode.cli.watching.prefixes import narrow_to_folder, relative_items, resolve_prefix
 from kvnode.client import Applied, KvnodeClient, KVPair, Plan, Source
 from kvnode.client.client import Consistency
+from kvnode.client.planning.promoting import check_quotas, save_plan
 from kvnode.client.planning.sources import read_present, sees_all
 from kvnode.client.routes import kv_path
 from kvnode.errors import BadRequest, RemoteProtocolError
@@ -261,7 +264,24 @@ def import_(
     ] = "",
     dry_run: DryRun = False,
     show_values: ShowValues = False,
+    out: Annotated[
+        str,
+        typer.Option(
+            "--out",
+            metavar="FILE",
+            help="Save the plan for kvnode kv apply. Implies --dry-run. The file contains the new "
+            "values, so only its owner can read it.",
+        ),
+    ] = "",
     prune: Prune = False,
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--exclude",
+            metavar="NAME",
+            help="Subfolder or key to neither write nor delete, such as db/host. Repeatable.",
+        ),
+    ] = None,
     whole_store: Annotated[
         bool,
         typer.Option(
@@ -292,16 +312,17 @@ def import_(
     it fits. Otherwise the command warns and writes the keys in batches, so a failure, such as a full
     quota, leaves a partial import.
 
-    --prune and --from write only what differs, atomically up to 5,000 keys, and print the command that
-    undoes it. They skip locks and keys that a session holds, and delete only keys that the input is known
-    not to have. --from exits with 3 if it has skipped anything.
+    --prune, --exclude and --from write only what differs, atomically up to 5,000 keys, and print the
+    command that undoes it. They skip locks and keys that a session holds, and delete only keys that
+    the input is known not to have. --from exits with 3 if it has skipped anything.
 
     Examples: kvnode kv import @app.json · kvnode kv import --prefix app/ settings.yaml color=red ·
     kvnode kv import --prefix app/ --prune --dry-run ./config · consul kv export app/ | kvnode kv import ·
-    kvnode kv import --from @backup.snap#shop/ --prune
+    kvnode kv import --from @backup.snap#shop/ --prune ·
+    kvnode kv import --prefix app/ --prune --out app.plan base.yaml prod.yaml
     """
+    require_dry_run(dry_run=dry_run or bool(out), show_values=show_values)
     if source:
-        require_dry_run(dry_run=dry_run, show_values=show_values)
         if data or form or document or variables or ini_dialect:
             fail("--from cannot be combined with DATA or with options for file formats", code=2)
         location = Location.parse(source)
@@ -312,18 +333,20 @@ def import_(
         origin = location.origin if has_full_names(keys) and not location.prefix else ""
         if whole_store:
             keys = _whole_store(keys)
+        keys = replace(keys, prefix=location.prefix)  # --exclude may use the names in the source
         if prune and not whole_store:
             _check_pruning(list(keys.pairs), prefix, origin)
-        plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune))
+        plan = cluster.call(lambda kv: kv.plan(keys, prefix, prune=prune, exclude=exclude or ()))
+        _warn_of_unmatched(plan)
         _check_names(key for key, _, new in plan.changes if new)
         _check_sizes(cluster, {key: len(new.value) for key, _, new in plan.changes if new})
         _check_ttls(cluster, plan)
         if prune:
             _warn_of_hidden_keys(cluster, prefix)
         if origin and not force:
-            _check_export(origin, keys.pairs.keys(), prefix, plan, dry_run=dry_run)
-        if dry_run:
-            print_dry_run(plan, output, values=True)
+            _check_export(origin, keys.pairs.keys(), prefix, plan, dry_run=dry_run and not out)
+        if dry_run or out:
+            _preview(cluster, plan, prefix, output, values=show_values, out=out)
         else:
             exit_if_incomplete(_apply(cluster, plan, prefix, output))
         return
@@ -347,6 +370,8 @@ def import_(
         dry_run=dry_run,
         prune=prune,
         values=show_values,
+        out=out,
+        exclude=exclude or (),
         origin=_as_origin(exports[0]) if exports and not force else "",
     )
 
@@ -375,28 +400,34 @@ def store(
     dry_run: bool,
     prune: bool,
     values: bool = False,
+    out: str = "",
+    exclude: Sequence[str] = (),
     origin: str = "",
 ) -> None:
-    """Write items under a prefix, or print the changes of a dry run.
+    """Write items under a prefix, or print the changes of a dry run, and save them in the file ``out``.
 
     If the items are from an export, ``origin`` names it for ``_check_export``.
     """
-    require_dry_run(dry_run=dry_run, show_values=values)
     names = [item.key for item in items]
     if prune:
         _check_pruning(names, prefix, origin)
     _check_names(prefix + name for name in names)
     _check_sizes(cluster, {prefix + item.key: len(item.value) for item in items})
     warn_of_joined_names(prefix, names)
-    if prune:
-        plan = cluster.call(lambda kv: kv.plan(file_source(items), prefix, prune=True))
-        _warn_of_hidden_keys(cluster, prefix)
+    if prune or out or exclude:
+        # Without a prefix, the keys' own folder saves reading the whole store.
+        folder = "" if prefix or exclude else common_folder(names)
+        keys, target = file_source(items, folder), prefix + folder
+        plan = cluster.call(lambda kv: kv.plan(keys, target, prune=prune, exclude=exclude))
+        _warn_of_unmatched(plan)
+        if prune:
+            _warn_of_hidden_keys(cluster, prefix)
         if origin:
-            _check_export(origin, set(names), prefix, plan, dry_run=dry_run)
-        if dry_run:
-            print_dry_run(plan, output, values=values)
+            _check_export(origin, set(names), prefix, plan, dry_run=dry_run and not out)
+        if dry_run or out:
+            _preview(cluster, plan, target, output, values=values, out=out)
         else:
-            _apply(cluster, plan, prefix, output)
+            _apply(cluster, plan, target, output)
         return
     if origin:
         _check_export(origin, set(names), prefix, Plan(), dry_run=dry_run)
@@ -407,12 +438,36 @@ def store(
         before = {pair.key: pair for pair in present.pairs.values()}
         # Every key is written, which also removes its TTL.
         after = {item.key: new_pair(*item) for item in items}
-        print_dry_run(plan_of(before, after), output, values=values)
+        _preview(cluster, plan_of(before, after), below, output, values=values)
     else:
         effect, indexes = cluster.call(lambda kv: write_all(kv, items))
         done = with_effect(f"imported {len(items)} keys", effect)
         undo = undo_of(indexes, common_folder(item.key for item in items))
         finish(output, done, written=len(items), undo=undo)
+
+
+def _preview(
+    cluster: ClusterAccess, plan: Plan, prefix: str, output: Output, *, values: bool, out: str = ""
+) -> None:
+    """Print a plan, and save it if ``out`` names a file. Exit with 2 if it would exceed a quota."""
+    if not cluster.call(lambda kv: check_quotas(kv.requester, plan, prefix)):
+        warn("a quota was not checked, because the token cannot read all keys that count toward it")
+    if not out:
+        print_dry_run(plan, output, values=values)
+        return
+    if out == "-":
+        fail("--out needs a file, because stdout has the text of the plan", code=2)
+    try:
+        saved = cluster.call(lambda kv: save_plan(kv.requester, plan, path(out)))
+    except OSError as error:
+        fail(f"cannot write {out}: {error.strerror}", code=2)
+    hint(f"to apply: {command_line('kv apply', out)}")
+    print_saved(saved, plan, output, values=values)
+
+
+def _warn_of_unmatched(plan: Plan) -> None:
+    for name in plan.basis.unmatched if plan.basis else ():
+        warn(f"--exclude {name} matches no key")
 
 
 def _check_pruning(names: Sequence[str], prefix: str, origin: str) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import replace
-from itertools import repeat
 from pathlib import Path
 from typing import Final
 
@@ -13,10 +12,9 @@ from kvnode.cli.hints import warn
 from kvnode.cli.inputs import argument_bytes, file_bytes, path, reason
 from kvnode.cli.output import fail, print_message
 from kvnode.formats import FileFormat, Item, read
-from kvnode.formats.consul import Export
 from kvnode.formats.folders import read_folder
+from kvnode.formats.inputs import check_scopes
 from kvnode.formats.options import ReadOptions
-from kvnode.gocompat.scopes import DEFAULT_SCOPE, MergedScopes, require_mergeable
 
 _WARNINGS_MAX: Final = 20
 
@@ -30,23 +28,11 @@ def read_inputs(
     one of those, a later argument overrides an earlier one.
     """
     inputs = [_read_items(given, form, options) for given in arguments]
-    exports = [items for items in inputs if isinstance(items, Export)]
-    merged = MergedScopes()
-    if any(export.scoped for export in exports):
-        scoped = [
-            (item.key, scope, item)
-            for export in exports
-            for scope, item in export.scoped or zip(repeat(DEFAULT_SCOPE), export)
-            if item.key.startswith(prefix)
-        ]
-        try:
-            require_mergeable(scoped)
-        except ValueError as error:
-            fail(str(error), code=2)
-        for _, scope, _ in scoped:
-            merged.add(scope)
-    if warning := merged.warning():
-        warn(warning)
+    try:
+        if warning := check_scopes(inputs, prefix):
+            warn(warning)
+    except ValueError as error:
+        fail(str(error), code=2)
     return inputs
 
 

@@ -19,10 +19,11 @@ from kvnode.cli.keys.effects import undoable_writes
 from kvnode.cli.keys.line_diff import unified_lines
 from kvnode.cli.keys.missing_slash import describe_neighbor
 from kvnode.cli.keys.undo_hint import print_undo_hint, undo_command, undo_of
-from kvnode.cli.output import Output, emit, emit_json, fail, print_message, progress
+from kvnode.cli.output import Output, emit, emit_json, emit_lines, fail, print_message, progress
 from kvnode.cli.streams import one_line
 from kvnode.client import Applied, KVPair, Plan
 from kvnode.client.differences import CHANGED_AGAIN, EXPIRED, OnConflict
+from kvnode.client.planning.saved import SavedPlan
 from kvnode.errors import Conflict
 
 INCOMPLETE: Final = 3
@@ -88,8 +89,11 @@ def _details(old: KVPair | None, new: KVPair | None) -> Iterator[str]:
     yield from lines[is_short:]
 
 
-def print_changes(plan: Plan, output: Output, *, values: bool = True) -> None:
-    """Print the keys that a plan adds (+), changes (~) and removes (-), and its conflicts (!)."""
+def print_changes(plan: Plan, output: Output, /, *, values: bool = True, **facts: object) -> None:
+    """Print the keys that a plan adds (+), changes (~) and removes (-), and its conflicts (!).
+
+    ``facts`` are further fields for JSON.
+    """
     signs = {each.key: "-" if not each.new else "~" if each.old else "+" for each in plan.changes}
     signs |= {each.key: "!" for each in plan.conflicts}
     changes = sorted(plan.changes + plan.conflicts)
@@ -117,7 +121,7 @@ def print_changes(plan: Plan, output: Output, *, values: bool = True) -> None:
         "split_moves": plan.split_moves,
     }
     result |= omissions(plan) | {name: items for name, items in hazards.items() if items}
-    emit_json(result | hint_fields())
+    emit_json(result | facts | hint_fields())
 
 
 def print_dry_run(plan: Plan, output: Output, *, values: bool) -> None:
@@ -125,12 +129,31 @@ def print_dry_run(plan: Plan, output: Output, *, values: bool) -> None:
     print_changes(plan, output, values=values)
     print_omissions(plan, "would skip")
     if output is Output.text:
-        added = sum(change.old is None for change in plan.changes)
-        removed = sum(change.new is None for change in plan.changes)
-        print_message(
-            f"would add {added} keys, change {len(plan.changes) - added - removed}, "
-            f"remove {removed}; {plan.unchanged} unchanged"
-        )
+        print_message(_summary(plan))
+
+
+def _summary(plan: Plan) -> str:
+    added = sum(change.old is None for change in plan.changes)
+    removed = sum(change.new is None for change in plan.changes)
+    return (
+        f"would add {added} keys, change {len(plan.changes) - added - removed}, "
+        f"remove {removed}; {plan.unchanged} unchanged"
+    )
+
+
+def print_saved(saved: SavedPlan, plan: Plan, output: Output, *, values: bool) -> None:
+    """Print a saved plan for its reviewer. Everything is on stdout, which a CI job posts."""
+    if output is Output.json:
+        scope = {name: getattr(saved, name) for name in ("cluster", "prefix", "prune", "excluded")}
+        print_changes(plan, output, values=values, plan=saved.id, **scope)
+        return
+    target = f"{saved.prefix or 'all keys'} in the cluster {saved.cluster}"
+    emit_lines([f"# plan {saved.id} for {target}{', with pruning' * saved.prune}"])
+    print_changes(plan, output, values=values)
+    notes = [f"excluded {name}" for name in saved.excluded]
+    notes += [f"would skip {key}: {why}" for key, why in sorted(plan.skipped.items())]
+    notes += [f"incomplete under {key or 'the root'}: {why}" for key, why in plan.gaps.items()]
+    emit_lines(f"# {note}" for note in [*notes, _summary(plan)])
 
 
 def omissions(outcome: Plan | Applied) -> dict[str, Any]:

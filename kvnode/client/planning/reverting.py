@@ -83,19 +83,7 @@ class RevertPlanner:
         return not any(is_within(key, name) for name in self._excluded)
 
     def _included(self, source: Source) -> Source:
-        def included(items: Mapping[str, Any]) -> dict[str, Any]:
-            return {
-                name: item
-                for name, item in items.items()
-                if self._is_included(source.prefix + name)
-            }
-
-        return replace(
-            source,
-            pairs=included(source.pairs),
-            missing=included(source.missing),
-            gaps=included(source.incomplete_prefixes),
-        )
+        return source.without(self._excluded, source.prefix)
 
     async def _moves_since(self, since: Moment) -> Sequence[Write]:
         """Return writes that include the later moves, as far as the log has them."""

@@ -19,6 +19,7 @@ from kvnode.http.routes.history.feed import Feeds
 from kvnode.http.routes.keys import quotas, search
 from kvnode.http.routes.keys.batch import BatchRoutes
 from kvnode.http.routes.keys.kv import KeyRoutes
+from kvnode.http.routes.keys.plan import PlanRoutes
 from kvnode.http.routes.keys.txn import TxnRoute
 from kvnode.http.routes.operations import member_settings, pods, usage
 from kvnode.http.routes.operations.agent import AgentRoutes
@@ -58,6 +59,7 @@ def build_routes(
         *session_creators.routes(access),
         *TxnRoute(settings).routes(),
         *BatchRoutes(settings).routes(),
+        *PlanRoutes(settings, lambda: replica.status().cluster_id).routes(),
         *CatalogRoutes(settings).routes(),
         *health_changes.routes(context),
         *RegistrationRoutes(replica, settings, context.local_health, agent).routes(),

@@ -140,3 +140,25 @@ def test_diagnostic_commands_work_on_a_healthy_cluster(terminal: Terminal) -> No
     for name in ("troubleshooting", "alerts"):
         for block in dict.fromkeys(Page(f"docs/operations/{name}.md").rest()):
             assert terminal.follow(block)
+
+
+def test_configuration_is_promoted_while_production_changes(terminal: Terminal) -> None:
+    terminal.start_secure_cluster()
+    with Page("docs/operations/promote.md") as page:
+        terminal.write("base.yaml", page.next("localhost").text)
+        terminal.write("prod.yaml", page.next("db.prod.internal").text)
+        terminal.follow(page.next("plan.txt"))
+        assert terminal.run("stat -c %a shop.plan") == "600\n"
+        terminal.run("kvnode kv put shop/prod/switches/search off")
+        terminal.follow(page.next("applied plan"))
+        terminal.follow(page.next("exit code"), varying=r"Ada|2026\S+")
+        output = terminal.follow(page.next("incident.yaml"), varying="4711")
+        terminal.follow(page.next("kv undo").edited("4711", re.findall(r"undo (\d+)", output)[-1]))
+        assert terminal.run("kvnode kv get shop/prod/workers") == "4"
+        terminal.follow(*page.rest())
+    assert yaml.safe_load(terminal.run("kvnode kv export --format yaml shop/prod/")) == {
+        "checkout-off": "true",
+        "db": {"host": "db.prod.internal", "pool": "50"},
+        "switches": {"search": "off"},
+        "workers": "6",
+    }

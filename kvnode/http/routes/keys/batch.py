@@ -33,7 +33,7 @@ class BatchRoutes:
 
     def __init__(self, settings: HttpSettings) -> None:
         self._settings = settings
-        self._keys_max = min(settings.copy_keys_max, BATCH_KEYS.maximum)
+        self._keys_max = keys_max(settings)
 
     def routes(self) -> tuple[Route, ...]:
         """Return the routes."""
@@ -68,32 +68,36 @@ class BatchRoutes:
             if len(items) > self._keys_max:
                 limit = f"the limit is {self._keys_max} (see the setting copy_keys_max)"
                 raise ApiError(413, f"the batch has {len(items)} keys; {limit}")
-            command = KvBatch(tuple(map(self._parse, items)))
+            command = KvBatch(tuple(parse_write(item, self._settings) for item in items))
         except ValueError as error:
             raise ApiError(400, f"Failed to parse body: {error}") from error
         return Write(command, partial(_written, command), False)
 
-    def _parse(self, item: Any) -> KeyWrite:
-        settings = self._settings
-        if not isinstance(item, dict) or not _FIELDS.issuperset(item) or item.get("Index") is None:
-            raise ValueError(
-                "an item needs Key and Index, and may have Value, Flags, TTL or Delete"
-            )
-        fields = JsonFields(item, "", "")
-        name, value, ttl = fields.text("Key"), fields.base64("Value"), fields.text("TTL")
-        key, is_deleted = name.encode(), item.get("Delete", False)
-        if len(key) > settings.key_bytes_max:
-            raise ApiError(400, errors.key_too_long(len(key), settings))
-        if not key or key.startswith(b"/"):
-            raise ValueError(f"the key {quote(name)} is empty or begins with a slash")
-        if not isinstance(is_deleted, bool) or (is_deleted and len(item) > 3):
-            raise ValueError(f"{quote(name)}: Delete is a boolean, and takes only Key and Index")
-        if len(value) > settings.value_bytes_max:
-            raise errors.value_too_large(key, len(value), settings)
-        ttl_ns = check_ttl(parse_duration_ns(ttl), ttl, settings) if ttl else 0
-        return KeyWrite(
-            key, fields.uint("Index"), None if is_deleted else value, fields.uint("Flags"), ttl_ns
-        )
+
+def keys_max(settings: HttpSettings) -> int:
+    """Return the number of keys in the largest batch."""
+    return min(settings.copy_keys_max, BATCH_KEYS.maximum)
+
+
+def parse_write(item: Any, settings: HttpSettings) -> KeyWrite:
+    """Parse one item of a batch. Raise ``ValueError`` or ``ApiError`` if it is invalid."""
+    if not isinstance(item, dict) or not _FIELDS.issuperset(item) or item.get("Index") is None:
+        raise ValueError("an item needs Key and Index, and may have Value, Flags, TTL or Delete")
+    fields = JsonFields(item, "", "")
+    name, value, ttl = fields.text("Key"), fields.base64("Value"), fields.text("TTL")
+    key, is_deleted = name.encode(), item.get("Delete", False)
+    if len(key) > settings.key_bytes_max:
+        raise ApiError(400, errors.key_too_long(len(key), settings))
+    if not key or key.startswith(b"/"):
+        raise ValueError(f"the key {quote(name)} is empty or begins with a slash")
+    if not isinstance(is_deleted, bool) or (is_deleted and len(item) > 3):
+        raise ValueError(f"{quote(name)}: Delete is a boolean, and takes only Key and Index")
+    if len(value) > settings.value_bytes_max:
+        raise errors.value_too_large(key, len(value), settings)
+    ttl_ns = check_ttl(parse_duration_ns(ttl), ttl, settings) if ttl else 0
+    return KeyWrite(
+        key, fields.uint("Index"), None if is_deleted else value, fields.uint("Flags"), ttl_ns
+    )
 
 
 def _written(command: KvBatch, result: Result) -> Response:

@@ -24,7 +24,7 @@ from kvnode.store.commands.permissions import Access, Permission
 from kvnode.store.commands.quota import SetQuota
 from kvnode.store.encoding.records import KV, QUOTAS, stored_bytes
 from kvnode.store.engine import Row
-from kvnode.store.quotas import QUOTAS_MAX, decode_quota
+from kvnode.store.quotas import QUOTAS_MAX, Quota, decode_quota
 from kvnode.store.readable import ReadableStore
 from kvnode.store.results import Result
 from kvnode.store.view import View
@@ -111,9 +111,13 @@ def _usage(prefix: bytes, keys: int, size: int) -> PrefixUsageJson:
 
 
 def _quotas(view: View) -> Iterator[QuotaJson]:
-    for row in view.rows(QUOTAS):
-        prefix, keys_max, bytes_max, keys, size = decode_quota(*row)
-        yield {**_usage(prefix, keys, size), "MaxKeys": keys_max, "MaxBytes": bytes_max}
+    return (quota_json(decode_quota(*row)) for row in view.rows(QUOTAS))
+
+
+def quota_json(quota: Quota) -> QuotaJson:
+    """Return a quota as the API shows it."""
+    prefix, keys_max, bytes_max, keys, size = quota
+    return {**_usage(prefix, keys, size), "MaxKeys": keys_max, "MaxBytes": bytes_max}
 
 
 class _UsageQuery(NamedTuple):

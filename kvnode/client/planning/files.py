@@ -1,0 +1,35 @@
+"""Reads configuration files for ``Source.from_files``."""
+
+from __future__ import annotations
+
+import os
+import warnings
+from collections.abc import Sequence
+from pathlib import Path
+
+from kvnode.formats import FileFormat, Item
+from kvnode.formats.inputs import check_scopes, read_path
+from kvnode.formats.options import IniDialect, ReadOptions, Variables
+from kvnode.formats.trees import combine
+
+
+def read_files(
+    paths: Sequence[str | os.PathLike[str]],
+    form: str | None,
+    document: str,
+    variables: str | None,
+    ini_dialect: str | None,
+) -> list[Item]:
+    """Return the combined items of files and directories."""
+    messages: dict[str, None] = {}
+    options = ReadOptions(
+        documents=document,
+        variables=Variables(variables) if variables else None,
+        environment=os.environ,
+        ini_dialect=IniDialect(ini_dialect) if ini_dialect else None,
+        warn=messages.setdefault,
+    )
+    inputs = [read_path(Path(path), FileFormat(form) if form else None, options) for path in paths]
+    for message in filter(None, [*messages, check_scopes(inputs)]):
+        warnings.warn(message, stacklevel=3)
+    return combine(inputs)

@@ -1,0 +1,190 @@
+"""Checks a plan against its cluster, and applies a saved one in a single write to ``/plan``."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from typing import Any, Final
+
+from kvnode.client.applying import Applied, batch_item
+from kvnode.client.differences import Difference, Plan
+from kvnode.client.network.optional_routes import read_optional
+from kvnode.client.network.requester import Requester
+from kvnode.client.origin import number_in
+from kvnode.client.planning.saved import SavedPlan
+from kvnode.client.planning.sources import read_present
+from kvnode.client.results import KVPair, expecting, parse_object
+from kvnode.client.routes import kv_path
+from kvnode.errors import (
+    BadPlan,
+    BadRequest,
+    Overloaded,
+    Reason,
+    StalePlan,
+    ValueTooLarge,
+)
+from kvnode.limits import text_bytes
+
+_ATTEMPTS: Final = 10
+"""How often a write is tried while harmless changes, such as new locks, keep overtaking it."""
+
+
+async def check_quotas(requester: Requester, plan: Plan, prefix: str) -> bool:
+    """Raise ``ValueTooLarge`` if a plan exceeds a quota. Return False if ACLs hide one that may apply."""
+    target = await read_optional(requester, kv_path(prefix, "/plan/")) if plan.changes else {}
+    for quota in target.get("Quotas", ()):
+        covered = [each for each in plan.changes if each.key.startswith(quota["Prefix"])]
+        keys = sum(bool(new) - bool(old) for _, old, new in covered)
+        size = sum(_size(key, new) - _size(key, old) for key, old, new in covered)
+        for unit, added in (("Keys", keys), ("Bytes", size)):
+            limit = quota["Max" + unit]
+            if added > 0 and limit is not None and quota[unit] + added > limit:
+                raise ValueTooLarge(
+                    f"the import would exceed the quota of {limit} {unit.lower()} on the prefix "
+                    f"{quota['Prefix']!r} by {quota[unit] + added - limit}; delete keys or raise the "
+                    "quota (kvnode quota set)",
+                    reason=Reason.QUOTA_EXCEEDED,
+                )
+    return not target.get("HasHiddenQuotas")
+
+
+def _size(key: str, pair: KVPair | None) -> int:
+    return text_bytes(key) + len(pair.value) if pair else 0
+
+
+async def _read_target(requester: Requester, prefix: str) -> tuple[str, int, int]:
+    """Return the cluster's ID, and its limits on a plan's keys and bytes."""
+    await requester.require_kvnode("a saved plan")
+    try:
+        reply = await requester.request("GET", kv_path(prefix, "/plan/"), safe=True)
+    except BadRequest as error:
+        if error.reason != Reason.UNKNOWN_ROUTE:
+            raise
+        raise BadRequest("a saved plan requires kvnode 0.10.0 or later on the servers") from None
+    with expecting("the limits of a plan", reply.body):
+        target = parse_object(reply.body)
+        return target["Cluster"], target["Keys"], target["Bytes"]
+
+
+async def save_plan(requester: Requester, plan: Plan, path: str | os.PathLike[str]) -> SavedPlan:
+    """Save a plan, unless it cannot be applied in one write."""
+    basis = plan.basis
+    if basis is None:
+        raise BadPlan("only a result of plan() can be saved")
+    cluster, keys_max, bytes_max = await _read_target(requester, basis.prefix)
+    saved = SavedPlan.of(plan, basis, cluster)
+    size = len(_request_body(saved, plan, {pair.key: pair for pair in basis.equal}, []))
+    for amount, limit, unit in (
+        (len(saved.changes), keys_max, "changes"),
+        (len(saved.equal), keys_max, "unchanged keys to check"),
+        (size, bytes_max, "bytes as a request"),
+    ):
+        if amount > limit:
+            raise BadPlan(
+                f"the plan is too large to be applied atomically: it has {amount} {unit}, and the "
+                f"limit is {limit}; save a plan for each subfolder"
+            )
+    await check_quotas(requester, plan, basis.prefix)
+    saved.write(path)
+    return saved
+
+
+class SavedPlanWriter:
+    """Applies a saved plan.
+
+    It compares the target with the plan, and then writes on the condition that the target is still as it
+    was read. The server evaluates that condition in the same log entry, so no change can come in between.
+    """
+
+    def __init__(self, requester: Requester, saved: SavedPlan) -> None:
+        self._requester = requester
+        self._saved = saved
+        self._present: dict[str, KVPair] = {}
+        self._unreadable: list[str] = []
+        """The prefixes of the keys whose names JSON cannot carry. An import skips those."""
+
+    async def check(self) -> Plan:
+        """Return the changes to write, which are none if all are in place, or raise ``StalePlan``."""
+        saved = self._saved
+        cluster, _, _ = await _read_target(self._requester, saved.prefix)
+        if cluster != saved.cluster:
+            raise BadPlan(
+                f"the plan is for the cluster {saved.cluster}, but this is {cluster}; check the "
+                "address, or plan again (a cluster built from a backup has an ID of its own)"
+            )
+        source = await read_present(self._requester, saved.prefix)
+        self._present = present = {pair.key: pair for pair in source.pairs.values()}
+        self._unreadable = [saved.prefix + name.partition("\ufffd")[0] for name in source.missing]
+        stale = saved.stale_keys(present)
+        in_place = [key for key in stale if saved.is_in_place(key, present.get(key))]
+        is_applied = bool(in_place) and len(in_place) == len(saved.changes)
+        if stale and not is_applied:
+            raise StalePlan(stale, in_place)
+        changes = [
+            Difference(key, present.get(key), change.new_pair(key))
+            for key, change in sorted(saved.changes.items())
+            if not is_applied
+        ]
+        unchanged = len(saved.equal) + len(in_place)
+        return Plan(
+            changes=tuple(changes), skipped=saved.skipped, gaps=saved.gaps, unchanged=unchanged
+        )
+
+    def stale_keys(self) -> list[str]:
+        """Return the keys that differed from the plan's result when it was last found in place."""
+        return sorted(set(self._saved.stale_keys(self._present)) - self._saved.changes.keys())
+
+    async def run(self) -> Applied:
+        """Write all changes or none, and return the effect."""
+        for _ in range(_ATTEMPTS):
+            plan = await self.check()
+            if not plan.changes:
+                return _effect(plan, ())
+            body = _request_body(self._saved, plan, self._present, self._unreadable)
+            try:
+                reply = await self._requester.request("PUT", "/plan", body=body, once=True)
+            except BadRequest as error:
+                # After a lost response, a retry is rejected if the result was too large to retain.
+                if error.reason != Reason.CAS_FAILED and (await self.check()).changes:
+                    raise
+            else:
+                return _effect(plan, (number_in(reply.headers, "X-Kvnode-Index"),))
+        raise Overloaded(
+            f"nothing was written, because keys under {self._saved.prefix!r} kept changing; apply "
+            "again, or plan with the busy folder excluded"
+        )
+
+
+def _request_body(
+    saved: SavedPlan, plan: Plan, present: Mapping[str, KVPair], unreadable: list[str]
+) -> bytes:
+    checked = {key: present[key] for key in saved.equal if key in present}
+    body: dict[str, Any] = {
+        "Cluster": saved.cluster,
+        "Writes": [batch_item(change) for change in plan.in_write_order()],
+        "Checks": {key: pair.modify_index for key, pair in checked.items()},
+    }
+    if saved.prune:
+        others = {key for key in present if not saved.is_out_of_scope(key)} | saved.skipped.keys()
+        folders = [name.removesuffix("/") + "/" for name in saved.excluded]
+        body["NoOtherKeys"] = {
+            "Prefix": saved.prefix,
+            "ExceptKeys": [*(others - checked.keys() - saved.changes.keys()), *saved.excluded],
+            "ExceptPrefixes": [*folders, *saved.gaps, *unreadable],
+        }
+    return json.dumps(body, separators=(",", ":")).encode()
+
+
+def _effect(plan: Plan, indexes: tuple[int, ...]) -> Applied:
+    created = sum(change.old is None for change in plan.changes)
+    deleted = sum(change.new is None for change in plan.changes)
+    return Applied(
+        created=created,
+        changed=len(plan.changes) - created - deleted,
+        deleted=deleted,
+        unchanged=plan.unchanged,
+        skipped=plan.skipped,
+        gaps=plan.gaps,
+        indexes=indexes,
+    )

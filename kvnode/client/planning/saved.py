@@ -1,0 +1,190 @@
+"""A plan that is saved for review: its file, and the changes of the target that invalidate it."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import tempfile
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvnode.client.differences import Basis, Difference, Plan, Source, is_within, lock_reason
+from kvnode.client.results import KVPair
+from kvnode.errors import BadPlan
+from kvnode.limits import INPUT_FILE, LimitError
+
+_MAGIC: Final = b"kvnode-plan "
+_HEADER: Final = re.compile(_MAGIC + rb"1 sha256=([0-9a-f]{64})\n")
+
+
+class SavedChange(NamedTuple):
+    """The change of one key."""
+
+    modify_index: int
+    """The key's index when it was planned, or 0 if it did not exist."""
+    digest: str
+    """The ``digest_of`` that state. A restore can give the same index to another value."""
+    value: str | None
+    """The new value in base64. None deletes the key."""
+    flags: int
+
+    def new_pair(self, key: str) -> KVPair | None:
+        """Return the planned state."""
+        if self.value is None:
+            return None
+        return Source.of([(key, b64decode(self.value, validate=True), self.flags)]).pairs[key]
+
+
+def digest_of(pair: KVPair | None) -> str:
+    """Return a hash of a key's value, flags and TTL, or an empty string if it does not exist."""
+    if pair is None:
+        return ""
+    return sha256(f"{pair.flags} {pair.ttl} ".encode() + pair.value).hexdigest()[:32]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SavedPlan:
+    """The content of a plan's file. All keys have their full names."""
+
+    cluster: str
+    prefix: str
+    prune: bool
+    changes: Mapping[str, SavedChange]
+    equal: Mapping[str, str]
+    """The ``digest_of`` each key that needed no change."""
+    excluded: list[str]
+    skipped: Mapping[str, str]
+    gaps: Mapping[str, str]
+
+    @classmethod
+    def of(cls, plan: Plan, basis: Basis, cluster: str) -> SavedPlan:
+        """Convert a result of ``KvnodeClient.plan``, or raise ``BadPlan``."""
+        if expiring := next((key for key, _, new in plan.changes if new and new.ttl), None):
+            raise BadPlan(
+                f"a saved plan cannot set a TTL, as for {expiring!r}; exclude such keys, or pass "
+                "--ttl-keys omit or --ttl-keys permanent to kvnode kv import"
+            )
+        changes = {
+            key: SavedChange(
+                old.modify_index if old else 0,
+                digest_of(old),
+                b64encode(new.value).decode() if new else None,
+                new.flags if new else 0,
+            )
+            for key, old, new in plan.in_write_order()
+        }
+        return cls(
+            cluster=cluster,
+            prefix=basis.prefix,
+            prune=basis.prune,
+            changes=changes,
+            equal={pair.key: digest_of(pair) for pair in basis.equal},
+            excluded=list(basis.excluded),
+            skipped=dict(plan.skipped),
+            gaps=dict(plan.gaps),
+        )
+
+    @classmethod
+    def read(cls, path: str | os.PathLike[str]) -> SavedPlan:
+        """Read a file. Raise ``BadPlan`` unless it is exactly as it was saved, or ``OSError``."""
+        try:
+            with open(path, "rb") as file:
+                fields = json.loads(_verified_body(INPUT_FILE.read(file)))
+            changes = {key: SavedChange(*each) for key, each in fields.pop("changes").items()}
+            return cls(changes=changes, **fields)
+        except (BadPlan, LimitError) as error:
+            raise BadPlan(f"{path}: {error}") from None
+        except (ValueError, TypeError, KeyError, AttributeError):
+            raise BadPlan(f"{path}: the plan is malformed; plan again") from None
+
+    def write(self, path: str | os.PathLike[str]) -> None:
+        """Atomically write a file that only its owner can read. It may replace only another plan."""
+        target, body = Path(path), self._body()
+        if target.exists() and not _is_replaceable(target):
+            raise BadPlan(f"{path} exists and is not a plan; choose another name")
+        header = f"1 sha256={sha256(body).hexdigest()}\n".encode()
+        descriptor, temporary = tempfile.mkstemp(dir=target.parent, prefix=".plan-")
+        try:
+            with open(descriptor, "wb") as file:
+                file.write(_MAGIC + header + body)
+            os.replace(temporary, target)
+        finally:
+            Path(temporary).unlink(missing_ok=True)
+
+    @property
+    def id(self) -> str:
+        """The start of the checksum, which ties a file to the text that was reviewed."""
+        return sha256(self._body()).hexdigest()[:16]
+
+    def _body(self) -> bytes:
+        return json.dumps(asdict(self), separators=(",", ":")).encode() + b"\n"
+
+    def is_in_place(self, key: str, pair: KVPair | None) -> bool:
+        """Whether the plan changes a key, and ``pair`` is the planned state."""
+        change = self.changes.get(key)
+        return change is not None and digest_of(change.new_pair(key)) == digest_of(pair)
+
+    def stale_keys(self, present: Mapping[str, KVPair]) -> list[str]:
+        """Return the keys whose state contradicts what the reviewer was shown.
+
+        - A key that the plan changes must not have been written since. Comparing values is not enough,
+          because a repeated job would then overwrite a revert of this very plan.
+        - A key that was shown as unchanged must still have its value.
+        - Pruning promises that no other key remains, so none may have been added.
+
+        The last two rules ignore locks, because a new plan would skip those.
+        """
+        stale = [
+            key
+            for key, (index, digest, _, _) in self.changes.items()
+            if digest_of(pair := present.get(key)) != digest
+            or (pair is not None and pair.modify_index != index)
+        ]
+        others = [
+            key for key, digest in self.equal.items() if digest_of(present.get(key)) != digest
+        ]
+        if self.prune:
+            others += filter(self._is_unplanned, present)
+        stale += [key for key in others if not lock_reason(Difference(key, present.get(key), None))]
+        return sorted(stale)
+
+    def _is_unplanned(self, key: str) -> bool:
+        is_known = key in self.changes or key in self.equal or key in self.skipped
+        return not (is_known or self.is_out_of_scope(key))
+
+    def is_out_of_scope(self, key: str) -> bool:
+        """Whether a key is excluded, or the source may have had it without the plan knowing."""
+        return key.startswith(tuple(self.gaps)) or any(
+            is_within(key, name) for name in self.excluded
+        )
+
+
+def _verified_body(content: bytes) -> bytes:
+    header = _HEADER.match(content)
+    if not content or not content.startswith(_MAGIC[: len(content)]):
+        problem = "this is not a plan" if content else "the file is empty"
+        raise BadPlan(f"{problem}; kvnode kv import --out saves a plan")
+    if b"\r\n" in content:
+        raise BadPlan(
+            "the plan's line endings were converted to CRLF; transfer it as a binary file"
+        )
+    if not content.endswith(b"\n") or (header and header.end() == len(content)):
+        raise BadPlan("the plan is truncated; copy it again")
+    if header is None:
+        raise BadPlan("the plan was edited, or saved by a newer version of kvnode; plan again")
+    body = content[header.end() :]
+    if sha256(body).hexdigest() != header[1].decode():
+        raise BadPlan("the plan was edited after it was saved; change its input, and plan again")
+    return body
+
+
+def _is_replaceable(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(_MAGIC)) in (_MAGIC, b"")
