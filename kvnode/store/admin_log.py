@@ -77,8 +77,11 @@ class Bounds(NamedTuple):
 
 
 def as_document(fields: Mapping[str, object] | None) -> bytes:
-    """Encode an object for ``AdminChange``."""
-    return b"" if fields is None else json.dumps(fields, separators=(",", ":")).encode()
+    """Encode an object for ``AdminChange``. Escaping non-ASCII text would triple its size in the ring."""
+    if fields is None:
+        return b""
+    text = json.dumps(fields, separators=(",", ":"), ensure_ascii=False)
+    return text.encode(errors="backslashreplace")  # that is JSON's escape for a lone surrogate
 
 
 def difference(kind: str, name: str, old: bytes, new: bytes, object_id: str = "") -> AdminChange:

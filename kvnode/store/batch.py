@@ -16,7 +16,7 @@ from struct import Struct
 from typing import Any, Final
 
 from kvnode.scheduling.steps import Steps, finish
-from kvnode.store.admin_log import AdminChange, Author, appended
+from kvnode.store.admin_log import AdminChange, Author, appended, is_change
 from kvnode.store.changes import Change, KeyChange, TtlChange
 from kvnode.store.encoding.history import (
     CHANGE_OVERHEAD,
@@ -327,10 +327,10 @@ class Batch:
         ]
         self.admin_changes = []
         for raw, record in appended(self.get, index, time_us, changes).items():
-            old = self.get(raw)
             if record is not None:
-                self.put(raw, record, old)
-            elif old is not None:
+                # A change is always new. Looking it up could load a large neighbor's block each time.
+                self.put(raw, record, None if is_change(raw) else self.get(raw))
+            elif (old := self.get(raw)) is not None:
                 self.remove(raw, old)
 
     def quota(self, prefix: bytes) -> Quota:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import json
+
 from kvnode.store import admin_log
 from kvnode.store.admin_log import BYTES_MAX, CHANGES_MAX, KINDS, AdminChange, Author
 from kvnode.store.batch import Batch
+from kvnode.store.commands.admin_changes import RecordChange
 from kvnode.store.commands.catalog import Deregister, Register
 from kvnode.store.encoding.catalog import CRITICAL, MAINTENANCE, Check, Node, Service
+from kvnode.store.encoding.records import ADMIN_LOG
 from tests.support.cluster import SimulatedCluster
 from tests.support.machine import Completion
 from tests.support.planted import fails_with
@@ -37,6 +41,25 @@ def test_ring_is_bounded_in_size_but_keeps_its_newest_change():
     for index, (size, kept) in enumerate(zip(sizes, (1, 2, 2, 1, 1, 2), strict=True)):
         record(rows, index, AdminChange("policy", "update", "big", new=b"x" * size))
         assert len(recorded(rows.get)) == kept
+
+
+def test_edit_of_a_large_non_ascii_policy_leaves_earlier_changes_in_the_ring():
+    rows, fields = {}, {"Rules": "é" * (256 << 10) + "\ud800"}
+    document = admin_log.as_document(fields)
+    assert json.loads(document.decode()) == fields
+    record(rows, 1, AdminChange("policy", "create", "small"))
+    record(rows, 2, AdminChange("policy", "update", "large", "", document, document))
+    assert len(recorded(rows.get)) == 2
+
+
+def test_new_change_is_stored_without_a_lookup(monkeypatch):
+    cluster = SimulatedCluster(1).found()
+    leader, get, read = cluster.led_by(0), Batch.get, []
+    monkeypatch.setattr(Batch, "get", lambda batch, raw: read.append(raw) or get(batch, raw))
+    change = AdminChange("member", "remove", "n1", old=b"{}")
+    cluster.submit(leader, RecordChange(change))
+    assert recorded(leader.replica.store.engine.get) == [change]
+    assert {raw for raw in read if raw.startswith(ADMIN_LOG)} == {ADMIN_LOG + b"member"}
 
 
 def test_removed_members_are_recorded_with_their_reason_and_author():
