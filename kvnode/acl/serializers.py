@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
+from collections.abc import Callable
+from functools import partial
 from hashlib import blake2b, sha256
 from typing import Final, cast
 
 from kvnode.acl.lookup import find, find_policy, find_template, policies_of, roles_of
 from kvnode.acl.models import (  # fmt: skip
     HIDDEN,
+    KINDS,
     AuthMethod,
     BindingRule,
     Grants,
@@ -35,6 +38,8 @@ from kvnode.net.documents.acl import (
     TokenJson,
 )
 from kvnode.store.engine import RowSource
+
+LinkName = Callable[[str, str], str | None]
 
 _TEMPLATE_SCHEMA: Final = (
     '{"type":"object","properties":{"name":{"type":"string","minLength":1}},"required":["name"]}'
@@ -74,19 +79,25 @@ def role_json(source: RowSource, role: Role) -> RoleJson:
         "ID": role.row_id,
         "Name": role.name,
         "Description": role.description,
-        **_grants(source, role.grants),
+        **_grants(partial(link_name, source), role.grants),
         **_hash_and_indexes(role),
     }
 
 
-def token_json(source: RowSource, token: Token, secret: str = "") -> TokenJson:
-    """Return a token as JSON. The secret is hidden unless the caller supplies it."""
+def token_json(
+    source: RowSource, token: Token, secret: str = "", name_of: LinkName | None = None
+) -> TokenJson:
+    """Return a token as JSON. The secret is hidden unless the caller supplies it.
+
+    ``name_of`` replaces ``link_name``, so that many tokens can share a cache.
+    """
     document: TokenJson = {
         "AccessorID": token.row_id,
         "SecretID": secret or HIDDEN,
         "Description": token.description,
     }
-    document = {**document, **_grants(source, token.grants, token.roles), "Local": token.local}
+    grants = _grants(name_of or partial(link_name, source), token.grants, token.roles)
+    document = {**document, **grants, "Local": token.local}
     if token.auth_method:
         document["AuthMethod"] = token.auth_method
     if token.person:
@@ -164,15 +175,24 @@ def binding_rule_json(rule: BindingRule) -> BindingRuleJson:
     return document | {"CreateIndex": rule.create_index, "ModifyIndex": rule.modify_index}
 
 
-def _grants(source: RowSource, grants: Grants, roles: tuple[str, ...] = ()) -> GrantsJson:
+def link_name(source: RowSource, kind: str, row_id: str) -> str | None:
+    """Return the name of a policy or a role, or None if it has been deleted. This decodes its whole row."""
+    found = find(source, Role, row_id) if kind == KINDS[Role] else find_policy(source, row_id)
+    return None if found is None else found.name
+
+
+def _grants(name_of: LinkName, grants: Grants, roles: tuple[str, ...] = ()) -> GrantsJson:
     """Return the linked policies, roles and identities. Links to deleted objects are omitted."""
-    policies = [find_policy(source, policy_id) for policy_id in grants.policies]
     fields: GrantsJson = {
-        "Policies": [{"ID": p.row_id, "Name": p.name} for p in policies if p is not None],
+        "Policies": [
+            {"ID": row_id, "Name": name}
+            for row_id in grants.policies
+            if (name := name_of(KINDS[Policy], row_id)) is not None
+        ],
         "Roles": [
-            {"ID": role.row_id, "Name": role.name}
-            for role in [find(source, Role, role_id) for role_id in roles]
-            if role is not None
+            {"ID": row_id, "Name": name}
+            for row_id in roles
+            if (name := name_of(KINDS[Role], row_id)) is not None
         ],
         "ServiceIdentities": [_service_identity(*service) for service in grants.services],
         "NodeIdentities": [

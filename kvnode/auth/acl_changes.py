@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -23,7 +24,7 @@ from kvnode.acl.models import (
 )
 from kvnode.auth.method_config import without_credentials
 from kvnode.features import Feature
-from kvnode.store.admin_log import AdminChange, Author, as_document, difference
+from kvnode.store.admin_log import BYTES_MAX, AdminChange, Author, as_document, difference
 from kvnode.store.commands.acl import AclRow, AclWrite, read_acl_row
 from kvnode.store.commands.cluster import read_level
 from kvnode.store.engine import RowSource
@@ -46,10 +47,17 @@ def with_changes(command: AclWrite, source: RowSource, author: Author | None) ->
     """
     if read_level(source.get) < Feature.ADMIN_LOG.level:
         return command
-    return command._replace(changes=tuple(islice(_changes(command, source, author), _OBJECTS_MAX)))
+    changes, size = [], 0
+    for change in islice(_changes(command, source, author), _OBJECTS_MAX):
+        changes.append(change)
+        size += len(change.name.encode(errors="replace")) + len(change.old) + len(change.new)
+        if size >= BYTES_MAX:  # a ring holds no more, and the command must fit into a log entry
+            break
+    return command._replace(changes=tuple(changes))
 
 
 def _changes(command: AclWrite, source: RowSource, author: Author | None) -> Iterator[AdminChange]:
+    name_of = cache(partial(serializers.link_name, source))
     removals = ((kind, row_id, None) for kind, row_id in command.removals)
     for kind, row_id, document in chain(command.puts, removals):
         if kind not in _CLASSES:
@@ -62,7 +70,7 @@ def _changes(command: AclWrite, source: RowSource, author: Author | None) -> Ite
         recorded_kind, name, object_id = _identity(value)
         if old and new and (former := _identity(old)[1]) != name:
             name = f"{name} (was {former})"
-        documents = (as_document(each and _fields(source, each)) for each in (old, new))
+        documents = (as_document(each and _fields(source, each, name_of)) for each in (old, new))
         change = difference(recorded_kind, name, next(documents), next(documents), object_id)
         if new is None and command.puts:  # a new token's entry removes expired ones
             yield change._replace(action="expire")
@@ -85,11 +93,12 @@ def _identity(value: Document) -> tuple[str, str, str]:
             return KINDS[AuthMethod], value.row_id, ""
 
 
-def _fields(source: RowSource, value: Document) -> dict[str, Any]:
+def _fields(source: RowSource, value: Document, name_of: serializers.LinkName) -> dict[str, Any]:
     fields: dict[str, Any]
     match value:
         case Token():
-            fields = {**serializers.token_json(source, value), "AccessorID": public_id_of(value)}
+            token = serializers.token_json(source, value, name_of=name_of)
+            fields = {**token, "AccessorID": public_id_of(value)}
         case Policy():
             fields = {**serializers.policy_json(value)}
         case Role():

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import Mock
 
 import pytest
 
 from kvnode.acl.models import hashed
+from kvnode.auth.acl_changes import with_changes
 from kvnode.features import Feature
+from kvnode.http.routes.access.acl_crud import plan_method_removal
+from kvnode.replica.codec import encode
+from kvnode.scheduling.steps import finish
+from kvnode.store.admin_log import NOBODY
+from kvnode.store.commands.acl import raw_acl_key
 from kvnode.store.encoding.records import ADMIN_LOG, key_range
+from kvnode.wire_limits import ENTRY_BYTES_MAX
 from tests.support.acl.client import AclClient
 from tests.support.acl.logins import CONFIG, login, prepare, signed
 from tests.support.http.endpoint import MANAGEMENT
@@ -93,6 +101,36 @@ async def test_logins_have_a_ring_of_their_own(acl_client, monkeypatch):
     assert [each["Author"] for each in found["Changes"][:3]] == authors
     since = found["Changes"][2]["Index"]
     assert not (await send(acl_client, "GET", f"/v1/changes?since={since}"))["Truncated"]
+
+
+async def test_large_descriptions_do_not_prevent_the_deletion_of_a_method(acl_client):
+    await prepare(acl_client, CONFIG)
+    rule = {
+        "AuthMethod": "m",
+        "BindType": "service",
+        "BindName": "a",
+        "Description": "\x01" * 16000,
+    }
+    for _ in range(ENTRY_BYTES_MAX // 96_000 + 1):
+        await acl_client.make("binding-rule", **rule)
+    engine = acl_client.node.replica.store.engine
+    command = finish(plan_method_removal("m", engine)).command(0)
+    assert len(encode(with_changes(command, engine, NOBODY))) < ENTRY_BYTES_MAX
+    await send(acl_client, "DELETE", "/v1/acl/auth-method/m")
+    assert summary(await changes(acl_client, "kind=auth-method"))[0][0] == "delete"
+
+
+async def test_deletion_of_many_tokens_reads_their_role_once(acl_client):
+    await prepare(acl_client, CONFIG)
+    for number in range(5):
+        await login(acl_client, signed(sub=str(number)))
+    engine = acl_client.node.replica.store.engine
+    source = Mock(wraps=engine)
+    command = with_changes(finish(plan_method_removal("m", engine)).command(0), source, NOBODY)
+    tokens = [json.loads(change.old) for change in command.changes if change.kind == "login"]
+    assert [token["Roles"][0]["Name"] for token in tokens] == ["team-red"] * 5
+    read = [call.args[0] for call in source.get.call_args_list]
+    assert read.count(raw_acl_key("role", tokens[0]["Roles"][0]["ID"])) == 1
 
 
 async def test_removal_of_an_expired_token_is_not_blamed_on_a_bystander(acl_client, monkeypatch):
